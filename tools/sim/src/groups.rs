@@ -1,15 +1,15 @@
-//! Members of one Raft group, with the group and the store that ship, and nothing around them.
+//! Simulates the members of one Raft group, using the production Raft group and store without a server around them.
 //!
-//! They agree on a list of numbers. Messages and answers get lost, come late or twice, even after a member was started again;
-//! members are killed, stand still, and lose their power at every point, above all right after they have said something. The
-//! group changes its leader and its voters meanwhile.
+//! The members agree on a list of numbers. Requests and responses are lost, delayed or duplicated, and may arrive after
+//! a member has restarted. Members are killed, paused and lose power at any point, especially right after they have
+//! responded. Meanwhile, the Raft group changes its leader and its voters.
 //!
-//! | must hold | because |
+//! | invariant | reason |
 //! |---|---|
-//! | all members have the same numbers in the same order, none twice | they are one state |
-//! | a number whose proposal was answered is where the answer says | what was agreed on stays |
-//! | a member remembers the newest term in which it has said anything | it could vote again in that term |
-//! | a confirmed leader has all numbers that were answered before | a read that rests on it would be stale |
+//! | all members have the same numbers in the same order, without duplicates | they replicate one state machine |
+//! | an acknowledged number is at the position that the response reported | committed entries are never lost |
+//! | a member remembers the latest term in which it has responded | otherwise it could vote twice in that term |
+//! | a confirmed leader has all previously acknowledged numbers | otherwise a read from that leader would be stale |
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,11 +35,11 @@ use crate::replicas::strike;
 use crate::run::Outcome;
 use crate::scenario::{Scenario, below};
 
-/// How long it may take until all members agree once nothing is broken any more.
+/// The time limit for all members to agree after fault injection stops.
 const CALM_WAIT: Duration = Duration::from_mins(2);
-/// Numbers that they have to agree on then.
+/// The count of new numbers that the members must agree on after fault injection stops.
 const CALM_NUMBERS: usize = 10;
-/// Short times and snapshots, so that much happens in a run.
+/// Short timeouts and frequent snapshots, so that a run covers many events.
 const TIMING: Timing = Timing {
     heartbeat: Duration::from_millis(15),
     silence: Duration::from_millis(150),
@@ -50,51 +50,51 @@ const CLIENTS: usize = 2;
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// See the module.
+/// The shared state of one simulation of a Raft group.
 struct World {
     mesh: Mesh<Member>,
     members: usize,
     model: RefCell<Model>,
-    /// Members that have just answered and lose their power before they do anything else.
+    /// A member that has just responded and must lose power before it does anything else.
     doomed: Cell<Option<usize>>,
     /// Members whose process has died, one after the other.
     dead: RefCell<Vec<NodeId>>,
-    /// The newest life of each member.
+    /// The state machine of each member's most recent process.
     lists: RefCell<BTreeMap<usize, Rc<List>>>,
 }
 
-/// What must be true of all members.
+/// The reference model that all members are checked against.
 #[derive(Default)]
 struct Model {
     violations: Vec<Violation>,
-    /// What any member has ever applied.
+    /// The numbers that any member has ever applied, in order.
     agreed: Vec<u64>,
     known: BTreeSet<u64>,
     proposed: u64,
-    /// Numbers of which it was said that nothing was changed.
+    /// The numbers whose proposal was rejected as having had no effect.
     refused: BTreeSet<u64>,
-    /// Numbers up to this position were answered.
+    /// The highest list length that a response to a proposal has reported.
     answered: usize,
-    /// The newest term in which each member has said anything.
+    /// The latest term in which each member has responded.
     terms: BTreeMap<usize, u64>,
 }
 
-/// The process of a member.
+/// The state of a member's running process.
 struct Member {
     group: Group<List>,
     list: Rc<List>,
 }
 
-/// The state of a member.
+/// A member's state machine: the list of applied numbers.
 struct List {
     world: Rc<World>,
     numbers: RefCell<Vec<u64>>,
 }
 
-/// How a member reaches the others.
+/// The Raft transport that connects a member to the others.
 struct Wires(Rc<World>);
 
-/// Runs a world of members. Of the scenario it takes the seed, the faults and how long they strike.
+/// Simulates a Raft group. Uses only the scenario's seed, its faults and the duration of fault injection.
 pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     let sim = Simulation::new(scenario.seed);
     if keep_trace {
@@ -144,7 +144,7 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     let goal = world.model.borrow().agreed.len() + CALM_NUMBERS;
     let is_done = || world.lists.borrow().values().all(|list| list.numbers.borrow().len() >= goal);
     if !sim.run_until(CALM_WAIT, is_done) {
-        world.complain(format!("the members do not come to agree on {goal} numbers"));
+        world.complain(format!("the members failed to agree on {goal} numbers in time"));
     }
     for (node, _, message) in sim.panics() {
         world.complain(format!("{}: {message}", sim.name(node)));
@@ -152,7 +152,7 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     let is_there = |model: &Model| model.refused.intersection(&model.known).next().copied();
     let refused = is_there(&world.model.borrow());
     if let Some(number) = refused {
-        world.complain(format!("{number} was refused, and is there"));
+        world.complain(format!("the proposal of {number} was rejected, but the number was applied"));
     }
     let model = world.model.take();
     Outcome {
@@ -167,7 +167,7 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     }
 }
 
-/// A node as its group knows it.
+/// Returns the Raft node id of the member at index `at`.
 const fn id(at: usize) -> NodeId {
     NodeId::new(1 + at as u64)
 }
@@ -177,27 +177,27 @@ impl World {
         self.model.borrow_mut().violations.push(Violation::now("groups", what));
     }
 
-    /// The process of a member.
+    /// Runs the process of a member.
     async fn live(self: Rc<Self>, at: usize, jobs: Receiver<Job<Member>>) {
         let list = Rc::new(List { world: Rc::clone(&self), numbers: RefCell::default() });
         let opened = self.open(at, &list).await;
         let group = match opened {
             Ok(group) => group,
-            // Its power is failing, or it never starts and the members do not come to agree.
-            Err(error) => return note(format!("member {at} does not start: {error}")),
+            // A power failure may be in progress. If the member never starts, the final agreement check fails.
+            Err(error) => return note(format!("member {at} failed to start: {error}")),
         };
         self.lists.borrow_mut().insert(at, Rc::clone(&list));
         group.run();
         if let Err(error) = group.found((0..self.members).map(id).collect()).await {
-            self.complain(format!("member {at} cannot found the group: {error}"));
+            self.complain(format!("member {at} failed to initialize the Raft group: {error}"));
         }
         let (term, said) = (group.status().term, self.model.borrow().terms.get(&at).copied());
         if Some(term) < said {
-            self.complain(format!("member {at} is in term {term} and has spoken in {said:?}"));
+            self.complain(format!("member {at} restarted in term {term}, but had already responded in term {said:?}"));
         }
         let member = Rc::new(Member { group, list });
         for _ in 0..CLIENTS {
-            spawn(Rc::clone(&self).client(Rc::clone(&member))).detach(); // ends with the process
+            spawn(Rc::clone(&self).client(Rc::clone(&member))).detach(); // The task ends with the process.
         }
         mesh::serve(member, jobs).await;
     }
@@ -216,7 +216,7 @@ impl World {
         id(usize::try_from(self.mesh.below(self.members as u64)).expect("a handful"))
     }
 
-    /// Uses the group through a member for as long as that lives.
+    /// Sends random requests to the Raft group through `member` until the member's process exits.
     async fn client(self: Rc<Self>, member: Rc<Member>) {
         let (mesh, group) = (&self.mesh, &member.group);
         let mut buried = self.dead.borrow().len();
@@ -228,7 +228,7 @@ impl World {
                 group.bury(node);
             }
             let (status, all) = (group.status(), (0..self.members).map(id).collect());
-            // Errors are part of life; what counts is what the group agrees on.
+            // Errors are expected under faults. Only the state that the Raft group agrees on is checked.
             match mesh.below(100) {
                 0 | 1 if !mesh.is_calm() => drop(group.hand_over(self.any()).await),
                 2 | 3 if !mesh.is_calm() => {
@@ -260,7 +260,7 @@ impl World {
         };
         let found = self.model.borrow().agreed.get(len - 1).copied();
         if found != Some(number) {
-            self.complain(format!("{number} was answered with {len}, where {found:?} is"));
+            self.complain(format!("{number} was acknowledged at position {len}, but that position holds {found:?}"));
         }
         let mut model = self.model.borrow_mut();
         model.answered = model.answered.max(len);
@@ -271,13 +271,13 @@ impl World {
         let is_confirmed = member.group.confirm().await.is_ok();
         let len = member.list.numbers.borrow().len();
         if is_confirmed && len < answered {
-            self.complain(format!("a leader is confirmed that has {len} of {answered} numbers"));
+            self.complain(format!("a confirmed leader has only {len} of {answered} acknowledged numbers"));
         }
     }
 }
 
 impl List {
-    /// Takes the next number, which must be the one that every other member has there. Returns how many it has now.
+    /// Appends a number, which must match that of every other member at this position. Returns the new length.
     fn push(&self, number: u64) -> usize {
         let mut numbers = self.numbers.borrow_mut();
         let at = numbers.len();
@@ -289,7 +289,7 @@ impl List {
         }
         let other = model.agreed[at];
         if other != number || is_new && !model.known.insert(number) {
-            let what = format!("{number} is at {at}, where another member has {other}, or again");
+            let what = format!("{number} at index {at} is a duplicate, or differs from another member's {other}");
             model.violations.push(Violation::now("groups", what));
         }
         numbers.len()
@@ -343,14 +343,14 @@ impl Transport for Wires {
         };
         Box::pin(async move {
             if !world.mesh.is_calm() && world.mesh.below(20) == 0 {
-                // It comes twice, and the second time late.
+                // Deliver the message a second time, after a delay.
                 let (late, again) = (Duration::from_millis(world.mesh.below(300)), deliver.clone());
                 let world = Rc::clone(&world);
                 spawn(async move {
                     time::sleep(late).await;
                     world.mesh.ask(at, again).await
                 })
-                .detach(); // it arrives or not
+                .detach(); // The duplicate may or may not arrive.
             }
             let answer = world.mesh.ask(at, deliver).await;
             answer.ok_or_else(|| Unreachable("no answer".to_owned()))

@@ -1,36 +1,35 @@
-//! What was asked of a database, what it answered, and what was done to it: the evidence that the oracles judge.
+//! The history of a run: a database's requests, responses and injected faults, which the oracles check.
 //!
-//! A history is a list of [`Event`]s in the order in which they happened, as seen from outside: by clients and by the
-//! one who breaks the machine. It is plain data and knows neither the wire nor the runtime, so an oracle can be tested
-//! with a history that is written by hand.
+//! A history is a chronological list of [`Event`]s, as clients and the fault injector observe them. It is plain data
+//! and depends on neither the wire protocol nor the runtime, so an oracle can be tested with a handwritten history.
 //!
-//! **One history is one database.** Ids of logs mean something within it. Replicas of one database share a history.
+//! **One history covers one database.** Log ids are scoped to it. The replicas of a database share a history.
 //!
-//! An answer says what was true at some moment between question and answer, so whoever records one also says where the
-//! question stands: either as an event of its own ([`Kind::AppendSent`]) or as a [`Mark`] that was taken with
-//! [`History::mark`] *before* the first byte left. A mark that is too early makes the oracles lenient, one that is too
-//! late makes them wrong.
+//! A response describes the state at some moment between the request and the response. The recorder therefore also
+//! records when the request began: as a separate event ([`Kind::AppendSent`]), or as a [`Mark`] taken with
+//! [`History::mark`] *before* the first byte was sent. A mark that is too early makes the oracles lenient; one that is
+//! too late makes them incorrect.
 //!
-//! Rules for those who write one:
-//! - [`Kind::AppendBegun`] comes before its [`Kind::AppendSent`]s, those before its [`Kind::AppendEnded`], which comes
-//!   at most once. An append without an end is one whose outcome is unknown.
-//! - [`Kind::AppendSent`] comes before the first byte leaves. An attempt that was given up may still arrive, within a
-//!   minute, even at a process that was started meanwhile; but nothing of an append arrives at a later process than that
-//!   which acknowledged it.
-//! - [`Outcome::Refused`] speaks of all attempts. If any of them has no answer, it is [`Outcome::Unknown`]. The same holds
-//!   for [`CatalogAnswer::Refused`].
-//! - A [`Kind::Ended`] is recorded when the process ends, before anything of its next life.
-//! - A [`Kind::Struck`] is recorded before the damage can be met by a reader, a [`Kind::CallFailed`] before the end of the
-//!   process that met it.
-//! - A [`Kind::FinalRead`] is recorded only if the partition's `high` had reached its `end` before the first question.
-//! - Nothing is recorded of the watermarks of a partition that could not be opened: they are made up.
-//! - What a log is created with is recorded as the server takes it: on a node without a disk, [`Storage::Memory`].
-//! - [`Kind::CounterAsked`] comes before its [`Kind::CounterAnswered`], and before the first byte leaves. One without an
-//!   answer may have taken its numbers, or may yet.
-//! - [`Kind::Keyed`] comes between an append's begin and its first attempt. [`Kind::TruncateAsked`] comes before the first
-//!   byte leaves.
-//! - A [`Read`] without [`Read::ids`] says nothing about ids.
-//! - Record identities are never used for two different records.
+//! Rules for recording a history:
+//! - [`Kind::AppendBegun`] precedes the append's [`Kind::AppendSent`]s, which precede its [`Kind::AppendEnded`]. An
+//!   append ends at most once. If it never ends, its outcome is unknown.
+//! - [`Kind::AppendSent`] is recorded before the first byte is sent. An abandoned attempt may still arrive within a
+//!   minute, even at a restarted process. No attempt arrives at a later process than the one that acknowledged the
+//!   append.
+//! - [`Outcome::Refused`] covers all attempts. If any attempt has no response, the outcome is [`Outcome::Unknown`]. The
+//!   same rule applies to [`CatalogAnswer::Refused`].
+//! - [`Kind::Ended`] is recorded when the process exits, before any event of the next process.
+//! - [`Kind::Struck`] is recorded before a reader can encounter the corruption. [`Kind::CallFailed`] is recorded before
+//!   the affected process exits.
+//! - [`Kind::FinalRead`] is recorded only if the partition's `high` had reached its `end` before the first request.
+//! - The watermarks of a partition that failed to open are placeholders and are not recorded.
+//! - A new log's settings are recorded as the server applies them: [`Storage::Memory`] on a diskless node.
+//! - [`Kind::CounterAsked`] is recorded before the first byte is sent, and precedes its [`Kind::CounterAnswered`]. A
+//!   request without a response may have consumed its numbers, or may still do so.
+//! - [`Kind::Keyed`] is recorded between the start of an append and its first attempt. [`Kind::TruncateAsked`] is
+//!   recorded before the first byte is sent.
+//! - A [`Read`] with empty [`Read::ids`] carries no information about ids.
+//! - Two different records never share a record identity.
 
 use std::fmt;
 use std::ops::Range;
@@ -43,14 +42,14 @@ mod life;
 mod logs;
 mod sequences;
 
-/// Who saw an event, or whom it befell.
+/// The participant that observed an event or was affected by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Who {
-    /// A client, by its number.
+    /// A client, identified by its number.
     Client(u32),
-    /// A server, counted from zero.
+    /// A server, identified by its zero-based index.
     Server(usize),
-    /// The one who runs the world.
+    /// The simulator itself.
     World,
 }
 
@@ -70,16 +69,16 @@ impl fmt::Display for Who {
     }
 }
 
-/// A place in a history: the number of events that were there when it was taken.
+/// A position in a history: the number of events recorded when the mark was taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark(pub usize);
 
-/// The identity of a record: who made it, and the how-manieth of its maker it is.
+/// The identity of a record: the client that created it, and a per-client sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordId {
-    /// The client that made it.
+    /// The client that created the record.
     pub client: u32,
-    /// Its number among the records of this client.
+    /// The record's sequence number within that client.
     pub sequence: u64,
 }
 
@@ -94,7 +93,7 @@ impl fmt::Display for RecordId {
 pub struct Place {
     /// The id of the log.
     pub log: u64,
-    /// The partition.
+    /// The partition number within the log.
     pub partition: u32,
 }
 
@@ -104,375 +103,375 @@ impl fmt::Display for Place {
     }
 }
 
-/// The session under which a batch was sent.
+/// The producer session under which a batch was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionUse {
-    /// The session's id.
+    /// The id of the producer session.
     pub id: u64,
-    /// The session's epoch.
+    /// The epoch of the producer session.
     pub epoch: u32,
-    /// The sequence of the batch's first record.
+    /// The sequence number of the batch's first record.
     pub sequence: u64,
 }
 
-/// How an append ended for the one who asked.
+/// The outcome of an append, as its client sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Acknowledged.
+    /// The server acknowledged the append.
     Acked {
-        /// The attempt that was answered.
+        /// The attempt that was acknowledged.
         attempt: u32,
-        /// The offset of its first record.
+        /// The offset of the append's first record.
         base_offset: u64,
-        /// Whether the server said that an earlier attempt had succeeded.
+        /// Whether the server reported that an earlier attempt had succeeded.
         duplicate: bool,
     },
-    /// Certainly not appended by any attempt, and will not be.
+    /// No attempt has appended the records, and none will.
     Refused(Refusal),
-    /// Its records may be there, or come.
+    /// The records may have been appended, or may still be appended later.
     Unknown,
 }
 
-/// What a reader found in the value of a record: its identity, or what is wrong with it.
+/// The result of decoding a record's value: the record's identity, or the reason why the value is invalid.
 pub type Content = Result<RecordId, String>;
 
-/// A record as a reader got it.
+/// A record as a reader received it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// Its offset.
+    /// The record's offset.
     pub offset: u64,
-    /// What its value says.
+    /// The identity decoded from the record's value, or the decoding error.
     pub content: Content,
 }
 
-/// An answered read.
+/// A successful read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Read {
-    /// Taken before it was asked for.
+    /// The history position just before the request was sent.
     pub begun: Mark,
-    /// The partition.
+    /// The partition that the event refers to.
     pub place: Place,
-    /// The offset that was asked for; for a position that is no offset, what the answer says it is.
+    /// The requested offset. If the request named no explicit offset, this is the offset that the server resolved.
     pub from: u64,
-    /// The records at and after `from`: those of the first batch before `from` are left out.
+    /// The records at and after `from`. Earlier records of the first batch are omitted.
     pub records: Vec<Seen>,
-    /// The ids of the records that are sound, batch by batch.
+    /// The Scarab ids of the valid records, one run per batch.
     pub ids: Vec<IdRun>,
-    /// Where the answer says to go on.
+    /// The next offset to read, according to the response.
     pub next: u64,
-    /// The oldest offset, as the answer says.
+    /// The low watermark in the response.
     pub low: u64,
-    /// The offset after the last visible record, as the answer says.
+    /// The high watermark in the response.
     pub high: u64,
 }
 
-/// A refused read.
+/// A read that the server rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadRefused {
-    /// Taken before it was asked for.
+    /// The history position just before the request was sent.
     pub begun: Mark,
-    /// The partition.
+    /// The partition that the event refers to.
     pub place: Place,
-    /// The offset that was asked for, if it was one.
+    /// The requested offset, if the request named an explicit one.
     pub from: Option<u64>,
-    /// Why.
+    /// The server's error.
     pub refusal: Refusal,
 }
 
-/// The range of a partition, as a describe, a metadata answer or an end of a find says it.
+/// A partition's watermarks, as reported by a describe, metadata or find-offset response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watermarks {
-    /// Taken before it was asked for.
+    /// The history position just before the request was sent.
     pub begun: Mark,
-    /// The partition.
+    /// The partition that the event refers to.
     pub place: Place,
-    /// The oldest offset.
+    /// The low watermark: the oldest readable offset.
     pub low: u64,
-    /// The offset after the last visible record.
+    /// The high watermark: the offset after the last visible record.
     pub high: u64,
-    /// The offset after the last record taken, if the answer says it.
+    /// The offset after the last accepted record, if the response includes it.
     pub end: Option<u64>,
 }
 
-/// A whole partition, read from its oldest offset to its end when nobody appended any more.
+/// A read of a whole partition, from its oldest offset to its end, after all appends have stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinalRead {
-    /// Taken before the first question.
+    /// The history position just before the first request was sent.
     pub begun: Mark,
-    /// The partition.
+    /// The partition that the event refers to.
     pub place: Place,
-    /// The oldest offset.
+    /// The low watermark: the oldest readable offset.
     pub low: u64,
-    /// The offset after the last visible record.
+    /// The high watermark: the offset after the last visible record.
     pub high: u64,
-    /// All records, in order.
+    /// All records, in offset order.
     pub records: Vec<Seen>,
-    /// Ranges that the server refused to give because they are damaged.
+    /// The offset ranges that the server refused to return because they are corrupt.
     pub damaged: Vec<Range<u64>>,
 }
 
-/// A batch on the disk of a server.
+/// A batch stored on a server's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredBatch {
-    /// The epoch in which it was appended.
+    /// The epoch in which the batch was appended.
     pub epoch: u64,
-    /// The offset of its first record.
+    /// The offset of the batch's first record.
     pub base: u64,
-    /// The offset after its last record.
+    /// The offset after the batch's last record.
     pub end: u64,
-    /// The id of its first record.
+    /// The Scarab id of the batch's first record.
     pub first_id: u64,
-    /// The checksums of its header and its body.
+    /// The checksums of the batch's header and body.
     pub checksum: u64,
 }
 
-/// How a process ended.
+/// The way in which a process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum End {
-    /// In order: it was asked to stop, and said that it did.
+    /// A clean shutdown: the process received a stop request and confirmed that it had stopped.
     Stopped,
-    /// It was killed; its machine lives on.
+    /// The process was killed, but its host kept running.
     Process,
-    /// Its machine lost power.
+    /// The host lost power.
     Power,
 }
 
-/// What silent damage was done to.
+/// The kind of file that a disk fault affected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
-    /// The segments, index or checkpoint of a partition.
+    /// The segments, index or recovery checkpoint of a partition.
     Partition(Place),
-    /// The log of the catalog.
+    /// The catalog's log.
     Catalog,
-    /// The high-water marks of ids.
+    /// The high-water marks of Scarab ids.
     Marks,
-    /// The files of counters.
+    /// The counter files.
     Counters,
-    /// Another file.
+    /// Any other file.
     Other,
 }
 
 /// What happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The catalog was asked to change something.
+    /// A client requested a catalog change.
     CatalogAsked {
-        /// Unique among the questions to the catalog.
+        /// A number that is unique among catalog requests.
         request: u64,
-        /// What.
+        /// The requested change.
         ask: CatalogAsk,
     },
-    /// It answered, or the client gave up.
+    /// The catalog responded, or the client gave up.
     CatalogAnswered {
-        /// Which question.
+        /// The number of the request.
         request: u64,
-        /// How.
+        /// The outcome of the request.
         answer: CatalogAnswer,
     },
-    /// A list or a lookup of logs was answered.
+    /// A client received the result of listing or looking up logs.
     CatalogSeen {
-        /// Taken before it was asked for.
+        /// The history position just before the request was sent.
         begun: Mark,
-        /// The names that were asked for; `None` if it was all of them.
+        /// The requested names, or `None` if all logs were listed.
         names: Option<Vec<String>>,
-        /// Name and id of each that exists.
+        /// The name and id of each log that exists.
         present: Vec<(String, u64)>,
     },
-    /// A client wants records to be appended: all of them, next to each other, in this order.
+    /// A client began an append. Its records must be stored atomically, contiguously and in this order.
     AppendBegun {
-        /// Unique among the appends.
+        /// A number that is unique among appends.
         append: u64,
-        /// Where to.
+        /// The target partition.
         place: Place,
-        /// What the acknowledgement shall mean; `None`: as the log is configured.
+        /// The requested durability level, or `None` for the log's configured level.
         level: Option<Level>,
-        /// Whether the server recognises a repetition. Without it, every attempt may leave a copy.
+        /// Whether the server deduplicates retries. If it does not, every attempt may store a copy.
         idempotent: bool,
-        /// The records.
+        /// The records to append.
         records: Vec<RecordId>,
     },
-    /// What the records of an append are to compaction, if any of them has a key.
+    /// The compaction keys of an append's records. Recorded only if at least one record has a key.
     Keyed {
-        /// Which append.
+        /// The number of the append.
         append: u64,
-        /// Of each record in order, its key.
+        /// The key of each record, in order.
         keys: Vec<Option<Key>>,
     },
-    /// A client wants everything before an offset to be gone.
+    /// A client requested the removal of all records before an offset.
     TruncateAsked {
-        /// Unique among the questions.
+        /// A number that is unique among requests.
         request: u64,
-        /// Where.
+        /// The partition to truncate.
         place: Place,
-        /// The first offset that is to stay.
+        /// The first offset to keep.
         before: u64,
     },
-    /// It is, for good.
+    /// A truncation was acknowledged and is permanent.
     Truncated(Truncated),
-    /// A checkpoint was shown.
+    /// A client received a signed checkpoint.
     CheckpointSeen(CheckpointSeen),
-    /// A record was proven.
+    /// A client verified the inclusion proof of a record.
     Proven(Proven),
-    /// A client does not believe a checkpoint of a partition, or the proof of a record that one covers.
+    /// A client failed to verify a signed checkpoint, or the proof of a record that a checkpoint covers.
     Distrusted {
-        /// Taken before it was asked for.
+        /// The history position just before the request was sent.
         begun: Mark,
-        /// The partition.
+        /// The partition that the event refers to.
         place: Place,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
-    /// An append was put on a connection.
+    /// An attempt of an append was sent on a connection.
     AppendSent {
-        /// Which.
+        /// The number of the append.
         append: u64,
-        /// Unique among the attempts of this append.
+        /// A number that is unique among the attempts of this append.
         attempt: u32,
-        /// The session, if it is idempotent.
+        /// The producer session, if the append is idempotent.
         session: Option<SessionUse>,
-        /// Bytes of the payload.
+        /// The payload size in bytes.
         bytes: u64,
     },
-    /// An append ended for its client.
+    /// A client learned the outcome of an append, or gave up.
     AppendEnded {
-        /// Which.
+        /// The number of the append.
         append: u64,
-        /// How.
+        /// The outcome of the append.
         outcome: Outcome,
     },
-    /// A read was answered.
+    /// A read succeeded.
     Read(Read),
-    /// A read was refused.
+    /// The server rejected a read.
     ReadRefused(ReadRefused),
-    /// Watermarks were told.
+    /// The server reported a partition's watermarks.
     Watermarks(Watermarks),
-    /// Watermarks were told by a leader after a quorum had confirmed that it leads.
+    /// A leader reported a partition's watermarks after a quorum had confirmed its leadership.
     Confirmed(Watermarks),
-    /// The database is a cluster: what is told from here on may have been true so many nanoseconds before it was asked for, unless it
-    /// is confirmed. A leader that stands still or is cut off does not know at once that there is another one.
+    /// The database is a cluster. From now on, an unconfirmed response may describe the state up to `ns` nanoseconds
+    /// before its request, because a paused or partitioned leader does not learn of its successor immediately.
     MayLag {
-        /// How many.
+        /// The maximum staleness in nanoseconds.
         ns: u64,
     },
-    /// The bytes that a partition of a log in memory holds were told.
+    /// The server reported the memory usage of a partition of an in-memory log.
     MemoryObserved {
-        /// Taken before it was asked for.
+        /// The history position just before the request was sent.
         begun: Mark,
-        /// The partition.
+        /// The partition that the event refers to.
         place: Place,
-        /// What it holds.
+        /// The partition's memory usage in bytes.
         bytes: u64,
     },
-    /// The id service dealt a run of ids.
+    /// The id service issued a run of ids.
     IdsDealt(IdsDealt),
-    /// The id service refused.
+    /// The id service rejected a request.
     IdsRefused {
-        /// Taken before they were asked for.
+        /// The history position just before the request was sent.
         begun: Mark,
-        /// Why.
+        /// The server's error.
         refusal: Refusal,
     },
-    /// A counter was asked for something.
+    /// A client sent a request to a counter.
     CounterAsked {
-        /// Unique among the questions to counters.
+        /// A number that is unique among counter requests.
         request: u64,
         /// The name of the counter.
         name: String,
-        /// What.
+        /// The requested operation.
         ask: CounterAsk,
     },
-    /// It answered, or the client gave up.
+    /// The counter responded, or the client gave up.
     CounterAnswered {
-        /// Which question.
+        /// The number of the request.
         request: u64,
-        /// How.
+        /// The outcome of the request.
         answer: CounterAnswer,
     },
-    /// A list of counters was answered.
+    /// A client received a list of counters.
     CountersSeen {
-        /// Taken before it was asked for.
+        /// The history position just before the request was sent.
         begun: Mark,
-        /// Names, and how those stand that can be opened.
+        /// The name of each counter, with its state if the counter could be opened.
         counters: Vec<(String, Option<CounterState>)>,
     },
-    /// The disk that was replaced was one of a node whose slots go on: ids are those of one cluster still.
+    /// After a disk replacement, the node took over the old id slots, so ids still belong to the same cluster.
     SlotsTakenOver,
-    /// The process of the database ended, or what is below it did while there was none.
+    /// The database process exited, or its host failed while no process was running.
     Ended {
-        /// How.
+        /// The way in which the process or its host stopped.
         end: End,
-        /// Whether its disk was replaced by an empty one before the next start. Also true of a node without a disk. Ids of
-        /// logs are dealt again from then on.
+        /// Whether the disk was replaced by an empty one before the next start. Always true for a diskless node. Log
+        /// ids are reused from then on.
         wiped: bool,
     },
-    /// The process of the database serves.
+    /// The database process started and is serving requests.
     Booted {
-        /// On how many shards.
+        /// The number of shards.
         shards: u16,
-        /// What it said about recovery.
+        /// The lines of the recovery report.
         lines: Vec<String>,
     },
-    /// The process of the database refused to start, or ended by itself before it served.
+    /// The database process refused to start, or exited on its own before it served requests.
     BootFailed {
-        /// What it said.
+        /// The error message.
         reason: String,
     },
-    /// The database reported that offsets are damaged, other than by refusing a read.
+    /// The database reported corrupt offsets by some means other than rejecting a read.
     DamageReported {
-        /// The partition.
+        /// The partition that the event refers to.
         place: Place,
-        /// The offsets.
+        /// The corrupt offsets.
         range: Range<u64>,
     },
-    /// Stored bytes were damaged without anybody being told: bit rot, a lost write, a misdirected write.
+    /// Stored bytes were silently corrupted by bit rot, a lost write or a misdirected write.
     Struck {
-        /// Whose.
+        /// The kind of file that was corrupted.
         target: Target,
-        /// The name of the fault; one that begins with `bit` or `lost` damaged the bytes of one write at most.
+        /// The name of the fault. A fault whose name begins with `bit` or `lost` corrupted at most one write.
         fault: &'static str,
     },
-    /// So was one replica of a partition, whose records the others have.
+    /// One replica of a partition was silently corrupted. The other replicas still have its records.
     ReplicaStruck {
-        /// Which partition.
+        /// The affected partition.
         place: Place,
     },
-    /// A call of the database on its files failed, and the database was told: an error, no space.
+    /// A file operation failed with an error that the database saw, such as an I/O error or a full disk.
     CallFailed {
-        /// Whose file.
+        /// The kind of file that the operation accessed.
         target: Target,
         /// The name of the fault.
         fault: &'static str,
     },
-    /// The wall clock of the database jumped, or does not run as time does.
+    /// The database's wall clock jumped or began to drift.
     ClockJumped {
-        /// By so many microseconds; 0 if it runs fast or slow from here on.
+        /// The size of the jump in microseconds, or 0 if the clock runs fast or slow from now on.
         by_us: i64,
     },
-    /// The object store was compared with the manifests of the disk, while no process ran.
+    /// The object store was compared with the manifests on disk while no process was running.
     StoreCompared {
-        /// What a manifest names and is not there as it was sent.
+        /// The objects that a manifest lists but that are missing or differ from the upload.
         missing: Vec<String>,
-        /// What no manifest names although it is old enough to be swept.
+        /// The objects that no manifest lists although they are old enough to be swept.
         orphans: Vec<Orphan>,
     },
-    /// What the disk of a server has of a partition was looked at, while no process ran.
+    /// The simulator read a partition from a server's disk while no process was running.
     Stored {
-        /// The partition.
+        /// The partition that the event refers to.
         place: Place,
-        /// What it has, without what compaction has changed, in order.
+        /// The stored batches in order, excluding batches that compaction has rewritten.
         batches: Vec<StoredBatch>,
     },
-    /// From here on nothing is broken on purpose: everything must come to serve again.
+    /// Fault injection has stopped. From now on, everything must recover and serve requests.
     FaultsStopped,
-    /// All replicas have everything, and no client appends any more.
+    /// All replicas have caught up, and no client appends any more.
     Settled,
     /// A whole partition was read.
     FinalRead(FinalRead),
-    /// Something that must work after faults have stopped was tried.
+    /// A liveness probe tried an operation that must succeed after fault injection has stopped.
     Probed {
-        /// What.
+        /// A description of the operation.
         what: String,
-        /// What went wrong.
+        /// The result, with an error message if the operation failed.
         result: Result<(), String>,
     },
     /// A task panicked.
@@ -482,14 +481,14 @@ pub enum Kind {
     },
 }
 
-/// Something that happened, and when.
+/// A timestamped entry in a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Nanoseconds of virtual time.
+    /// The virtual time in nanoseconds.
     pub at: u64,
-    /// Who saw it.
+    /// The participant that observed the event.
     pub who: Who,
-    /// What.
+    /// The type and details of the event.
     pub kind: Kind,
 }
 
@@ -502,7 +501,7 @@ pub struct History {
 }
 
 impl History {
-    /// A history without events.
+    /// Creates an empty history.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -511,32 +510,32 @@ impl History {
     /// Adds an event.
     ///
     /// # Panics
-    /// If it is earlier than the one before: time does not go back.
+    /// Panics if `at` is earlier than the time of the previous event.
     pub fn push(&mut self, at: u64, who: impl Into<Who>, kind: Kind) {
         let last = self.events.last().map_or(0, |event| event.at);
-        assert!(at >= last, "an event at {at} ns after one at {last} ns");
+        assert!(at >= last, "an event at {at} ns was recorded after an event at {last} ns");
         self.events.push(Event { at, who: who.into(), kind });
     }
 
-    /// The place where the next event will be.
+    /// Returns the position that the next event will have.
     #[must_use]
     pub fn mark(&self) -> Mark {
         Mark(self.events.len())
     }
 
-    /// The events, in order.
+    /// Returns the events in order.
     #[must_use]
     pub fn events(&self) -> &[Event] {
         &self.events
     }
 
-    /// A number for an append that no other has, for [`Kind::AppendBegun`].
+    /// Returns a new unique append number for [`Kind::AppendBegun`].
     pub fn next_append(&mut self) -> u64 {
         self.appends += 1;
         self.appends
     }
 
-    /// A number for a question that no other has, for [`Kind::CatalogAsked`] and [`Kind::CounterAsked`].
+    /// Returns a new unique request number for [`Kind::CatalogAsked`] and [`Kind::CounterAsked`].
     pub fn next_request(&mut self) -> u64 {
         self.requests += 1;
         self.requests

@@ -1,4 +1,4 @@
-//! Running one world or many.
+//! Runs a single simulation, or a search over many seeds.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use pyralog_sim::shrink::shrink;
 use crate::args::Args;
 use crate::report;
 
-/// Runs one world. Says whether nothing is wrong.
+/// Runs the simulation for one seed. Returns whether it had no violations.
 pub(crate) fn one(args: &Args, seed: u64) -> Result<bool, String> {
     let scenario = args.scenario(seed)?;
     println!("{scenario}");
@@ -39,7 +39,7 @@ pub(crate) fn one(args: &Args, seed: u64) -> Result<bool, String> {
     Ok(outcome.violations.is_empty())
 }
 
-/// Makes a failing scenario smaller and prints how to run it again.
+/// Shrinks a failing scenario and prints the command that reproduces it.
 fn narrow(scenario: &Scenario, outcome: &Outcome) {
     let oracle = outcome.violations.first().map(|violation| violation.oracle);
     let fails = |candidate: &Scenario| {
@@ -47,11 +47,11 @@ fn narrow(scenario: &Scenario, outcome: &Outcome) {
         outcome.violations.iter().any(|violation| Some(violation.oracle) == oracle)
     };
     let least = shrink(scenario, fails);
-    println!("smallest that fails the same way: {least}");
+    println!("smallest scenario that fails the same oracle: {least}");
     println!("again: {}", repro::line(&least));
 }
 
-/// What all worlds of a hunt came to.
+/// The combined results of all runs of a seed search.
 #[derive(Default)]
 struct Sum {
     seeds: u64,
@@ -91,20 +91,20 @@ impl Sum {
     }
 }
 
-/// Says which world it was that panicked.
+/// A guard that prints the seed if its simulation panics.
 struct NamedIfItPanics(u64);
 
 impl Drop for NamedIfItPanics {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("seed {} brings its thread down", self.0);
+            println!("the simulation of seed {} panicked", self.0);
         }
     }
 }
 
-/// Runs many worlds. Says whether nothing is wrong with any.
+/// Runs the simulations for many seeds. Returns whether none of them had a violation.
 pub(crate) fn many(args: &Args) -> Result<bool, String> {
-    args.scenario(args.from)?; // Before any thread finds out that a flag is wrong.
+    args.scenario(args.from)?; // Report an invalid flag before any thread starts.
     let started = time::now();
     let next = AtomicU64::new(args.from);
     let enough = AtomicBool::new(false);
@@ -137,7 +137,7 @@ pub(crate) fn many(args: &Args) -> Result<bool, String> {
         for thread in threads {
             match thread.join() {
                 Ok(part) => sum.merge(part),
-                Err(_) => return Err("a world brought its thread down: see above".to_owned()),
+                Err(_) => return Err("a simulation thread panicked: see the output above".to_owned()),
             }
         }
         Ok(())
@@ -153,7 +153,7 @@ pub(crate) fn many(args: &Args) -> Result<bool, String> {
     Ok(sum.failed.is_empty())
 }
 
-#[expect(clippy::cast_precision_loss, reason = "rates for people")]
+#[expect(clippy::cast_precision_loss, reason = "the rates are only displayed")]
 fn print_sum(sum: &Sum, took: Duration) {
     let seconds = took.as_secs_f64().max(0.001);
     println!(
@@ -169,8 +169,8 @@ fn print_sum(sum: &Sum, took: Duration) {
         println!("  {name:<28} {count:>9}");
     }
     if sum.failed.is_empty() {
-        println!("nothing is wrong");
+        println!("no violations found");
     } else {
-        println!("{} seeds fail", sum.failed.len());
+        println!("{} seeds failed", sum.failed.len());
     }
 }

@@ -1,15 +1,18 @@
-//! Pyralog in a simulated world: clients that work, faults that strike, oracles that judge.
+//! Deterministic simulation of Pyralog: client workloads, fault injection, and oracles that check the results.
 //!
-//! - [`client`]: the shipped client in these worlds, and the journal of what it asks and is answered.
-//! - [`history`]: what was asked, answered and broken, as plain data.
+//! - [`client`]: the production client inside the simulation, and the journal of its requests and responses.
+//! - [`history`]: the requests, responses and injected faults of a run, as plain data.
 //! - [`protocols`]: Kafka and Redis clients on a cluster, with their own history and oracles.
-//! - [`record`]: values that say which record they are.
-//! - [`oracle`]: the properties that every history must have.
-//! - [`scenario`]: what a seed means; [`shrink`] makes one smaller, [`repro`] says how to run it again.
-//! - [`server`], [`files`], [`marks`]: the server under test, what its files owe us, and what others do to them.
-//! - [`store`]: the object store of the world; `stored`: what the disk of a node has of its partitions.
-//! - `replicas`: replicas of one partition under a scripted leader; `groups`: members of one Raft group.
-//! - [`nemesis`]: strikes; [`workload`]: what clients do; [`run`]: one world from beginning to judgement.
+//! - [`record`]: record values that encode their own identity.
+//! - [`oracle`]: the properties that every history must satisfy.
+//! - [`scenario`]: the configuration derived from a seed. [`shrink`] minimizes a failing scenario, and [`repro`]
+//!   returns the command that reproduces it.
+//! - [`server`], [`files`], [`marks`]: the server under test, the guarantees of its files, and external changes to
+//!   them.
+//! - [`store`]: the simulated object store. `stored` reads partitions directly from a node's disk.
+//! - `replicas`: the replicas of one partition with scripted elections. `groups`: the members of one Raft group.
+//! - [`nemesis`]: fault injection. [`workload`]: client behavior. [`run`]: one simulation, from setup to the final
+//!   checks.
 #![forbid(unsafe_code)]
 
 pub mod client;

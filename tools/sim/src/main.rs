@@ -1,4 +1,4 @@
-//! `pyralog-sim`: runs simulated worlds, shrinks what fails, shows what happened.
+//! `pyralog-sim`: runs simulations, shrinks failing scenarios and prints what happened.
 #![forbid(unsafe_code)]
 
 mod args;

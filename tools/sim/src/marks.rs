@@ -1,5 +1,5 @@
-//! The files of the sequencers as somebody outside handles them while the server does not run: bad luck that brings an old
-//! file back, and an operator who answers for what was lost.
+//! External changes to the sequencer files while the server is down: a fault that restores an old file, and an
+//! operator who repairs the loss.
 
 use std::path::{Path, PathBuf};
 
@@ -8,88 +8,88 @@ use pyralog_runtime::rng::Rng;
 
 use crate::scenario::below;
 
-/// Where ids have got to.
+/// The directory of the high-water marks of Scarab ids.
 const MARKS: &str = "/data/scarab";
-/// Where counters have got to.
+/// The directory of the counters.
 const COUNTERS: &str = "/data/obelisk";
-/// Where a sidecar has the power of two that its stride is.
+/// The byte offset in a sidecar file of the stride's base-2 logarithm.
 const STRIDE_AT: usize = 14;
-/// Where it has the value that it attests.
+/// The byte offset in a sidecar file of the lower bound that the sidecar attests.
 const BOUND_AT: usize = 40;
 
-/// What is in the directory of an obelisk.
+/// The contents of an obelisk's directory.
 #[derive(Debug)]
 struct Found {
     directory: PathBuf,
     stride: u64,
-    /// What its sidecar attests.
+    /// The lower bound that the sidecar attests for the obelisk's value.
     bound: u64,
     files: Vec<(PathBuf, u64)>,
 }
 
 impl Found {
-    /// What its files say.
+    /// Returns the value that the obelisk's files encode.
     fn value(&self) -> u64 {
         let of_file = |(path, len): &(PathBuf, u64)| number(path).saturating_mul(self.stride) + len;
         self.files.iter().map(of_file).max().unwrap_or(0)
     }
 }
 
-/// An old file: what may be brought back.
+/// An obelisk whose files can be rolled back to an older state.
 #[derive(Debug)]
 pub struct Old(Found);
 
 impl Old {
-    /// One that certainly must be noticed, if there is any.
+    /// Chooses an obelisk whose rollback the server must detect, if one exists.
     pub fn choose(rng: &mut Rng) -> Option<Self> {
         let found = [MARKS, COUNTERS].map(obelisks).into_iter().flatten();
-        // A sidecar that says more than its file is damaged already.
+        // An obelisk whose sidecar attests more than its files encode is already corrupt.
         let is_sound = |found: &Found| (1..=found.value()).contains(&found.bound);
         let mut noted: Vec<_> = found.filter(is_sound).collect();
         (!noted.is_empty()).then(|| Self(noted.swap_remove(below(rng, noted.len()))))
     }
 
-    /// A file of it.
+    /// Returns the obelisk's directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0.directory
     }
 
-    /// Brings back a file from before what its sidecar attests, or none at all.
+    /// Replaces the obelisk's files with one that encodes less than the sidecar attests, or with no file at all.
     pub fn bring_back(&self, rng: &mut Rng) {
         let Found { directory, stride, bound, files } = &self.0;
         for (path, _) in files {
-            blocking::remove_file(path).ok(); // Err: the disk fails, and something stays that is as good.
+            blocking::remove_file(path).ok(); // On a disk error the file remains, which is acceptable.
         }
         if rng.below(3) > 0 {
             let value = rng.below(*bound);
             let path = directory.join(format!("{:08x}.obelisk", value / stride));
             if let Ok(mut old) = SparseFile::create_new(&path) {
-                old.extend(value % stride).ok(); // Err: then it is empty, which is older still.
+                old.extend(value % stride).ok(); // On error the file stays empty, which is an even older state.
             }
         }
-        blocking::sync_dir(directory).ok(); // Err: then a loss of power may undo it.
+        blocking::sync_dir(directory).ok(); // On error, a power failure may undo the rollback.
     }
 }
 
-/// The highest of the marks of ids, in milliseconds since their epoch.
+/// Returns the highest id high-water mark, in milliseconds since the Scarab epoch.
 #[must_use]
 pub fn highest() -> u64 {
     obelisks(MARKS).iter().map(Found::value).max().unwrap_or(0)
 }
 
-/// Removes all marks: whoever does it has to say where ids go on.
+/// Removes all id high-water marks. The caller must configure the time at which ids resume.
 pub fn remove() {
     for found in obelisks(MARKS) {
         let sidecar = found.directory.join("sidecar");
         for path in found.files.iter().map(|(path, _)| path).chain([&sidecar]) {
-            blocking::remove_file(path).ok(); // Err: it is not there.
+            blocking::remove_file(path).ok(); // An error means that the file does not exist.
         }
-        blocking::sync_dir(&found.directory).ok(); // Err: then a loss of power may undo it.
+        blocking::sync_dir(&found.directory).ok(); // On error, a power failure may undo the removal.
     }
 }
 
-/// All obelisks below a folder.
+/// Reads all obelisks in the directory `folder`.
 fn obelisks(folder: &str) -> Vec<Found> {
     let entries = blocking::list_dir(Path::new(folder)).unwrap_or_default();
     let directories = entries.into_iter().filter(|entry| entry.is_dir);
@@ -111,7 +111,7 @@ fn look(directory: PathBuf) -> Found {
     }
 }
 
-/// The number in the name of a file.
+/// Parses the hexadecimal number in a file's name. Returns 0 if the name is not a number.
 fn number(path: &Path) -> u64 {
     let name = path.file_stem().and_then(|stem| stem.to_str());
     name.and_then(|name| u64::from_str_radix(name, 16).ok()).unwrap_or(0)

@@ -1,4 +1,4 @@
-//! Messages between nodes in worlds without servers: what is sent runs on the core of the other node, unless it gets lost.
+//! A lossy message transport for simulations without servers. A message is a closure that runs on the receiver's core.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -10,45 +10,46 @@ use pyralog_runtime::channel::{Receiver, Sender, bounded, oneshot};
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::{spawn, time};
 
-/// Something to do on the core of a node with its process `P`: at once what the call itself does, then what it returns.
+/// A closure to run on a node's core with its process state `P`. The closure runs immediately, and the future that it
+/// returns is then spawned.
 pub(crate) type Job<P> = Box<dyn FnOnce(&Rc<P>) -> Pin<Box<dyn Future<Output = ()>>>>;
 
-/// After this time the loss of a message is noticed at the latest, as that of a connection is.
+/// The maximum time in milliseconds until a sender notices a lost message, as it would notice a broken connection.
 const LOSS_NOTICED: u64 = 100;
 
-/// See the module. `P` is what the process of a node has.
+/// The lossy transport between nodes. `P` is the state of a node's process.
 pub(crate) struct Mesh<P> {
     rng: RefCell<Rng>,
-    /// Where to send what a process is to do, while it runs.
+    /// The job queue of each node's running process.
     jobs: Vec<RefCell<Option<Sender<Job<P>>>>>,
-    /// One of so many messages gets lost.
+    /// On average, one in `loss` messages is lost.
     loss: u64,
     is_calm: Cell<bool>,
 }
 
 impl<P: 'static> Mesh<P> {
-    /// Of so many nodes, of whose messages one in `loss` gets lost.
+    /// Creates a mesh of `nodes` nodes that loses one in `loss` messages.
     pub(crate) fn new(nodes: usize, rng: Rng, loss: u64) -> Self {
         let jobs = (0..nodes).map(|_| RefCell::default()).collect();
         Self { rng: RefCell::new(rng), jobs, loss, is_calm: Cell::new(false) }
     }
 
-    /// A number below `bound`.
+    /// Returns a random number below `bound`.
     pub(crate) fn below(&self, bound: u64) -> u64 {
         self.rng.borrow_mut().below(bound)
     }
 
-    /// Whether nothing is broken any more.
+    /// Returns whether fault injection has stopped.
     pub(crate) fn is_calm(&self) -> bool {
         self.is_calm.get()
     }
 
-    /// From now on no message gets lost.
+    /// Stops losing messages.
     pub(crate) fn calm_down(&self) {
         self.is_calm.set(true);
     }
 
-    /// The jobs of a process that begins now; [`serve`] does them.
+    /// Creates the job queue for a newly started process. [`serve`] executes the jobs.
     pub(crate) fn connect(&self, at: usize) -> Receiver<Job<P>> {
         let (sender, receiver) = bounded(1024);
         self.jobs[at].replace(Some(sender));
@@ -59,7 +60,7 @@ impl<P: 'static> Mesh<P> {
         !self.is_calm() && self.below(self.loss) == 0
     }
 
-    /// Has the process of a node do something. `None` if it did not, or if that is not known.
+    /// Runs `call` in the process of node `at`. Returns `None` if the call did not run or its outcome is unknown.
     pub(crate) async fn ask<T, F>(
         &self,
         at: usize,
@@ -73,7 +74,7 @@ impl<P: 'static> Mesh<P> {
         let job: Job<P> = Box::new(|process| {
             let answer = call(process);
             Box::pin(async move {
-                // Err: the answer is awaited no more.
+                // An error means that the caller has stopped waiting for the response.
                 sender.send(answer.await).ok();
             })
         });
@@ -90,9 +91,9 @@ impl<P: 'static> Mesh<P> {
     }
 }
 
-/// Does what a process is told, for as long as it lives.
+/// Executes the jobs that are sent to a process, until the process exits.
 pub(crate) async fn serve<P: 'static>(process: Rc<P>, mut jobs: Receiver<Job<P>>) {
     while let Some(job) = jobs.recv().await {
-        spawn(job(&process)).detach(); // ends with the process
+        spawn(job(&process)).detach(); // The task ends with the process.
     }
 }

@@ -1,5 +1,5 @@
-//! The nemesis: strikes the world with the faults that a scenario allows, and stops on request. Of several servers it strikes
-//! one at a time, so that others live while one is dead or cut off.
+//! The nemesis injects the faults that a scenario allows until it is stopped. With several servers it targets one at a
+//! time, so the others keep running while one is down or partitioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -22,30 +22,30 @@ use crate::store::StoreFaults;
 use crate::stored;
 
 const MS: u64 = 1_000_000;
-/// How long a server stands still at most.
+/// The maximum time for which a server is paused.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// The fault injector of a run.
 pub struct Nemesis {
     sim: Rc<Simulation>,
     rng: Rng,
     scenario: Scenario,
     servers: Vec<NodeId>,
     clients: Vec<NodeId>,
-    /// When a server is started again after its end.
+    /// The time at which each stopped server is restarted.
     boot_at: BTreeMap<NodeId, Duration>,
-    /// What was cut, and until when.
+    /// The network links that are down, each with the time at which it is restored.
     cuts: Vec<(NodeId, NodeId, Duration)>,
     full_until: BTreeMap<NodeId, Duration>,
     limited_until: BTreeMap<NodeId, Duration>,
-    /// A node of the cluster was lost for good.
+    /// Whether a node of the cluster has been lost permanently.
     has_lost: bool,
-    /// The node of a cluster whose files rot: what the others have is whole.
+    /// The only node of a cluster whose files suffer bit rot. The other nodes keep intact copies.
     rotten: Option<usize>,
 }
 
 impl Nemesis {
-    /// One that has done nothing yet.
+    /// Creates a nemesis that has not injected any fault yet.
     #[must_use]
     pub fn new(
         sim: &Rc<Simulation>,
@@ -69,7 +69,7 @@ impl Nemesis {
         }
     }
 
-    /// Sets what fails at random from now on.
+    /// Enables the faults that occur on their own at a random rate.
     pub fn begin(&mut self, servers: &[Server]) {
         let rate = |fault: Fault, rate: u32| if self.scenario.has(fault) { rate } else { 0 };
         let disk = DiskFaults {
@@ -111,14 +111,14 @@ impl Nemesis {
         }
     }
 
-    /// How long the world may go on before the nemesis is asked again.
+    /// Returns how long the simulation runs until the nemesis acts again.
     pub fn pause(&mut self) -> Duration {
-        // Mostly moments, sometimes long enough for everything to calm down.
+        // Most intervals are short, but some are long enough for the system to recover fully.
         let most = if self.rng.below(6) == 0 { 1_000_000 } else { 100_000 };
         Duration::from_micros(1 + self.rng.below(most))
     }
 
-    /// Does what is due, and perhaps something new.
+    /// Ends expired faults, restarts servers that are due, and may inject a new fault.
     pub fn act(&mut self, servers: &mut [Server]) {
         let now = self.sim.now();
         self.end_what_is_over(now);
@@ -137,7 +137,7 @@ impl Nemesis {
         let server = if servers.len() > 1 { self.index(servers.len()) } else { 0 };
         let server = self.rotten.filter(|_| fault == Fault::BitRot).unwrap_or(server);
         self.strike(now, fault, &mut servers[server]);
-        // The nodes of a cluster may be in one building.
+        // Simulate a correlated failure: the nodes of a cluster may be in the same building.
         let is_wide = matches!(fault, Fault::Kill | Fault::PowerLoss);
         if is_wide && self.scenario.world == World::Cluster && self.rng.below(4) == 0 {
             for other in servers {
@@ -169,7 +169,7 @@ impl Nemesis {
         let pause = || now + Duration::from_millis(rng.below(150));
         if now >= *self.boot_at.entry(server.id()).or_insert_with(pause) {
             self.boot_at.remove(&server.id());
-            // What rots while nothing runs is found by recovery first.
+            // Corrupt a file while the server is down, so that recovery encounters the corruption first.
             let may_rot = self.rotten.is_none_or(|rotten| self.servers[rotten] == server.id());
             if self.scenario.has(Fault::BitRot) && may_rot && self.rng.below(3) == 0 {
                 self.rot(server);
@@ -182,14 +182,14 @@ impl Nemesis {
         }
     }
 
-    /// The number of cores of the next life.
+    /// Returns the number of cores for the next start of a server.
     fn shards(&mut self) -> usize {
         if self.scenario.has(Fault::OtherShards) { 1 + self.index(4) } else { self.scenario.shards }
     }
 
     fn strike(&mut self, now: Duration, fault: Fault, server: &mut Server) {
         if server.lost().is_some() {
-            return; // Nothing is there.
+            return; // The node was lost and has no replacement yet.
         }
         match fault {
             Fault::Kill => server.kill(),
@@ -200,7 +200,8 @@ impl Nemesis {
             Fault::PowerLossAfterMessage => server.die_after_messages(self.rng.below(60)),
             Fault::Restart | Fault::OtherShards => server.stop(),
             Fault::Wipe => {
-                // A cluster makes up for one that is lost, which takes some time. At first the others may not know each other.
+                // A cluster can replace one lost node, which takes time. Early in a run, the other nodes may not have
+                // discovered each other yet.
                 let is_node = self.scenario.world == World::Cluster;
                 let is_young = now < Duration::from_secs(1);
                 if self.rng.below(3) == 0 && !(is_node && (self.has_lost || is_young)) {
@@ -239,7 +240,7 @@ impl Nemesis {
             }
             Fault::NetCut => self.cut(now, server.id()),
             Fault::NoSpace => {
-                // Blocks are reserved ahead: with little room it is found soon that there is none.
+                // The server preallocates blocks, so the free space must be small for it to run out soon.
                 let room = self.rng.below(2) * self.rng.below(2 << 20);
                 let used = self.sim.used_space(server.id());
                 self.sim.set_disk_capacity(server.id(), Some(used + room));
@@ -247,7 +248,7 @@ impl Nemesis {
                 self.full_until.insert(server.id(), until);
             }
             Fault::FileTooLarge => {
-                // A low one stands in the way of writes into reserved blocks, a high one of making files.
+                // A low limit makes writes to preallocated blocks fail. A high limit makes file creation fail.
                 let most = if self.rng.below(2) == 0 { 16 } else { 400 };
                 let limit = 4096 * (1 + self.rng.below(most));
                 self.sim.set_file_size_limit(server.id(), Some(limit));
@@ -257,21 +258,21 @@ impl Nemesis {
             Fault::BitRot if self.rotten.is_some() || self.rng.below(3) == 0 => self.rot(server),
             Fault::BitRot => {}
             Fault::Misdirected => self.misplace(server),
-            _ => unreachable!("{fault} strikes by itself"),
+            _ => unreachable!("{fault} occurs on its own and is not injected by the nemesis"),
         }
     }
 
-    /// The end of a server while it does something that takes several calls of the disk.
+    /// Schedules a crash during an operation that consists of several disk calls.
     fn strike_step(&mut self, server: &mut Server) {
         let end = if self.rng.below(2) == 0 { End::Power } else { End::Process };
         let step = self.step();
         if self.rng.below(4) == 0 {
-            server.live_on(); // It may wait for what never happens.
+            server.live_on(); // The pending crash may be waiting for a step that never occurs.
         }
         server.die_in(step, self.rng.below(8), end);
     }
 
-    /// What sets a clock wrong, by itself or because it is that of another machine.
+    /// Injects a clock fault: the wall clock jumps, or the server moves to a host with a different clock.
     fn strike_clock(&mut self, fault: Fault, server: &mut Server) {
         match fault {
             Fault::ClockJump => {
@@ -279,7 +280,7 @@ impl Nemesis {
                 let node = at.checked_sub(1).map_or(server.id(), |client| self.clients[client]);
                 let by_ms = i64::try_from(self.rng.below(20_000)).unwrap_or(0) - 10_000;
                 self.sim.jump_clock(node, by_ms * 1_000);
-                // Clients may say of their records what they like.
+                // Only server clock jumps are recorded, because clients may give their records any timestamp.
                 if node == server.id() {
                     server.clock_jumped(by_ms * 1_000);
                 }
@@ -304,11 +305,12 @@ impl Nemesis {
                     server.leap(by_us);
                 }
             }
-            _ => unreachable!("{fault} leaves clocks alone"),
+            _ => unreachable!("{fault} is not a clock fault"),
         }
     }
 
-    /// Microseconds: about an hour in either direction, on both sides of what is taken for an hour, or up to two.
+    /// Returns a random clock jump in microseconds, in either direction: within 10 s of the one-hour threshold, between
+    /// 3 s and about a minute, or up to two hours.
     fn leap(&mut self) -> i64 {
         let ms = match self.rng.below(3) {
             0 => 3_600_000 + self.rng.below(20_000) - 10_000,
@@ -318,19 +320,20 @@ impl Nemesis {
         self.either_way(ms)
     }
 
-    /// Microseconds: some weeks in either direction.
+    /// Returns a random clock jump of up to 45 days in either direction, in microseconds.
     fn days(&mut self) -> i64 {
         let ms = self.rng.below(45 * 86_400_000);
         self.either_way(ms)
     }
 
     fn either_way(&mut self, ms: u64) -> i64 {
-        let us = i64::try_from(ms * 1_000).expect("some weeks");
+        let us = i64::try_from(ms * 1_000).expect("a jump of a few weeks fits in an i64");
         if self.rng.below(2) == 0 { us } else { -us }
     }
 
-    /// Bits of some file rot. Of a node of a cluster it is one of its replicas, and nothing that a torn write might have left behind:
-    /// that is lost if the only other replica that has it is away (docs/internals/replication.md).
+    /// Injects bit rot into a random file. On a cluster node it corrupts only partition files, and spares the newest
+    /// segments. Corruption there looks like a torn write, and the records are lost if the only other replica that has
+    /// them is unavailable (docs/internals/replication.md).
     fn rot(&self, server: &mut Server) {
         server.look_at_manifests();
         let newest = self.rotten.map(|_| self.sim.on_node(server.id(), stored::newest_segments));
@@ -346,7 +349,7 @@ impl Nemesis {
         }
     }
 
-    /// A sound batch lies exactly where another belongs. Writes that go astray hardly ever meet such a place.
+    /// Copies a valid batch exactly over another one. Random misdirected writes almost never align like this.
     fn misplace(&mut self, server: &Server) {
         let may = |path: &Path| class(path).name == "segment";
         let mut choose = |bytes: &[u8]| misplaced(bytes, &mut self.rng);
@@ -356,7 +359,7 @@ impl Nemesis {
         }
     }
 
-    /// Stops carrying one direction or both between a server and others, once or over and over.
+    /// Partitions the network between a server and other nodes for a random time, in one direction or both.
     fn cut(&mut self, now: Duration, server: NodeId) {
         let (inside, outside) = self.sides(server);
         let until = now + self.a_while(4_000);
@@ -374,8 +377,8 @@ impl Nemesis {
         }
     }
 
-    /// Between whom the network is cut: a server and a client or another server; in a cluster also a node and all others, or two
-    /// parts of it.
+    /// Chooses the two sides of a network partition: a server and one client or other server. In a cluster, the sides
+    /// may also be one node and all others, or two random subsets of the nodes.
     fn sides(&mut self, server: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
         let shape = if self.scenario.world == World::Cluster { self.rng.below(4) } else { 0 };
         let (servers, rng) = (self.servers.clone(), &mut self.rng);
@@ -405,20 +408,20 @@ impl Nemesis {
         below(&mut self.rng, count)
     }
 
-    /// Up to `most` milliseconds, mostly much less.
+    /// Returns a random duration of up to `most` milliseconds, usually much shorter.
     fn a_while(&mut self, most: u64) -> Duration {
         let bound = if self.rng.below(3) == 0 { most } else { most / 20 + 1 };
         Duration::from_millis(1 + self.rng.below(bound))
     }
 
-    /// Takes everything back that goes on: from here on nothing is broken on purpose.
+    /// Ends all active faults and stops fault injection.
     pub fn stop(&mut self, servers: &mut [Server]) {
         for server in servers {
-            // What a start in order does not look at is met by readers.
+            // A start after a clean shutdown does not scan these batches, so readers encounter the corruption.
             if self.scenario.has(Fault::Misdirected) {
                 (0..3).for_each(|_| self.misplace(server));
             }
-            // Mostly somebody looks after the clock; a server has to live with one that stays wrong as well.
+            // Usually an operator corrects the clock, but a server must also cope with a clock that stays wrong.
             if self.rng.below(3) > 0 {
                 server.set_clock_right();
             }
@@ -428,7 +431,7 @@ impl Nemesis {
             if let Some(store) = server.store() {
                 store.heal();
             }
-            // A death that was ordered and has not come yet.
+            // Cancel any scheduled crash that has not happened yet.
             server.live_on();
             self.sim.crash_after_calls(server.id(), u64::MAX, Crash::Process);
             self.sim.crash_after_messages(server.id(), u64::MAX, Crash::Process);
@@ -440,8 +443,8 @@ impl Nemesis {
     }
 }
 
-/// The pages of a segment that hold some batch, and the page over which they have to lie for it to begin where another does:
-/// as often as not the first of the segment, with which most readers begin.
+/// Chooses the pages of a random batch, and the page to copy them to so that the batch starts exactly where another one
+/// does. Half of the time the target is the segment's first batch, where most readers start.
 fn misplaced(segment: &[u8], rng: &mut Rng) -> Option<Misplaced> {
     let header = |at: usize| {
         let header = BatchHeader::parse(&segment[at..]).ok()?;
@@ -458,7 +461,8 @@ fn misplaced(segment: &[u8], rng: &mut Rng) -> Option<Misplaced> {
     Some(Misplaced { pages: page(from)..page(from + len - 1) + 1, over: page(to) })
 }
 
-/// Whether a fault is a deed. The others were set at the beginning and strike by themselves.
+/// Returns whether the nemesis injects `fault` actively. The other faults are enabled at the start and occur on their
+/// own.
 fn is_a_strike(fault: Fault) -> bool {
     !matches!(
         fault,

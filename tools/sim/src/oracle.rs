@@ -1,11 +1,11 @@
-//! The properties that every history must have, whatever was broken while it was made.
+//! The properties that every history must satisfy, regardless of the injected faults.
 //!
-//! Each property is a file of its own, apart from the code that it judges, and says why it must hold. An oracle reads a
-//! history and nothing else, so it is tested with histories that are written by hand: clean ones that it passes, and for
-//! every kind of violation one that it must not. What the oracles share, and why they never complain about what may
-//! happen, is in `evidence`; what those about ids and those about counters share is in `ids` and `counters`.
+//! Each property has its own file, separate from the code that it checks, which explains why the property must hold. An
+//! oracle reads only a history, so it is tested with handwritten histories: valid ones that it must accept, and one
+//! that it must reject for each kind of violation. `evidence` holds the analysis that all oracles share, and explains
+//! why they report no false positives. `ids` and `counters` hold the shared analysis of ids and counters.
 //!
-//! A new property is a file with a function from the evidence to violations and a line in [`ALL`].
+//! To add a property, write a file with a function from the evidence to violations, and list the function in [`ALL`].
 
 use std::fmt;
 
@@ -46,23 +46,23 @@ mod story;
 mod unique_ids;
 mod unique_numbers;
 
-/// Something that must not be.
+/// A violation of a property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The oracle that says so.
+    /// The name of the oracle that found the violation.
     pub oracle: &'static str,
-    /// The server in whose history it shows, counted from zero.
+    /// The zero-based index of the server whose history contains the violation.
     pub server: usize,
-    /// When it showed, in nanoseconds of virtual time.
+    /// The virtual time in nanoseconds at which the violation became visible.
     pub at: u64,
-    /// What is wrong, in one sentence.
+    /// A one-sentence description of the violation.
     pub what: String,
-    /// The events concerned, as indices of [`History::events`], in order.
+    /// The relevant events, as ascending indices into [`History::events`].
     pub events: Vec<usize>,
 }
 
 impl Violation {
-    /// One that a world notices by itself, at this moment.
+    /// Creates a violation that the simulation detects while it runs, stamped with the current virtual time.
     pub(crate) fn now(oracle: &'static str, what: String) -> Self {
         note(format!("WRONG: {what}"));
         let at = elapsed().map_or(0, |now| u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
@@ -82,7 +82,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What each property has against the evidence, the gravest first.
+/// All oracles, ordered by the severity of their violations, most severe first.
 const ALL: &[fn(&Evidence<'_>) -> Vec<Violation>] = &[
     panics::judge,
     content::judge,
@@ -112,10 +112,10 @@ const ALL: &[fn(&Evidence<'_>) -> Vec<Violation>] = &[
     progress::judge,
 ];
 
-/// What a history has against all properties, oracle by oracle. What is wrong with the history itself comes first, by
-/// the name of `history`: then it was not recorded as its rules say, and nothing else can be relied upon.
+/// Checks a history against all properties and returns the violations, grouped by oracle. Violations of the recording
+/// rules come first, under the oracle name `history`. If any exist, the other results are unreliable.
 ///
-/// Takes time in proportion to the events and the records in them, but for a logarithm.
+/// The running time is O(n log n) in the number of events and records.
 #[must_use]
 pub fn judge(history: &History) -> Vec<Violation> {
     let evidence = Evidence::of(history);
@@ -133,7 +133,7 @@ pub fn judge_nodes(history: &History) -> Vec<Violation> {
         .collect()
 }
 
-/// A violation that shows at the last of `events`.
+/// Creates a violation with the timestamp of the last of `events`.
 fn violation(
     oracle: &'static str,
     evidence: &Evidence<'_>,

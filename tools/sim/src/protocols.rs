@@ -1,8 +1,9 @@
 //! Kafka and Redis clients on a simulated cluster.
 //!
-//! The clients speak to the nodes' real listeners. Kafka messages are encoded by the crate `kafka-protocol`, not by our own codec.
-//! Each client reacts to errors as Java's client or librdkafka does, because an error code is only right if real clients do the right
-//! thing with it. They record what they observe in a [`ProtocolHistory`], which the [`oracle`]s check after the run.
+//! The clients connect to the nodes' real listeners. Kafka messages are encoded by the crate `kafka-protocol`, not by
+//! Pyralog's own codec. Each client reacts to errors as the Java client or librdkafka does, because an error code is
+//! correct only if real clients handle it properly. The clients record their observations in a
+//! [`ProtocolHistory`], which the [`oracle`]s check after the run.
 
 mod accounts;
 mod history;
@@ -40,12 +41,12 @@ const REDIS_PORT: u16 = 6379;
 /// The session timeout of group members: the shortest that Kafka allows by default, so that some sessions expire in a run.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The pause before a retry, as Kafka's `retry.backoff.ms`.
+/// The backoff before a retry, like Kafka's `retry.backoff.ms`.
 const BACKOFF: Duration = Duration::from_millis(100);
 /// The longest time that a connection attempt may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An activity of the clients.
+/// A workload that the Kafka and Redis clients run.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, ValueEnum)]
 pub enum Workload {
     /// Idempotent Kafka producers with several requests in flight.
@@ -63,7 +64,7 @@ pub enum Workload {
 /// The part of a scenario that concerns Kafka and Redis.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ProtocolPlan {
-    /// The activities of the clients.
+    /// The workloads that the clients run.
     pub workloads: BTreeSet<Workload>,
     /// Whether each core is a Kafka broker and a Redis Cluster node of its own.
     pub has_core_ports: bool,
@@ -111,7 +112,7 @@ impl Clients {
         Rc::new(Self { plan, shared: Rc::clone(shared), history, last_value, has_administrator })
     }
 
-    /// Creates the first account, if the run has accounts. That must be done on a server's own machine.
+    /// Creates the first account, if the run has accounts. This must run on a server's own host.
     pub(crate) async fn create_administrator(self: Rc<Self>) {
         if self.runs(Workload::Accounts) {
             accounts::create_root(&self).await;
@@ -124,7 +125,7 @@ impl Clients {
         self.has_administrator.get()
     }
 
-    /// Creates the topics, the space and the other accounts. Resolves when every node enforces the accounts.
+    /// Creates the topics, the key-value space and the other accounts. Resolves when every node enforces the accounts.
     pub(crate) async fn prepare(self: Rc<Self>, admin: SimClient) {
         for log in 0..self.shared.logs.len() {
             crate::workload::create_log(&self.shared, &admin, log).await;
@@ -137,7 +138,7 @@ impl Clients {
         }
     }
 
-    /// Boots a node that runs the workloads until they are to finish, or one that reads the final state.
+    /// Boots a client node that either runs the workloads until the run finishes, or reads the final state.
     pub(crate) fn boot(self: &Rc<Self>, sim: &Simulation, node: NodeId, task: Task) {
         sim.boot(node, &MachineConfig::default(), |_core| {
             let clients = Rc::clone(self);

@@ -1,15 +1,15 @@
-//! The values of records: each says which record it is, so that what comes back can be judged.
+//! Self-verifying record values. Each value encodes its record's identity, so that readers can check what they receive.
 //!
 //! ```text
 //!   0        4          12
 //!   | client | sequence | body: at least 8 bytes, drawn from a generator |
 //! ```
 //!
-//! The generator of the body is seeded with the identity *and the length of the value*. So a value that lost its end, got
-//! bytes of another or had any bit changed is not the value of any record, but for one chance in 2^64.
+//! The body's generator is seeded with the identity *and the length of the value*. A value that was truncated, mixed
+//! with another or changed in any bit is therefore invalid, except with a probability of 2^-64.
 //!
-//! A record with a key has the key in that seed as well, so a value under another key is wrong. A tombstone has no value: the
-//! shortest value that it would have had is in a header.
+//! The seed of a keyed record also includes the key, so a value under another key is invalid. A tombstone has no value,
+//! so a header carries the shortest value that the record would have had.
 
 use std::fmt;
 
@@ -17,37 +17,37 @@ use fastrand::Rng;
 
 use crate::history::{Key, RecordId};
 
-/// Bytes of the identity.
+/// The size of the encoded identity in bytes.
 const ID_BYTES: usize = 12;
-/// Length of the shortest value: eight bytes of body tell a changed identity from a sound one.
+/// The minimum length of a value in bytes. Eight bytes of body suffice to detect a corrupted identity.
 pub const VALUE_BYTES_MIN: usize = ID_BYTES + 8;
-/// Length of the longest value that [`encode`] draws: several of them still fit one batch.
+/// The maximum length in bytes of a value that [`encode`] generates. Several such values still fit in one batch.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// The header of a tombstone that says which record it is.
+/// The name of the header that holds a tombstone's identity.
 pub const TOMBSTONE_HEADER: &str = "record";
-/// What the name of a key begins with.
+/// The prefix of every record key.
 const KEY_PREFIX: &str = "key-";
 
-/// What is wrong with a value.
+/// The reason why a record is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// It is shorter than any value that was ever written.
+    /// The value is shorter than any value that clients write.
     Short {
-        /// Its length.
+        /// The length in bytes.
         len: usize,
     },
-    /// It has no value, and no header that says which record it is.
+    /// The record has neither a value nor a header with its identity.
     Missing,
-    /// Its key is none that was ever written.
+    /// The key is not one that clients write.
     Key,
-    /// It is not what the record that it claims to be was written with.
+    /// The body does not match the identity that the value claims.
     Body {
-        /// The record that it claims to be.
+        /// The identity that the value claims.
         claims: RecordId,
-        /// Its length.
+        /// The length in bytes.
         len: usize,
-        /// The first byte that is another.
+        /// The index of the first byte that differs.
         at: usize,
     },
 }
@@ -55,11 +55,12 @@ pub enum Wrong {
 impl fmt::Display for Wrong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Short { len } => write!(f, "{len} bytes are no value that was ever written"),
+            Self::Short { len } => write!(f, "a value of {len} bytes, which is shorter than any written value"),
             Self::Missing => f.write_str("a record without a value"),
             Self::Key => f.write_str("a key that was never written"),
             Self::Body { claims, len, at } => {
-                write!(f, "{len} bytes that claim to be {claims}, wrong from byte {at} on")
+                write!(f, "a value of {len} bytes that claims to be {claims}, but is wrong from byte \
+                     {at} onward")
             }
         }
     }
@@ -67,22 +68,22 @@ impl fmt::Display for Wrong {
 
 impl std::error::Error for Wrong {}
 
-/// How long values are.
+/// The distribution of value lengths.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Lengths {
-    /// Mostly small, now and then some kilobytes, rarely [`VALUE_BYTES_MAX`].
+    /// Most values are small, some have a few kilobytes, and a few have up to [`VALUE_BYTES_MAX`] bytes.
     #[default]
     Mixed,
-    /// All of several kilobytes, so that even a short run fills some segments.
+    /// All values have several kilobytes, so that even a short run fills some segments.
     Large,
 }
 
-/// What the records of a log are like.
+/// The parameters for generating a log's records.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Recipe {
-    /// How long their values are.
+    /// The distribution of value lengths.
     pub lengths: Lengths,
-    /// How many keys there are; 0 if records have none.
+    /// The number of distinct keys, or 0 if records have no key.
     pub keys: u16,
 }
 
@@ -92,24 +93,25 @@ impl From<Lengths> for Recipe {
     }
 }
 
-/// A record that was made: key, value, and the header of a tombstone.
+/// A generated record: its key, and its value or tombstone header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Made {
-    /// What it is to compaction.
+    /// The record's compaction key, if it has one.
     pub key: Option<Key>,
     name: Option<String>,
     bytes: Vec<u8>,
 }
 
 impl Made {
-    /// A record of this recipe, drawn from `rng`. With keys, some are tombstones and a few have no key all the same.
+    /// Generates a random record from `recipe`. If the recipe has keys, some records are tombstones and a few still
+    /// have no key.
     #[must_use]
     pub fn draw(id: RecordId, recipe: Recipe, rng: &mut Rng) -> Self {
         let Recipe { lengths, keys } = recipe;
         if keys == 0 || rng.u32(0..16) == 0 {
             return Self { key: None, name: None, bytes: encode(id, lengths, rng) };
         }
-        // Some keys change all the time, others hardly ever.
+        // Skew the distribution so that some keys change often and others rarely.
         let number = rng.u16(0..keys).min(rng.u16(0..keys));
         let key = Key { number, is_tombstone: rng.u32(0..5) == 0 };
         let len = if key.is_tombstone { VALUE_BYTES_MIN } else { draw_len(lengths, rng) };
@@ -117,7 +119,7 @@ impl Made {
         Self { key: Some(key), name, bytes: encode_keyed(id, len, Some(key)) }
     }
 
-    /// Its key as bytes.
+    /// Returns the key as bytes.
     #[must_use]
     pub fn name(&self) -> Option<&[u8]> {
         self.name.as_deref().map(str::as_bytes)
@@ -127,23 +129,23 @@ impl Made {
         self.key.is_some_and(|key| key.is_tombstone)
     }
 
-    /// Its value; `None` of a tombstone.
+    /// Returns the value, or `None` for a tombstone.
     #[must_use]
     pub fn value(&self) -> Option<&[u8]> {
         (!self.is_tombstone()).then_some(&self.bytes)
     }
 
-    /// Its headers.
+    /// Returns the record's headers.
     #[must_use]
     pub fn headers(&self) -> Vec<(&'static str, Option<&[u8]>)> {
         if self.is_tombstone() { vec![(TOMBSTONE_HEADER, Some(&self.bytes))] } else { Vec::new() }
     }
 }
 
-/// The record that key, value and [the header](TOMBSTONE_HEADER) are those of.
+/// Verifies a record's key, value and [tombstone header](TOMBSTONE_HEADER), and returns the record's identity.
 ///
 /// # Errors
-/// If they are those of none.
+/// Fails if they do not form a valid record.
 pub fn read(
     key: Option<&[u8]>,
     value: Option<&[u8]>,
@@ -169,7 +171,7 @@ pub fn read(
     }
 }
 
-/// The value of a record, of a length that `rng` draws.
+/// Returns a value for the record `id`, with a random length.
 #[must_use]
 pub fn encode(id: RecordId, lengths: Lengths, rng: &mut Rng) -> Vec<u8> {
     encode_to(id, draw_len(lengths, rng))
@@ -184,7 +186,7 @@ fn draw_len(lengths: Lengths, rng: &mut Rng) -> usize {
     }
 }
 
-/// The value of a record, of `len` bytes or [`VALUE_BYTES_MIN`] if that is more.
+/// Returns a value of `len` bytes for the record `id`, but of at least [`VALUE_BYTES_MIN`] bytes.
 #[must_use]
 pub fn encode_to(id: RecordId, len: usize) -> Vec<u8> {
     encode_keyed(id, len, None)
@@ -199,10 +201,10 @@ fn encode_keyed(id: RecordId, len: usize, key: Option<Key>) -> Vec<u8> {
     value
 }
 
-/// The record that a value is the value of.
+/// Verifies a value and returns the identity of its record.
 ///
 /// # Errors
-/// If it is the value of none.
+/// Fails if the bytes are not a valid value of any record.
 pub fn decode(value: &[u8]) -> Result<RecordId, Wrong> {
     decode_keyed(value, None)
 }
@@ -218,7 +220,7 @@ fn decode_keyed(value: &[u8], key: Option<Key>) -> Result<RecordId, Wrong> {
         RecordId { client: u32::from_le_bytes(*client), sequence: u64::from_le_bytes(*sequence) };
     let mut expected = vec![0; body.len()];
     body_of(claims, len, key).fill(&mut expected);
-    // Whole first: byte by byte takes a quarter of a simulated run when nothing is optimised.
+    // Compare the whole slices first: in an unoptimized build, a bytewise comparison takes a quarter of a run's time.
     if body == expected {
         return Ok(claims);
     }
@@ -226,9 +228,9 @@ fn decode_keyed(value: &[u8], key: Option<Key>) -> Result<RecordId, Wrong> {
     Err(Wrong::Body { claims, len, at: ID_BYTES + same.count() })
 }
 
-/// The generator of the body of a value of `len` bytes.
+/// Returns the generator for the body of a value of `len` bytes.
 fn body_of(id: RecordId, len: usize, key: Option<Key>) -> Rng {
-    // The finaliser of splitmix64 over each part: neighbours in any of them have nothing in common.
+    // Apply the splitmix64 finalizer to each part, so that similar inputs produce unrelated seeds.
     let mut seed = u64::from(id.client);
     for part in [id.sequence, len as u64] {
         seed = mix(seed ^ part);

@@ -1,19 +1,20 @@
-//! Replicas of one partition, with the leader and the followers that ship, and a script in the place of consensus.
+//! Simulates the replicas of one partition, using the production leader and followers, with a script instead of
+//! consensus.
 //!
-//! The script elects a leader for each epoch as a quorum would, sometimes two, and has clients append and read. The leader ships its
-//! records and moves the commit point by itself. Leaders are cut off from other replicas but not from clients. Messages and
-//! answers get lost, come late or twice; replicas are killed, lose their power and fail to write at every point; some epochs
-//! have other replicas than the one before. The script elects anew whether the last leader lives or not, so there are often
-//! several that do not know of each other.
+//! The script elects a leader for each epoch as a quorum would, sometimes two, and makes clients append and read. The
+//! leader replicates its records and advances the commit point on its own. Leaders are partitioned from other replicas,
+//! but not from clients. Requests and responses are lost, delayed or duplicated. Replicas are killed, lose power and
+//! fail to write at any point. Some epochs change the set of replicas. The script holds elections even if the last
+//! leader is alive, so several leaders often run without being aware of each other.
 //!
-//! | must hold | because |
+//! | invariant | reason |
 //! |---|---|
-//! | what was final once is there for good, at its offset, byte for byte, on every replica | readers have seen it |
-//! | an acknowledged record is final | its producer was told |
-//! | a leader that serves shows all that was final under the ones before | a high watermark never goes back |
-//! | what a replica has cut never reads again there, unless a leader ships it once more | the same offsets are dealt again |
-//! | nothing is reported as damaged | a cut is not damage |
-//! | a replica takes nothing from a leader of an epoch that it has sealed | two leaders would deal the same offsets |
+//! | a committed record stays at its offset, unchanged, on every replica | readers have seen it |
+//! | an acknowledged record is committed | its producer relies on the acknowledgement |
+//! | a serving leader exposes all records that earlier leaders committed | the high watermark never decreases |
+//! | a truncated record never reappears on its replica, unless a leader sends it again | its offset is reused |
+//! | no corruption is reported | truncation is not corruption |
+//! | a replica accepts no records from an epoch that it has sealed | two leaders would assign the same offsets |
 
 mod model;
 mod network;
@@ -42,14 +43,14 @@ use crate::run::Outcome;
 use crate::scenario::{Fault, Scenario, below};
 use model::Model;
 
-/// Nodes that may have a replica.
+/// The number of nodes that may hold a replica.
 const REPLICAS: usize = 4;
-/// What they are replicas of.
+/// The replicated partition.
 const PARTITION: PartitionKey = PartitionKey { log: LogId::new(7), partition: PartitionId::new(1) };
-/// How long it may take to have everything everywhere once nothing is broken any more.
+/// The time limit for all replicas to converge after fault injection stops.
 const CALM_WAIT: Duration = Duration::from_mins(2);
 
-/// The faults that may strike replicas.
+/// The faults that may be injected into replicas.
 pub(crate) const FAULTS: [Fault; 7] = [
     Fault::Kill,
     Fault::PowerLoss,
@@ -60,32 +61,32 @@ pub(crate) const FAULTS: [Fault; 7] = [
     Fault::SyncError,
 ];
 
-/// The process of a replica.
+/// The state of a replica's running process.
 struct Process {
-    /// A cut hands out another one.
+    /// The handle of the partition. A truncation replaces it with a new handle.
     partition: RefCell<Partition>,
     leading: RefCell<Option<(Epoch, Leading)>>,
 }
 
 impl Process {
-    /// The partition as it is now.
+    /// Returns the current handle of the partition.
     fn partition(&self) -> Partition {
         self.partition.borrow().clone()
     }
 }
 
-/// See the module.
+/// The shared state of one simulation of a partition's replicas.
 struct Cluster {
     mesh: Mesh<Process>,
-    /// What consensus would be about.
+    /// The epoch state that consensus would replicate in a real cluster.
     epochs: RefCell<Epochs>,
-    /// A node that other nodes do not reach, nor it them. Clients do.
+    /// A node that is partitioned from the other nodes in both directions. Clients can still reach it.
     cut_off: Cell<Option<usize>>,
     model: RefCell<Model>,
     finished: Cell<bool>,
 }
 
-/// The answers to the appends of a leader.
+/// Receives the results of a leader's appends and records them in the model.
 struct Answers(Rc<Cluster>);
 
 impl Completions for Answers {
@@ -98,7 +99,8 @@ impl Completions for Answers {
     }
 }
 
-/// Runs a world of replicas. Of the scenario it takes the seed, the faults and how long they strike.
+/// Simulates the replicas of a partition. Uses only the scenario's seed, its faults and the duration of fault
+/// injection.
 pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     let sim = Simulation::new(scenario.seed);
     if keep_trace {
@@ -134,14 +136,14 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     }
     cluster.mesh.calm_down();
     for (at, node) in nodes.iter().enumerate() {
-        // A write that has failed needs a restart to mend.
+        // A replica needs a restart to recover from a failed write.
         sim.set_disk_faults(*node, DiskFaults::default());
         sim.crash_after_calls(*node, u64::MAX, Crash::Process);
         sim.crash(*node, Crash::Power);
         cluster.boot(&sim, *node, at);
     }
     if !sim.run_until(CALM_WAIT, || cluster.finished.get()) {
-        let what = "the replicas do not come to have the same log".to_owned();
+        let what = "the replicas did not converge on the same log".to_owned();
         cluster.model.borrow_mut().complain(what);
     }
     for (node, _, message) in sim.panics() {
@@ -162,7 +164,8 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     }
 }
 
-/// Strikes a node with one of the faults of the scenario that do not strike by themselves. Power is sometimes lost everywhere.
+/// Injects one of the scenario's faults into a node, except faults that occur on their own. A power failure sometimes
+/// affects all nodes.
 pub(crate) fn strike(
     sim: &Simulation,
     scenario: &Scenario,
@@ -188,12 +191,12 @@ pub(crate) fn strike(
 }
 
 impl Cluster {
-    /// The node that is cut off, until nothing is broken any more.
+    /// Returns the partitioned node, if any. Returns `None` after fault injection has stopped.
     fn cut_off(&self) -> Option<usize> {
         self.cut_off.get().filter(|_| !self.mesh.is_calm())
     }
 
-    /// Starts the process of a replica, if there is none.
+    /// Starts the process of a replica, unless it is already running.
     fn boot(self: &Rc<Self>, sim: &Simulation, node: NodeId, at: usize) {
         if sim.is_running(node) {
             return;
@@ -204,17 +207,17 @@ impl Cluster {
         });
     }
 
-    /// The process of a replica: opens the partition and does what it is told.
+    /// Runs the process of a replica, which opens the partition and executes the jobs that it receives.
     async fn live(self: Rc<Self>, at: usize, jobs: Receiver<Job<Process>>) {
         let (dir, recycle) = ("/data/partition".into(), "/data/recycle".into());
         let storage = Storage::Durable { dir, recycle };
         let mut config = PartitionConfig::new(PARTITION.log, PARTITION.partition, storage);
         (config.segment_bytes, config.is_replica) = (SEGMENT_BYTES_MIN, true);
         let answers: Rc<dyn Completions> = Rc::new(Answers(Rc::clone(&self)));
-        // Err: a call failed. The process ends, and the next one tries again.
+        // If a file operation fails, the process exits and the next one tries again.
         let Ok((partition, report)) = Partition::open(config, answers).await else { return };
         if !report.damaged.is_empty() {
-            let what = format!("replica {at} calls {:?} damaged", report.damaged);
+            let what = format!("replica {at} reports corruption at {:?}", report.damaged);
             self.model.borrow_mut().complain(what);
         }
         let (partition, leading) = (RefCell::new(partition), RefCell::new(None));
@@ -222,7 +225,7 @@ impl Cluster {
     }
 }
 
-/// The offset `back` before `offset`, or the first.
+/// Returns `offset` minus `back`, saturating at zero.
 fn before(offset: Offset, back: u64) -> Offset {
     Offset::new(offset.get().saturating_sub(back))
 }

@@ -1,4 +1,4 @@
-//! What a run came to, for people: lines on a terminal and a file for a trace viewer.
+//! Reports the results of a run, as terminal output and as a file for a trace viewer.
 
 mod notes;
 mod perfetto;
@@ -14,12 +14,13 @@ use pyralog_sim::run::Outcome;
 
 pub(crate) use notes::notes_from_tracing;
 
-/// Violations that are printed whole. One cause often shows in hundreds, and the first are the ones to read.
+/// The maximum number of violations to print in full. One bug often causes hundreds, and the first ones are the most
+/// useful.
 const VIOLATIONS_MAX: usize = 20;
-/// Events of a violation that are printed.
+/// The maximum number of events to print for each violation.
 const EVIDENCE_MAX: usize = 12;
 
-/// Prints the trace, one event a line.
+/// Prints the trace, one event per line.
 pub(crate) fn print_trace(outcome: &Outcome) {
     print(outcome.trace.iter().map(|event| {
         let TraceEvent { at, node, shard, kind } = event;
@@ -29,8 +30,7 @@ pub(crate) fn print_trace(outcome: &Outcome) {
     }));
 }
 
-/// Prints what clients saw and what was done to their server, one event a line, each with the number by which violations call
-/// it; server by server.
+/// Prints each server's history, one event per line, with the event numbers that violations refer to.
 pub(crate) fn print_history(outcome: &Outcome) {
     for (server, history) in outcome.histories.iter().enumerate() {
         println!("server {server} and its clients:");
@@ -38,27 +38,27 @@ pub(crate) fn print_history(outcome: &Outcome) {
     }
 }
 
-/// Prints what the run came to in a few lines.
+/// Prints a short summary of the run.
 pub(crate) fn print_summary(outcome: &Outcome) {
     let Outcome { hash, polls, acked, boots, struck, .. } = outcome;
     let struck: Vec<_> = struck.iter().map(|(name, count)| format!("{name} {count}")).collect();
     print([
         format!("trace hash {hash:016x}"),
         format!("{:.3} s of virtual time, {polls} polls", outcome.elapsed.as_secs_f64()),
-        format!("{acked} records acknowledged, {boots} starts of servers"),
-        format!("faults that struck: {}", struck.join(", ")),
+        format!("{acked} records acknowledged, {boots} server starts"),
+        format!("injected faults: {}", struck.join(", ")),
     ]);
 }
 
-/// Prints what is wrong, each with the events that show it.
+/// Prints each violation with the events that demonstrate it.
 pub(crate) fn print_violations(outcome: &Outcome) {
     print(violations(outcome));
 }
 
-/// Writes the run for a trace viewer.
+/// Writes the run to `path` in the format of a trace viewer.
 ///
 /// # Errors
-/// A sentence, if the file cannot be written.
+/// Returns an error message if the file cannot be written.
 pub(crate) fn write_timeline(path: &Path, outcome: &Outcome) -> Result<(), String> {
     let written = File::create(path).and_then(|file| {
         let mut file = BufWriter::new(file);
@@ -70,25 +70,25 @@ pub(crate) fn write_timeline(path: &Path, outcome: &Outcome) -> Result<(), Strin
     Ok(())
 }
 
-/// Prints lines until nobody reads them any more.
+/// Prints lines until they run out or stdout is closed.
 fn print(lines: impl IntoIterator<Item = String>) {
     let mut out = BufWriter::new(io::stdout().lock());
     for line in lines {
-        // Err: a pager was closed. There is nobody left to tell.
+        // A write error means that a pager was closed, so the error cannot be shown.
         if writeln!(out, "{line}").is_err() {
             return;
         }
     }
-    // As above.
+    // A flush error also means that a pager was closed.
     out.flush().ok();
 }
 
-/// A time as all lines have it.
+/// Formats a time in nanoseconds as milliseconds with six decimals.
 fn millis(at: u64) -> String {
     format!("{}.{:06}", at / 1_000_000, at % 1_000_000)
 }
 
-/// An event in the history of a server.
+/// Formats one event of a server's history.
 fn history_line(outcome: &Outcome, server: usize, index: usize) -> String {
     let events = outcome.histories.get(server).map_or(&[][..], History::events);
     let Some(event) = events.get(index) else {
@@ -98,7 +98,7 @@ fn history_line(outcome: &Outcome, server: usize, index: usize) -> String {
     format!("{:>14} {index:>6} {who:<10} {}", millis(event.at), words(&event.kind))
 }
 
-/// An event in one line: as `{:?}` has it, but with its records as runs.
+/// Formats an event on one line like `{:?}`, but condenses its records into runs.
 fn words(kind: &Kind) -> String {
     if let Kind::Stored { place, batches } = kind {
         let of = |epoch: &[StoredBatch]| {
@@ -121,7 +121,7 @@ fn words(kind: &Kind) -> String {
     format!("{rest:?}, {} records: {}", records.len(), runs(&records))
 }
 
-/// Records as runs in which offsets and the numbers of one client both go on: `10..13=c1#4`.
+/// Formats records as runs of consecutive offsets and consecutive sequence numbers of one client: `10..13=c1#4`.
 fn runs(records: &[Seen]) -> String {
     let goes_on = |a: &Seen, b: &Seen| match (&a.content, &b.content) {
         (Ok(one), Ok(next)) => {
@@ -139,7 +139,7 @@ fn runs(records: &[Seen]) -> String {
 fn violations(outcome: &Outcome) -> Vec<String> {
     let all = &outcome.violations;
     if all.is_empty() {
-        return vec!["nothing is wrong".to_owned()];
+        return vec!["no violations found".to_owned()];
     }
     let mut lines = vec![format!("{} violations", all.len())];
     for violation in all.iter().take(VIOLATIONS_MAX) {

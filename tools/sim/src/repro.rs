@@ -1,10 +1,10 @@
-//! The command that shows a scenario again.
+//! Builds the command that reproduces a scenario.
 
 use std::fmt::Write;
 
 use crate::scenario::{Scenario, World};
 
-/// One line for a shell, from the root of the repository.
+/// Returns a shell command that reproduces `scenario` when it is run from the root of the repository.
 #[must_use]
 pub fn line(scenario: &Scenario) -> String {
     let mut line = format!("cargo run --release -p pyralog-sim -- --seed {}", scenario.seed);
@@ -38,7 +38,7 @@ pub fn line(scenario: &Scenario) -> String {
     if scenario.faults != drawn.faults {
         let names: Vec<_> = scenario.faults.iter().map(ToString::to_string).collect();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(",") };
-        // Faults that the seed does not have were put there by hand.
+        // Faults that the seed does not generate were added by hand, and must be forced.
         let flag = if scenario.faults.is_subset(&drawn.faults) { "faults" } else { "force-faults" };
         put(&mut line, format_args!(" --{flag} {names}"));
     }
@@ -74,7 +74,7 @@ pub fn line(scenario: &Scenario) -> String {
 }
 
 fn put(line: &mut String, text: std::fmt::Arguments<'_>) {
-    line.write_fmt(text).expect("a string takes everything");
+    line.write_fmt(text).expect("writing to a string cannot fail");
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! One run: a world from a scenario, a safety phase in which faults strike, a liveness phase in which everything must
-//! come to serve again, and the judgement.
+//! Runs one scenario: setup, a safety phase with fault injection, a liveness phase in which everything must recover,
+//! and the oracle checks.
 
 mod cluster;
 #[cfg(test)]
@@ -29,45 +29,45 @@ use crate::server::{Server, State, record};
 use crate::store::Store;
 use crate::workload::{self, Shared, Task};
 
-/// Virtual time within which a server must serve once nothing is broken on purpose.
+/// The virtual time within which a server must serve requests after fault injection stops.
 const BOOT_WAIT: Duration = Duration::from_mins(1);
-/// Virtual time within which clients must have an outcome for everything.
+/// The virtual time within which clients must have an outcome for every request.
 const FINISH_WAIT: Duration = Duration::from_mins(10);
-/// Virtual time within which everything must have been read again.
+/// The virtual time within which the checker must have read all data.
 const CHECK_WAIT: Duration = Duration::from_mins(5);
-/// Virtual time within which objects that nobody names are swept, and those of deleted logs go.
+/// The virtual time within which orphaned objects and the objects of deleted logs must be removed.
 const SWEEP_WAIT: Duration = Duration::from_secs(10);
-/// How often that is looked at.
+/// The interval at which the object store is checked while waiting for the sweep.
 const SWEEP_GLANCE: Duration = Duration::from_millis(250);
-/// Virtual time by which an object is older than the grace of a sweep, in microseconds.
+/// The clock jump in microseconds that makes every object older than the sweep's grace period.
 const GRACE_US: i64 = 2 * 3_600 * 1_000_000;
-/// Virtual time within which a server must stop in order.
+/// The virtual time within which a server must shut down cleanly.
 const STOP_WAIT: Duration = Duration::from_mins(1);
-/// Polls after which a run is said to turn in circles: a usual one takes some tens of thousands.
+/// The number of task polls after which a run counts as a livelock. A typical run needs a few tens of thousands.
 const POLLS_MAX: u64 = 20_000_000;
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// What is wrong; empty if nothing is.
+    /// The violations that were found. Empty if the run passed.
     pub violations: Vec<Violation>,
-    /// The hash of everything that happened.
+    /// The hash of the run's trace.
     pub hash: u64,
-    /// How often a task was polled.
+    /// The total number of task polls.
     pub polls: u64,
-    /// How much time passed inside.
+    /// The virtual time that the run took.
     pub elapsed: Duration,
-    /// How often each fault struck, by name.
+    /// The number of times that each fault occurred, by name.
     pub struck: BTreeMap<String, u64>,
-    /// How many records were acknowledged.
+    /// The number of acknowledged records.
     pub acked: u64,
-    /// How often servers came to serve.
+    /// The number of successful server starts.
     pub boots: u64,
-    /// The trace, if it was asked for.
+    /// The trace, if it was requested.
     pub trace: Vec<TraceEvent>,
-    /// Names of the nodes, in order.
+    /// The names of the nodes, in order.
     pub nodes: Vec<String>,
-    /// What the oracles judged, of each server.
+    /// The histories that the oracles checked, one for each database.
     pub histories: Vec<History>,
 }
 
@@ -76,9 +76,9 @@ struct Run {
     scenario: Scenario,
     rng: Rng,
     servers: Vec<Server>,
-    /// What the clients of each database share: of each server, or of the cluster.
+    /// The state that the clients of each database share. A database is either a single server or the cluster.
     shared: Vec<Rc<Shared>>,
-    /// They take turns: the first belongs to the first server, the next to the next.
+    /// The client nodes, which are assigned to the servers round-robin.
     clients: Vec<NodeId>,
     /// The Kafka and Redis clients, if the client nodes run those.
     protocols: Option<Rc<Clients>>,
@@ -87,11 +87,11 @@ struct Run {
     replacement: Rc<Replacement>,
 }
 
-/// Runs a scenario and judges it, on a thread of its own: cores refuse work by the memory that their thread holds, and a world before may
-/// have left some behind.
+/// Runs a scenario and checks its histories. The run gets its own thread, because cores reject work based on their
+/// thread's memory usage, and an earlier run may have left memory allocated.
 ///
 /// # Panics
-/// If the world does.
+/// Panics if the simulation panics.
 #[must_use]
 pub fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     let outcome = thread::scope(|scope| scope.spawn(|| run_here(scenario, keep_trace)).join());
@@ -115,7 +115,7 @@ fn run_here(scenario: &Scenario, keep_trace: bool) -> Outcome {
     outcome
 }
 
-/// What the clients of a database share.
+/// Creates the state that the clients of one database share.
 fn shared_by_clients(
     addresses: Vec<SocketAddr>,
     history: &Rc<RefCell<History>>,
@@ -144,7 +144,8 @@ fn shared_by_clients(
 
 impl Run {
     fn new(sim: &Rc<Simulation>, scenario: &Scenario) -> Self {
-        // What befalls each is in a history of its own, together with what its clients see unless it is a node of a cluster.
+        // Each server records its faults in its own history. Unless it is a cluster node, its clients use that history
+        // too.
         let server = |number| Server::new(sim, scenario, number, &Rc::default());
         let mut servers: Vec<_> = (0..scenario.servers).map(server).collect();
         let shared = if scenario.world == World::Cluster {
@@ -199,12 +200,12 @@ impl Run {
         }
     }
 
-    /// What the clients share that take this turn, or those of the server with this number.
+    /// Returns the shared client state of the database that the client or server with index `turn` belongs to.
     fn shared(&self, turn: usize) -> &Rc<Shared> {
         &self.shared[turn % self.shared.len()]
     }
 
-    /// Faults strike for as long as the scenario says.
+    /// Runs the safety phase, which injects faults for the duration that the scenario specifies.
     fn safety(&mut self) {
         self.nemesis.begin(&self.servers);
         let end = self.sim.now() + self.scenario.safety;
@@ -215,14 +216,16 @@ impl Run {
         }
     }
 
-    /// Nothing is broken any more: the servers serve, the clients finish, everything that was promised is there.
+    /// Runs the liveness phase, without faults: the servers must serve, the clients must finish, and all guaranteed
+    /// data must exist.
     fn liveness(&mut self) {
         let all = 0..self.servers.len();
         self.nemesis.stop(&mut self.servers);
         for shared in &self.shared {
             record(&shared.history, Kind::FaultsStopped);
         }
-        // What failed for good needs a restart, as the errors say; a node that lost a file to the full disk as well.
+        // Permanent failures require a restart, as their error messages state. So does a node that lost a file to a
+        // full disk.
         if self.scenario.faults.iter().any(|fault| wants_restart(*fault)) {
             all.clone().for_each(|at| self.stop_in_order(at));
         }
@@ -237,7 +240,7 @@ impl Run {
         let finished =
             self.pass(FINISH_WAIT, |run| clients.iter().all(|client| !run.sim.is_running(*client)));
         for at in 0..self.shared.len() {
-            self.probe(at, "clients have an outcome for everything", finished);
+            self.probe(at, "clients get an outcome for every request", finished);
             if is_cluster {
                 self.outlast_together();
             } else {
@@ -246,7 +249,8 @@ impl Run {
         }
     }
 
-    /// What a server promised must outlast one more end, whose kind no client knew.
+    /// Checks that a server's guaranteed data survives one more process exit, of a kind that no client could
+    /// anticipate.
     fn outlast(&mut self, at: usize) {
         match self.rng.below(4) {
             0 => {}
@@ -263,14 +267,16 @@ impl Run {
         self.look_at_store(at);
     }
 
-    /// Lets what nobody names grow old, has the server sweep, and compares the object store with the disk.
+    /// Ages the orphaned objects past the grace period, lets the server sweep, and compares the object store with the
+    /// disk.
     fn look_at_store(&mut self, at: usize) {
         let Some(store) = self.servers[at].store().cloned() else { return };
         let grown = store.now();
         self.servers[at].set_clock_right();
         self.servers[at].leap(GRACE_US);
         self.serve(at);
-        // Retention lets go of old records, whose objects go a moment later: it is enough that there was nothing once.
+        // Retention keeps removing old records, and their objects are deleted shortly afterward. One clean comparison
+        // is therefore enough.
         let end = self.sim.now() + SWEEP_WAIT;
         let compared = loop {
             self.pass(SWEEP_GLANCE, |_| false);
@@ -285,39 +291,39 @@ impl Run {
         self.stop_in_order(at);
     }
 
-    /// Reads everything and tries everything, from a node of its own.
+    /// Runs the checker on its own node. It reads all data and probes all operations.
     fn check(&mut self, at: usize, round: usize) {
         if self.servers[at].state() != State::Serving {
-            return; // Said already.
+            return; // The failure to serve has already been recorded.
         }
         let checker = self.checker;
         self.boot_client(checker, at, Task::Checker(round));
         let done = self.pass(CHECK_WAIT, |run| !run.sim.is_running(checker));
-        self.probe(at, "everything can be read", done);
+        self.probe(at, "the checker reads all data", done);
         if !done {
             self.sim.crash(checker, Crash::Process);
         }
     }
 
-    /// Has a server serve.
+    /// Starts a server if it is down, and waits until it serves requests.
     fn serve(&mut self, at: usize) {
         let mut tried = false;
         let started = self.pass(BOOT_WAIT, |run| {
             let server = &mut run.servers[at];
             if server.lost().is_some() {
-                return false; // Another node is about to join in its place.
+                return false; // Another node is about to replace this one.
             }
-            // One that refuses to start says so, and will again.
+            // Try only once: a server that refuses to start reports the reason, and would refuse again.
             if server.state() == State::Down && !tried {
                 tried = true;
                 server.answer_for_marks();
                 server.boot(run.scenario.shards);
             }
-            // One that the nemesis has asked to stop ends first.
+            // If the nemesis has requested a shutdown, wait for it to complete first.
             !server.is_stopping() && server.state() != State::Starting
         });
         let serves = started && self.servers[at].state() == State::Serving;
-        self.probe(at, "the server serves", serves);
+        self.probe(at, "the server starts serving", serves);
     }
 
     fn stop_in_order(&mut self, at: usize) {
@@ -326,18 +332,19 @@ impl Run {
         }
         self.servers[at].stop();
         let stopped = self.pass(STOP_WAIT, |run| run.servers[at].state() == State::Down);
-        self.probe(at, "the server stops in order", stopped);
+        self.probe(at, "the server shuts down cleanly", stopped);
         if !stopped {
             self.servers[at].kill();
         }
     }
 
     fn probe(&self, at: usize, what: &str, worked: bool) {
-        let result = if worked { Ok(()) } else { Err("not within its time".to_owned()) };
+        let result = if worked { Ok(()) } else { Err("failed or timed out".to_owned()) };
         record(&self.shared(at).history, Kind::Probed { what: what.to_owned(), result });
     }
 
-    /// Lets time pass until `done`, looking after the servers all the while.
+    /// Runs the simulation for at most `most` until `done` is true, polling the servers after each step. Returns
+    /// whether `done` became true.
     fn pass(&mut self, most: Duration, mut done: impl FnMut(&mut Self) -> bool) -> bool {
         let sim = Rc::clone(&self.sim);
         let finished = sim.run_until(most, || {
@@ -352,7 +359,8 @@ impl Run {
         for (node, durable, message) in self.sim.panics() {
             let name = durable.map(|name| format!(" (task {name:?})")).unwrap_or_default();
             let message = format!("{}{name}: {message}", self.sim.name(node));
-            // Servers were the first nodes and clients the next, so that a client has the remainder of its server.
+            // Servers were added first and clients next, so a node's index modulo the server count identifies its
+            // server.
             let shared = self.shared(node.0 % self.servers.len());
             record(&shared.history, Kind::Panicked { message });
         }
@@ -371,7 +379,7 @@ impl Run {
                 oracle: "progress",
                 server: 0,
                 at: u64::try_from(self.sim.now().as_nanos()).unwrap_or(u64::MAX),
-                what: format!("the world turns in circles: {} polls", self.sim.polls()),
+                what: format!("the simulation is in a livelock: {} polls", self.sim.polls()),
                 events: Vec::new(),
             });
         }
@@ -391,7 +399,7 @@ impl Run {
         }
     }
 
-    /// How often each fault struck, by name.
+    /// Returns the number of times that each fault occurred, by name.
     fn struck(&self) -> BTreeMap<String, u64> {
         let mut struck = BTreeMap::new();
         let mut add = |what: String, count: u64| *struck.entry(what).or_default() += count;
@@ -421,7 +429,7 @@ impl Run {
         struck
     }
 
-    /// How often servers came to serve.
+    /// Returns the number of successful server starts.
     fn boots(&self) -> u64 {
         let boots = |server: &Server| {
             let history = server.history().borrow();
@@ -432,12 +440,12 @@ impl Run {
     }
 }
 
-/// Whether the object store has what it should, and nothing else.
+/// Returns whether a comparison of the object store found no missing and no orphaned objects.
 fn is_clean(compared: &Kind) -> bool {
     matches!(compared, Kind::StoreCompared { missing, orphans } if missing.is_empty() && orphans.is_empty())
 }
 
-/// Whether what a fault leaves behind may need a restart to mend.
+/// Returns whether the server may need a restart to recover from `fault`.
 fn wants_restart(fault: Fault) -> bool {
     matches!(
         fault,

@@ -1,8 +1,8 @@
-//! What a seed means: the server, its logs, the clients, and which faults may strike.
+//! Derives a scenario from a seed: the servers, their logs, the clients and the enabled faults.
 //!
-//! Every scenario leaves some faults out ("swarm testing"): a run in which everything breaks at once hides what only
-//! shows when most things work. A scenario can be narrowed by hand or by [`shrink`](crate::shrink); what is left is
-//! drawn as before, so a narrowed run still resembles the first.
+//! Every scenario omits some faults ("swarm testing"), because a run in which everything fails at once hides bugs that
+//! appear only when most things work. A scenario can be reduced by hand or by [`shrink`](crate::shrink). The remaining
+//! parts are generated as before, so the reduced run still resembles the original.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,85 +23,87 @@ use crate::replicas::FAULTS;
 
 mod cluster;
 
-/// A kind of trouble that the nemesis makes.
+/// A kind of fault that the nemesis injects.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Fault {
     /// The server's process is killed.
     Kill,
-    /// The server's machine loses its power.
+    /// The server's host loses power.
     PowerLoss,
-    /// The power fails between two calls of a sequence on names and small files.
+    /// The power fails between two calls in a sequence of operations on directory entries and small files.
     PowerLossBetweenCalls,
-    /// The process is killed between two such calls.
+    /// The process is killed between two calls in a sequence of operations on directory entries and small files.
     KillBetweenCalls,
-    /// It dies in the middle of a step in the life of a log: a roll, a swap, a change of the manifest, an upload.
+    /// The server crashes during a log maintenance step: a segment roll, a segment swap, a manifest change or an
+    /// upload.
     DeathInStep,
-    /// The server is stopped in order and started again.
+    /// The server shuts down cleanly and restarts.
     Restart,
-    /// A restart finds another number of cores.
+    /// The server restarts with a different number of cores.
     OtherShards,
-    /// A restart finds an empty disk. A node of a cluster is lost with it, and another joins in its place.
+    /// The server restarts with an empty disk. In a cluster, the node is lost and a new node replaces it.
     Wipe,
-    /// The server stands still for up to seconds.
+    /// The server is paused for up to a few seconds.
     Pause,
-    /// A client stands still for up to seconds.
+    /// A client is paused for up to a few seconds.
     PauseClient,
-    /// Wall clocks jump.
+    /// The wall clock of a server or a client jumps by up to 10 seconds.
     ClockJump,
-    /// The server's wall clock is set wrong by an hour or more, in either direction.
+    /// The server's wall clock jumps by up to two hours in either direction, often by about one hour.
     ClockLeap,
-    /// Wall clocks run fast or slow, and those of clients are off.
+    /// Wall clocks run fast or slow, and the clocks of clients may be set wrong.
     ClockSkew,
-    /// The data directory goes on in another machine, whose clock shows another time.
+    /// The data directory moves to another host, whose clock shows a different time.
     OtherHost,
-    /// The slots of a machine that is lost with its disk are given to another, whose clock shows another time.
+    /// A host is lost with its disk. Another host, whose clock shows a different time, takes over its id slots.
     TakeOver,
-    /// Segments take up to seconds.
+    /// TCP segments are delayed by up to a few seconds.
     NetDelay,
-    /// Connections break at any byte.
+    /// Connections are reset at an arbitrary byte.
     NetReset,
-    /// Connections cannot be made.
+    /// Connection attempts fail.
     ConnectFail,
-    /// The network stops carrying one direction or both, for a while or over and over.
+    /// The network is temporarily partitioned in one direction or both, possibly many times.
     NetCut,
-    /// Sockets and disks take and give less than they are asked for.
+    /// Socket and disk operations transfer fewer bytes than requested.
     ShortTransfers,
     /// Writes fail with EIO.
     WriteError,
     /// Reads fail with EIO.
     ReadError,
-    /// Syncs fail with EIO, once.
+    /// Syncs fail with EIO, and each error is reported only once.
     SyncError,
     /// The disk is full for a while.
     NoSpace,
-    /// Files may not grow beyond a limit for a while.
+    /// A file size limit applies for a while.
     FileTooLarge,
-    /// Operations of the disk take a thousand times as long.
+    /// Some disk operations take a thousand times longer than usual.
     SlowDisk,
     /// Stored bits flip.
     BitRot,
-    /// Writes go elsewhere in their file.
+    /// Writes land at the wrong offset in their file.
     Misdirected,
-    /// Writes are not carried out.
+    /// Writes report success but never reach the disk.
     LostWrite,
-    /// The file of a counter, or of the mark of ids, comes back as it was long before.
+    /// The file of a counter or of an id high-water mark is rolled back to a much older state.
     CameBackShorter,
-    /// Calls to the object store fail, lose their answers or take seconds.
+    /// Object store requests fail, lose their responses or take seconds.
     StoreErrors,
-    /// The object store is away for a while.
+    /// The object store is unavailable for a while.
     StoreAway,
-    /// The object store keeps less than it is given, says wrong lengths, gives wrong bytes, forgets to delete.
+    /// The object store silently misbehaves: it truncates uploads, reports wrong lengths, returns wrong bytes or
+    /// ignores deletions.
     StoreLies,
-    /// Bits of objects in the object store flip.
+    /// Bits flip in objects in the object store.
     StoreRots,
-    /// The power fails right after a message has left: only nodes of a cluster.
+    /// The power fails right after a message is sent. Applies only to cluster nodes.
     PowerLossAfterMessage,
-    /// An administrator has other nodes lead, drains nodes, and gives logs more replicas: only in a cluster.
+    /// An administrator moves partition leaders, drains nodes and adds replicas. Applies only to clusters.
     Moves,
 }
 
 impl Fault {
-    /// All of them.
+    /// All kinds of fault.
     pub const ALL: [Self; 36] = [
         Self::Kill,
         Self::PowerLoss,
@@ -141,8 +143,8 @@ impl Fault {
         Self::Moves,
     ];
 
-    /// Chance in percent that a scenario of single servers has it. What damages stored bytes is rarer: it weakens what may be asked of
-    /// everything else.
+    /// Returns the probability in percent that a scenario of single servers includes the fault. Faults that corrupt
+    /// stored bytes are rarer, because they weaken all other checks.
     fn chance(self) -> u64 {
         match self {
             Self::Kill | Self::PowerLoss | Self::OtherShards | Self::DeathInStep => 50,
@@ -152,7 +154,7 @@ impl Fault {
             | Self::BitRot
             | Self::LostWrite
             | Self::StoreRots => 8,
-            // Only here do readers meet sound batches of other places.
+            // Only misdirected writes make readers encounter valid batches at the wrong position.
             Self::Misdirected
             | Self::WriteError
             | Self::ReadError
@@ -178,88 +180,88 @@ impl FromStr for Fault {
         let found = Self::ALL.iter().find(|fault| fault.to_string().eq_ignore_ascii_case(name));
         found.copied().ok_or_else(|| {
             let all: Vec<_> = Self::ALL.iter().map(ToString::to_string).collect();
-            format!("no fault is called {name:?}; there are {}", all.join(", "))
+            format!("unknown fault {name:?}; the valid faults are {}", all.join(", "))
         })
     }
 }
 
-/// A log that exists from the beginning.
+/// A log that exists from the start of a run.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LogPlan {
     /// Its name.
     pub name: String,
-    /// What it is created with.
+    /// The configuration with which the log is created.
     pub config: LogConfig,
-    /// What its records are like.
+    /// The parameters for generating the log's records.
     pub recipe: Recipe,
 }
 
-/// A counter that clients take from.
+/// A counter from which clients request numbers.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CounterPlan {
     /// Its name.
     pub name: String,
-    /// What it is created with.
+    /// The configuration with which the counter is created.
     pub config: CounterConfig,
 }
 
-/// What there is besides clients.
+/// The kind of system under test.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum World {
-    /// Servers, each a database with clients of its own.
+    /// Independent servers, each a separate database with its own clients.
     Servers,
-    /// Servers that are the nodes of one cluster, see `cluster`.
+    /// Servers that form one cluster. See `cluster`.
     Cluster,
-    /// No servers but replicas of one partition, see `replicas`.
+    /// The replicas of one partition, without servers. See `replicas`.
     Replicas,
-    /// No servers but members of one Raft group, see `groups`.
+    /// The members of one Raft group, without servers. See `groups`.
     Groups,
 }
 
-/// Everything that a run is made of.
-#[expect(clippy::struct_excessive_bools, reason = "each is there or not, whatever the others are")]
+/// The complete configuration of a run.
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Scenario {
-    /// Where all randomness of the run comes from.
+    /// The seed from which all randomness of the run is derived.
     pub seed: u64,
-    /// What there is besides clients.
+    /// The kind of system under test.
     pub world: World,
-    /// How many servers.
+    /// The number of servers.
     pub servers: usize,
-    /// Cores of each server's first life.
+    /// The number of cores at each server's first start.
     pub shards: usize,
     /// Whether the server keeps nothing on disk.
     pub memory_only: bool,
     /// Whether the server has an object store.
     pub store: bool,
-    /// Whether clients let the beginnings of logs go.
+    /// Whether clients truncate the oldest records of logs.
     pub truncation: bool,
-    /// How often trees are published.
+    /// The interval at which signed checkpoints are published.
     pub checkpoints: Duration,
-    /// Nodes with clients.
+    /// The number of client nodes.
     pub clients: usize,
-    /// Logs that the clients write to.
+    /// The logs that the clients write to.
     pub logs: Vec<LogPlan>,
-    /// The Kafka and Redis clients that work on the logs instead of the native ones, if any.
+    /// The plan of the Kafka and Redis clients, if they run instead of the native clients.
     pub protocols: Option<ProtocolPlan>,
     /// Whether clients also create, alter and delete logs.
     pub churn: bool,
-    /// Whether clients ask for ids.
+    /// Whether clients request Scarab ids.
     pub ids: bool,
-    /// Counters that the clients take from.
+    /// The counters from which the clients request numbers.
     pub counters: Vec<CounterPlan>,
-    /// How often the background looks after the partitions.
+    /// The interval of background maintenance on partitions.
     pub housekeeping: Duration,
-    /// After which silence nodes of a cluster take each other for dead.
+    /// The time after which cluster nodes consider an unresponsive node dead.
     pub silence: Duration,
-    /// How long faults strike.
+    /// The duration of the safety phase, in which faults are injected.
     pub safety: Duration,
-    /// Which.
+    /// The enabled faults.
     pub faults: BTreeSet<Fault>,
 }
 
 impl Scenario {
-    /// What `seed` means: mostly one server, sometimes several, sometimes replicas of one partition.
+    /// Returns the scenario for `seed`: usually one server, sometimes several servers or the replicas of one partition.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         match Rng::with_seed(seed ^ 0x7365_7276_6572_7300).below(16) {
@@ -270,7 +272,7 @@ impl Scenario {
         }
     }
 
-    /// What `seed` means to replicas.
+    /// Returns the scenario for `seed` with the replicas of one partition.
     #[must_use]
     pub fn of_replicas(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed ^ 0x6661_756c_7473);
@@ -278,13 +280,13 @@ impl Scenario {
         Self { world: World::Replicas, faults, ..Self::of_servers(seed, 0) }
     }
 
-    /// What `seed` means to members of a Raft group.
+    /// Returns the scenario for `seed` with the members of a Raft group.
     #[must_use]
     pub fn of_groups(seed: u64) -> Self {
         Self { world: World::Groups, ..Self::of_replicas(seed) }
     }
 
-    /// What `seed` means to so many servers.
+    /// Returns the scenario for `seed` with `servers` independent servers.
     #[must_use]
     pub fn of_servers(seed: u64, servers: usize) -> Self {
         let mut rng = Rng::with_seed(seed ^ 0x7363_656e_6172_696f);
@@ -312,7 +314,7 @@ impl Scenario {
             safety: Duration::from_millis(500 + rng.below(6_000)),
             faults: BTreeSet::new(),
         };
-        // One run in eight is quiet: faults that strike always would hide what is wrong without any.
+        // One run in eight has no faults, because constant faults would hide bugs that occur without any.
         if rng.below(8) > 0 {
             let struck = |fault: &Fault| rng.below(100) < fault.chance();
             scenario.faults = Fault::ALL.iter().copied().filter(struck).collect();
@@ -326,19 +328,19 @@ impl Scenario {
         scenario
     }
 
-    /// Whether `fault` may strike.
+    /// Returns whether `fault` is enabled.
     #[must_use]
     pub fn has(&self, fault: Fault) -> bool {
         self.faults.contains(&fault)
     }
 }
 
-/// A number uniform in `0..bound`, for counting and indexing.
+/// Returns a uniformly random number in `0..bound`, for use as a count or an index.
 pub(crate) fn below(rng: &mut Rng, bound: usize) -> usize {
     usize::try_from(rng.below(bound as u64)).expect("below a usize")
 }
 
-/// Whether a fault means nothing to a server without a disk.
+/// Returns whether `fault` applies only to a server with a disk.
 fn touches_disk(fault: Fault) -> bool {
     matches!(
         fault,
@@ -361,12 +363,12 @@ fn touches_disk(fault: Fault) -> bool {
     )
 }
 
-/// Whether a fault means nothing to a server without an object store.
+/// Returns whether `fault` applies only to a server with an object store.
 fn touches_store(fault: Fault) -> bool {
     matches!(fault, Fault::StoreErrors | Fault::StoreAway | Fault::StoreLies | Fault::StoreRots)
 }
 
-/// What the logs of a server may be like.
+/// The properties of a server that constrain the configuration of its logs.
 #[derive(Clone, Copy)]
 struct ServerKind {
     memory_only: bool,
@@ -404,7 +406,7 @@ fn draw_log(rng: &mut Rng, number: u64, kind: ServerKind) -> LogPlan {
     LogPlan { name: format!("log-{number}"), config, recipe }
 }
 
-/// How long the records of a log in files live: moments, so that much happens in a run.
+/// Returns random lifecycle settings for a durable log. The times are very short, so that a run covers many events.
 pub(crate) fn draw_life(rng: &mut Rng) -> LogConfig {
     let some = |rng: &mut Rng, one_in: u64, most: u64| {
         if rng.below(one_in) == 0 { 1 + rng.below(most) } else { 0 }
@@ -435,7 +437,8 @@ pub(crate) fn draw_life(rng: &mut Rng) -> LogConfig {
     }
 }
 
-/// As [`draw_life`], of a server with an object store: mostly tiered, and mostly not for long on the disk as well.
+/// Returns settings like [`draw_life`] for a server with an object store. They usually enable tiering with a short
+/// local retention.
 pub(crate) fn draw_tiered_life(rng: &mut Rng) -> LogConfig {
     let life = draw_life(rng);
     if rng.below(4) == 0 {
@@ -459,7 +462,7 @@ fn draw_counter(rng: &mut Rng, number: u64, memory_only: bool) -> CounterPlan {
     let config = CounterConfig {
         mode,
         block: [1, 2, 10, 1_000, COUNTER_BLOCK_DEFAULT][below(rng, 5)],
-        interval_ms: u32::try_from(1 + rng.below(300)).expect("below a second"),
+        interval_ms: u32::try_from(1 + rng.below(300)).expect("the interval is below one second"),
     };
     CounterPlan { name: format!("counter-{number}"), config }
 }
@@ -468,7 +471,7 @@ impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let World::Replicas | World::Groups = self.world {
             let what = match self.world {
-                World::Groups => "members of a group",
+                World::Groups => "members of a Raft group",
                 _ => "replicas of a partition",
             };
             write!(f, "seed {}: {what}, {:?} of", self.seed, self.safety)?;

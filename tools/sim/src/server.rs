@@ -1,4 +1,4 @@
-//! The server under test: its node, its lives, and what the history is told about them.
+//! The server under test: its simulated node, the starts and exits of its process, and their events in the history.
 
 mod config;
 
@@ -31,68 +31,69 @@ use crate::stored::{self, SMALL_FILE_BYTES_MAX};
 
 /// The data directory.
 pub(crate) const DATA: &str = "/data";
-/// The shared port of the server; shard `i` listens on the `i + 1`-th after it.
+/// The server's shared port. Shard `i` listens on `PORT + i + 1`.
 pub(crate) const PORT: u16 = 7400;
 
-/// What the process of the server does.
+/// The state of the server's process.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum State {
-    /// There is none.
+    /// No process is running.
     Down,
-    /// It was started and does not serve yet.
+    /// The process has started but is not serving requests yet.
     Starting,
-    /// It serves.
+    /// The process is serving requests.
     Serving,
 }
 
-/// See the module.
+/// A simulated server, which outlives the restarts of its process.
 pub struct Server {
     sim: Rc<Simulation>,
     id: NodeId,
-    /// How the history calls it.
+    /// The server's identity in the history.
     who: Who,
     memory_only: bool,
     history: Rc<RefCell<History>>,
     state: State,
     node: Option<Node>,
     stopper: Option<Stopper>,
-    /// It was asked to stop.
+    /// Whether a clean shutdown has been requested.
     stopping: bool,
     shards: usize,
-    /// No id may have a time before this.
+    /// The earliest Unix time in milliseconds that a new id may have.
     not_before_unix_ms: u64,
-    /// The highest mark of ids that was there when marks were damaged, until somebody answers for them.
+    /// The highest id high-water mark at the time when the marks were corrupted. Cleared when they are repaired.
     damaged_at_ms: Option<u64>,
-    /// Events of the history up to the last answer for marks.
+    /// The length of the history at the last repair of the id high-water marks.
     answered: usize,
-    /// Microseconds that its wall clock was set wrong in all.
+    /// The total offset of the wall clock from the true time, in microseconds.
     clock_off_us: i64,
     interrupted: BTreeMap<Step, u64>,
-    /// The step in which it is to die, after how many calls, and how.
+    /// The scheduled crash: its step, the number of calls before it, and its kind.
     ordered: Option<(Step, u64, End)>,
-    /// How often the background looks after the partitions.
+    /// The interval of background maintenance on partitions.
     housekeeping: Duration,
-    /// How often trees are published.
+    /// The interval at which signed checkpoints are published.
     checkpoints: Duration,
-    /// After which silence it takes another node for dead.
+    /// The time after which the server considers an unresponsive node dead.
     silence: Duration,
     /// The plan of the Kafka and Redis clients, if it serves any.
     protocols: Option<ProtocolPlan>,
-    /// The manifests of which a copy may be damaged: what holds its content twice survives that once, until it is written again.
+    /// The manifests that may have one corrupt copy. A manifest stores its content twice, so it survives only one
+    /// corruption until it is rewritten.
     hurt: Rc<RefCell<BTreeSet<PathBuf>>>,
-    /// The object store, if it has one.
+    /// The server's object store, if it has one.
     store: Option<Store>,
-    /// The cluster of its disk, and its number there, once it was started.
+    /// The cluster id on the server's disk. This field and `member`, the node id, are set when the server starts.
     cluster: u64,
     member: u64,
-    /// The node of a cluster that was lost with its disk. Another has yet to join in its place.
+    /// The id of the cluster node that was lost with this disk, until a new node replaces it.
     lost: Option<u64>,
-    /// The history of its cluster, which is told what clients cannot see and may have to do with what they see.
+    /// The cluster's history, which receives the events that clients cannot see but that may affect their observations.
     of_cluster: Option<Rc<RefCell<History>>>,
 }
 
 impl Server {
-    /// The server of this number, which does not run yet, on a node of its own.
+    /// Creates the server with index `number` on a new node, without starting it.
     #[must_use]
     pub fn new(
         sim: &Rc<Simulation>,
@@ -105,7 +106,8 @@ impl Server {
         let recorded = Rc::clone(history);
         let hurt = Rc::new(RefCell::new(BTreeSet::new()));
         let struck = Rc::clone(&hurt);
-        // Asked at the moment a fault strikes, which is before anybody can meet the damage.
+        // This callback runs when a fault is injected, so the event is recorded before any reader can encounter the
+        // corruption.
         sim.set_shield(
             id,
             Rc::new(move |path: &Path, fault: DiskFault| {
@@ -155,58 +157,59 @@ impl Server {
         }
     }
 
-    /// Makes it a node of the cluster with this history, which is told from now on when its clock jumps, and what it has of its
-    /// partitions whenever its process has ended.
+    /// Makes the server a node of the cluster with this history. From now on, that history receives the server's clock
+    /// jumps, and its stored batches whenever its process exits.
     pub fn belongs_to(&mut self, history: &Rc<RefCell<History>>) {
         self.of_cluster = Some(Rc::clone(history));
     }
 
-    /// Gives it the object store of its cluster, if that has one.
+    /// Replaces the server's object store with the cluster's shared one, if any.
     pub fn share_store(&mut self, store: Option<Store>) {
         self.store = store;
     }
 
-    /// Its node.
+    /// Returns the id of the server's simulated node.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// What its process does.
+    /// Returns the state of the server's process.
     #[must_use]
     pub fn state(&self) -> State {
         self.state
     }
 
-    /// Whether it was asked to stop and has not ended yet.
+    /// Returns whether a shutdown has been requested and the process has not exited yet.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.stopping && self.state != State::Down
     }
 
-    /// Where clients dial.
+    /// Returns the address that clients connect to.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         SocketAddr::new(self.sim.address(self.id), PORT)
     }
 
-    /// The node of a cluster that was lost with its disk, until another has [its place](Self::take_place).
+    /// Returns the id of the cluster node that was lost with this disk, until a new node [replaces
+    /// it](Self::take_place).
     #[must_use]
     pub const fn lost(&self) -> Option<u64> {
         self.lost
     }
 
-    /// Its new disk belongs to a new node of the cluster.
+    /// Records that the new disk now belongs to a new node of the cluster.
     pub fn take_place(&mut self) {
         self.lost = None;
     }
 
-    /// Starts the process on `shards` cores, if there is none, and a disk that it can start on.
+    /// Starts the process on `shards` cores, unless it is already running or the node is waiting for a replacement.
     pub fn boot(&mut self, shards: usize) {
         self.boot_with(shards, async {});
     }
 
-    /// As [`Server::boot`], with a task that runs on the server's own machine.
+    /// Starts the process like [`Server::boot`], and also runs `task` on the server's host.
     pub fn boot_with(&mut self, shards: usize, task: impl Future<Output = ()> + 'static) {
         if self.state != State::Down || self.lost.is_some() {
             return;
@@ -237,7 +240,7 @@ impl Server {
         self.poll();
     }
 
-    /// Adds what befell this server to its history.
+    /// Adds an event to the server's history.
     fn record(&self, kind: Kind) {
         push(&self.history, self.who, kind);
     }
@@ -247,7 +250,7 @@ impl Server {
         self.record(Kind::BootFailed { reason: reason.to_owned() });
     }
 
-    /// Looks what has become of the process. To be called after every step of the world.
+    /// Updates the state of the process and records its starts and exits. Call this after every simulation step.
     pub fn poll(&mut self) {
         if let (Some(store), Some((_, _, end))) = (&self.store, self.ordered)
             && store.takes_its_life()
@@ -269,7 +272,7 @@ impl Server {
                     self.record(Kind::Booted { shards, lines });
                     self.state = State::Serving;
                 }
-                // It says that it was stopped during its start: so it was.
+                // A start that fails because a shutdown was requested is expected.
                 Err(_) if self.stopping => {}
                 Err(error) => self.failed(&error.to_string()),
             }
@@ -277,16 +280,16 @@ impl Server {
         if self.state != State::Down && !self.sim.is_running(self.id) {
             let end = match self.sim.crashed(self.id) {
                 Some(Crash::Power) => End::Power,
-                // One that was stopped before it served has promised nothing.
+                // A process that was stopped before it served requests does not guarantee a clean shutdown.
                 None if self.stopping && self.state == State::Serving => End::Stopped,
-                // Killed, or a start that failed.
+                // The process was killed, or its start failed.
                 _ => End::Process,
             };
             self.ended(end);
         }
     }
 
-    /// Notes the end of the process.
+    /// Records the exit of the process.
     fn ended(&mut self, end: End) {
         if end != End::Stopped
             && let Some(step) = Step::of(&self.sim.last_changed(self.id))
@@ -301,7 +304,7 @@ impl Server {
             }
         }
         self.record(Kind::Ended { end, wiped: self.memory_only });
-        // The lock of the data directory goes with the process.
+        // The lock on the data directory is released when the process exits.
         let (id, node) = (self.id, self.node.take());
         self.sim.on_node(id, || drop(node));
         self.stopper = None;
@@ -319,8 +322,7 @@ impl Server {
         }
     }
 
-    /// Looks whether the object store has what the manifests name, and of objects from before `grown` whether any is named
-    /// by none.
+    /// Compares the object store with the manifests. Reports missing objects, and unlisted objects from before `grown`.
     #[must_use]
     pub fn compare(&self, grown: Option<Timestamp>) -> Kind {
         let compare = |store: &Store| store.compare(self.cluster, grown);
@@ -330,26 +332,26 @@ impl Server {
         })
     }
 
-    /// What its clients saw, and what was done to it.
+    /// Returns the history of the server's faults and its clients' observations.
     #[must_use]
     pub const fn history(&self) -> &Rc<RefCell<History>> {
         &self.history
     }
 
-    /// Its object store.
+    /// Returns the server's object store, if it has one.
     #[must_use]
     pub const fn store(&self) -> Option<&Store> {
         self.store.as_ref()
     }
 
-    /// Notes that wall clocks are off by so much more.
+    /// Records that the wall clock jumped by `by_us` microseconds.
     pub fn clock_jumped(&self, by_us: i64) {
         for history in iter::once(&self.history).chain(&self.of_cluster) {
             push(history, self.who, Kind::ClockJumped { by_us });
         }
     }
 
-    /// Sets the machine's wall clock wrong by so much more, within 100 days in all.
+    /// Moves the host's wall clock by `by_us` microseconds, limiting the total offset to 100 days.
     pub fn leap(&mut self, by_us: i64) {
         const MOST: i64 = 100 * 86_400 * 1_000_000;
         let off = (self.clock_off_us + by_us).clamp(-MOST, MOST);
@@ -359,15 +361,15 @@ impl Server {
         self.clock_jumped(by_us);
     }
 
-    /// Sets the machine's wall clock right again.
+    /// Resets the host's wall clock to the true time.
     pub fn set_clock_right(&mut self) {
         if self.clock_off_us != 0 {
             self.leap(-self.clock_off_us);
         }
     }
 
-    /// Gives the slots of a machine that is lost with its disk to another: replaces the disk, and says that ids go on above
-    /// those that may have been dealt.
+    /// Simulates a new host that takes over the id slots of a lost one. Replaces the disk, and makes ids resume above
+    /// all ids that may have been issued.
     pub fn take_over(&mut self) {
         self.lose_power();
         let highest_ms =
@@ -377,12 +379,12 @@ impl Server {
         self.record(Kind::SlotsTakenOver);
     }
 
-    /// Brings back an old file of a counter or of a mark of ids, if the process does not run and there is one.
+    /// Rolls back the file of a counter or an id high-water mark, if the process is down and such a file exists.
     pub fn bring_back_shorter(&mut self, rng: &mut Rng) {
         if self.state != State::Down {
             return;
         }
-        // A death that was ordered would strike whoever handles the files now.
+        // Cancel any scheduled crash, which would otherwise interrupt the file operations below.
         self.sim.crash_after_calls(self.id, u64::MAX, Crash::Process);
         let (old, highest_ms) =
             self.sim.on_node(self.id, || (marks::Old::choose(rng), marks::highest()));
@@ -392,12 +394,12 @@ impl Server {
             self.damaged_at_ms = Some(self.damaged_at_ms.unwrap_or(0).max(highest_ms));
         }
         self.record(Kind::Struck { target, fault: files::OLD_FILE });
-        note(format!("{} comes back shorter", old.path().display()));
+        note(format!("{} is rolled back to an older state", old.path().display()));
         self.sim.on_node(self.id, || old.bring_back(rng));
     }
 
-    /// Does what an operator does whose marks of ids were damaged, if they were and the process does not run: removes them
-    /// and says that ids go on above those that may have been dealt.
+    /// Repairs corrupt id high-water marks as an operator would, if the process is down. Removes the marks, and makes
+    /// ids resume above all ids that may have been issued.
     pub fn answer_for_marks(&mut self) {
         let damaged =
             |event: &Event| matches!(event.kind, Kind::Struck { target: Target::Marks, .. });
@@ -421,7 +423,7 @@ impl Server {
         self.not_before_unix_ms = self.not_before_unix_ms.max(not_before);
     }
 
-    /// A bit of some object in the store flips.
+    /// Flips a bit in a random object in the object store.
     pub fn rot_object(&self, rng: &mut Rng) {
         if let Some(place) = self.store.as_ref().and_then(|store| store.rot(rng)) {
             let target = Target::Partition(place);
@@ -429,18 +431,19 @@ impl Server {
         }
     }
 
-    /// Looks which manifests have two sound copies again.
+    /// Marks the manifests that have two valid copies again as intact.
     pub fn look_at_manifests(&self) {
         self.sim.on_node(self.id, || self.hurt.borrow_mut().retain(|path| !is_whole(path)));
     }
 
-    /// Whether the bytes of a file may rot: those of a manifest only as long as both of its copies are sound.
+    /// Returns whether bit rot may be injected into a file. A manifest qualifies only while both of its copies are
+    /// valid.
     #[must_use]
     pub fn may_rot(&self, path: &Path) -> bool {
         !self.hurt.borrow().contains(path)
     }
 
-    /// Notes that stored bytes of a file have rotted.
+    /// Records that bit rot was injected into a file.
     pub fn rotted(&self, path: &Path, bytes: &Range<u64>) {
         takes_damage(&self.hurt, path);
         let fault = if bytes.end - bytes.start == 1 { files::ROT } else { files::WIDE_ROT };
@@ -451,7 +454,7 @@ impl Server {
         self.record(Kind::Struck { target, fault });
     }
 
-    /// Asks the process to stop in order.
+    /// Requests a clean shutdown of the process.
     pub fn stop(&mut self) {
         if let Some(stopper) = &self.stopper {
             stopper.stop();
@@ -467,13 +470,13 @@ impl Server {
         }
     }
 
-    /// Takes the machine's power, whether or not the process runs.
+    /// Injects a power failure on the host, whether or not the process is running.
     pub fn lose_power(&mut self) {
         self.sim.crash(self.id, Crash::Power);
         self.ended(End::Power);
     }
 
-    /// Has the process or the power end after `calls` more calls that change the disk.
+    /// Schedules a process crash or a power failure after `calls` more calls that modify the disk.
     pub fn die_after(&mut self, calls: u64, end: End) {
         if !self.memory_only && self.state != State::Down {
             let crash = if end == End::Power { Crash::Power } else { Crash::Process };
@@ -481,21 +484,21 @@ impl Server {
         }
     }
 
-    /// Has the power fail as soon as `messages` more have left.
+    /// Schedules a power failure right after `messages` more messages have been sent.
     pub fn die_after_messages(&mut self, messages: u64) {
         if self.state != State::Down {
             self.sim.crash_after_messages(self.id, messages, Crash::Power);
         }
     }
 
-    /// Has the process or the power end in a step: after `calls` more calls from its next beginning on, in this life or a later
-    /// one. An order that was not carried out yet stays.
+    /// Schedules a process crash or a power failure `calls` calls after `step` next begins, even if the process
+    /// restarts first. A crash that is already scheduled takes precedence.
     pub fn die_in(&mut self, step: Step, calls: u64, end: End) {
         self.ordered.get_or_insert((step, calls, end));
         self.aim();
     }
 
-    /// Nobody wants it to die in a step any more.
+    /// Cancels the crash that is scheduled in a step.
     pub fn live_on(&mut self) {
         self.ordered = None;
         if let Some(store) = &self.store {
@@ -520,13 +523,14 @@ impl Server {
         }
     }
 
-    /// How often each step in the life of a log was what the disk had been told last when the process ended without order.
+    /// Returns how often a crash interrupted each log maintenance step, based on the last disk operation before the
+    /// crash.
     #[must_use]
     pub const fn interrupted(&self) -> &BTreeMap<Step, u64> {
         &self.interrupted
     }
 
-    /// Takes the power and replaces the disk.
+    /// Injects a power failure and replaces the disk with an empty one.
     pub fn wipe(&mut self) {
         self.sim.crash(self.id, Crash::Power);
         self.sim.wipe(self.id);
@@ -539,18 +543,19 @@ impl Server {
     }
 }
 
-/// Whether both copies in a manifest are sound.
+/// Returns whether both copies in a manifest are valid.
 fn is_whole(path: &Path) -> bool {
     Manifest::is_whole(&blocking::read_start(path, SMALL_FILE_BYTES_MAX).unwrap_or_default())
 }
 
-/// Whether silent damage may be done to a file, of which note is taken: to a manifest only if both of its copies are sound.
+/// Returns whether a file may be silently corrupted. A manifest qualifies only if both of its copies are valid, and is
+/// then added to `hurt`.
 fn takes_damage(hurt: &RefCell<BTreeSet<PathBuf>>, path: &Path) -> bool {
     let is_manifest = files::class(path).name == "manifest";
     !is_manifest || hurt.borrow_mut().insert(path.to_owned())
 }
 
-/// Adds what the world did to a history.
+/// Adds an event of the simulator itself to a history.
 pub fn record(history: &Rc<RefCell<History>>, kind: Kind) {
     push(history, Who::World, kind);
 }

@@ -1,16 +1,17 @@
-//! Makes a failing scenario smaller: faults off, fewer clients, fewer logs, less time, as long as it still fails.
+//! Shrinks a failing scenario by removing faults, clients, logs and time for as long as it still fails.
 
 use std::time::Duration;
 
 use crate::scenario::{Fault, Scenario, World};
 
-/// Most runs that one shrinking may take.
+/// The maximum number of runs for shrinking one scenario.
 pub const RUNS_MAX: usize = 150;
 
-/// The smallest scenario found that `fails` still, beginning with one that does. Every candidate is one run.
+/// Returns the smallest scenario found for which `fails` is true, starting from a failing `scenario`. Each candidate
+/// costs one run.
 pub fn shrink(scenario: &Scenario, mut fails: impl FnMut(&Scenario) -> bool) -> Scenario {
     let mut best = scenario.clone();
-    // Goes round through the steps, staying at one for as long as it helps, until none has helped for a round.
+    // Cycle through the reductions and repeat each while it succeeds. Stop after a full round without success.
     let (mut step, mut in_vain) = (0, 0);
     for _ in 0..RUNS_MAX {
         let mut smaller = candidates(&best);
@@ -28,7 +29,7 @@ pub fn shrink(scenario: &Scenario, mut fails: impl FnMut(&Scenario) -> bool) -> 
     best
 }
 
-/// Scenarios that are one step smaller, the largest steps first.
+/// Returns the scenarios that are one reduction smaller, with the largest reductions first.
 fn candidates(from: &Scenario) -> Vec<Scenario> {
     let mut found = Vec::new();
     let mut offer = |change: &dyn Fn(&mut Scenario)| {

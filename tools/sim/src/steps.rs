@@ -1,36 +1,36 @@
-//! The steps in the life of a log, as the files and calls show them that they make: to die in the middle of each, and to count how
-//! often that happened.
+//! Identifies log maintenance steps by the files and object store calls that they use, in order to crash a server
+//! during each step and to count those crashes.
 
 use std::fmt;
 use std::path::Path;
 
 use pyralog_log::remote::Operation;
 
-/// A step, named after what it changes.
+/// A log maintenance step, named after what it changes.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Step {
-    /// A new segment is made.
+    /// A new segment is created.
     Roll,
-    /// A segment is written that is to take the place of others.
+    /// A segment is written to replace other segments.
     Swap,
-    /// The manifest says what is gone, swapped or in the object store; what it says is gone goes next.
+    /// The manifest records which segments are deleted, swapped or uploaded. The deleted ones are removed afterward.
     Manifest,
-    /// Nodes of the Merkle tree are appended.
+    /// Nodes are appended to the Merkle tree.
     Tree,
-    /// A checkpoint of the tree is kept, before anybody hears of it.
+    /// A signed checkpoint is persisted before it is published.
     Checkpoint,
-    /// A segment is sent to the object store, finished there and looked at.
+    /// A segment is uploaded to the object store, and the upload is completed and verified.
     Upload,
-    /// An object is deleted.
+    /// An object is deleted from the object store.
     Deletion,
-    /// Objects are listed, to find those that no manifest names.
+    /// Objects are listed to find those that are in no manifest.
     Sweep,
-    /// A node writes its votes, and what its cluster agrees on.
+    /// A node writes its Raft votes and the entries that its cluster agrees on.
     Agreement,
 }
 
 impl Step {
-    /// Those of a server that belongs to no cluster.
+    /// The steps of a standalone server.
     pub const ALL: [Self; 8] = [
         Self::Roll,
         Self::Swap,
@@ -42,16 +42,17 @@ impl Step {
         Self::Sweep,
     ];
 
-    /// Those of a node of a cluster.
+    /// The steps of a cluster node.
     pub const OF_NODES: [Self; 3] = [Self::Roll, Self::Manifest, Self::Agreement];
 
-    /// Whether it happens in the object store, not on the disk.
+    /// Returns whether the step acts on the object store instead of the disk.
     #[must_use]
     pub const fn is_remote(self) -> bool {
         matches!(self, Self::Upload | Self::Deletion | Self::Sweep)
     }
 
-    /// The step that a call to the object store belongs to, if it changes anything or leads to it.
+    /// Returns the step that an object store call belongs to, or `None` if the call neither makes nor leads to a
+    /// change.
     #[must_use]
     pub const fn of_call(operation: Operation) -> Option<Self> {
         match operation {
@@ -66,7 +67,7 @@ impl Step {
         }
     }
 
-    /// The step that changes a file, if there is one.
+    /// Returns the step that modifies the file at `path`, if any.
     #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
         let name = path.file_name()?.to_str()?;

@@ -1,7 +1,9 @@
-//! The object store of a world: it outlives the server and its disk, takes its time, fails, loses answers and lies.
+//! The simulated object store. It outlives the server and its disk, and it injects latency, errors, lost responses and
+//! incorrect results.
 //!
-//! Every call takes some virtual time, half of it before it is done and half of it after, so that a death finds calls in
-//! every state. Faults befall calls; what was finished stays as it is, as a store promises, unless it is told to rot.
+//! Every call takes some virtual time. Half of the calls are delayed before they take effect and half afterward, so
+//! that a crash can find calls in every state. Faults affect only calls: as in a real store, a completed object never
+//! changes, unless bit rot is injected.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,27 +26,28 @@ use crate::scenario::below;
 use crate::steps::Step;
 use crate::stored::{self, SMALL_FILE_BYTES_MAX};
 
-/// Least time between two lies about the same object: whoever asks again at once hears the truth.
+/// The minimum time between two incorrect results for the same object, so that an immediate retry gets the correct one.
 const LIES_APART: Duration = Duration::from_secs(2);
 
-/// How long the truth takes that stands in for a lie.
+/// The latency of a correct result that replaces a suppressed incorrect one.
 const TRUTH_TAKES: Duration = Duration::from_millis(1);
 
 thread_local! {
-    /// The store of the world that this thread runs: what makes a core takes nothing along but what may change threads.
+    /// The store of this thread's simulation. It is thread-local because the factory for a core's store can capture
+    /// only `Send` values.
     static STORE: RefCell<Option<MemoryStore>> = const { RefCell::new(None) };
 }
 
-/// How often what befalls calls, in parts of a million.
+/// The fault rates of object store calls, in parts per million.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StoreFaults {
-    /// They fail, their answers are lost, or nothing happens for seconds.
+    /// The rate at which calls fail, lose their response or stall for seconds.
     pub errors: u32,
-    /// They lie.
+    /// The rate at which calls silently produce an incorrect result.
     pub lies: u32,
 }
 
-/// See the module. Clones are the same store.
+/// The simulated object store. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Store {
     memory: MemoryStore,
@@ -55,24 +58,24 @@ pub struct Store {
 struct Shared {
     rng: RefCell<Rng>,
     faults: Cell<StoreFaults>,
-    /// Until then every call fails.
+    /// The virtual time until which every call fails.
     away_until: Cell<Duration>,
-    /// It is quick.
+    /// Whether fault injection has stopped and calls have low latency.
     is_well: Cell<bool>,
-    /// The step in which the server is to die, after how many calls of it.
+    /// The scheduled crash: its step, and the number of that step's calls that precede it.
     ordered: Cell<Option<(Step, u64)>>,
     is_deadly: Cell<bool>,
-    /// Until when a call of a step is under way.
+    /// For each step, the virtual time until which one of its calls is in flight.
     under_way: RefCell<BTreeMap<Step, Duration>>,
     struck: RefCell<BTreeMap<&'static str, u64>>,
-    /// The objects that it lied about, and when it may again.
+    /// The objects that had an incorrect result, each with the earliest time for the next one.
     lied: RefCell<BTreeMap<String, Duration>>,
-    /// The objects that rotted.
+    /// The keys of the objects that suffered bit rot.
     rotted: RefCell<BTreeSet<String>>,
 }
 
 impl Store {
-    /// An empty store, whose clock shows `now`.
+    /// Creates an empty store whose clock starts at `now`.
     #[must_use]
     pub fn new(seed: u64, now: Timestamp) -> Self {
         let shared = Rc::new(Shared {
@@ -96,41 +99,41 @@ impl Store {
         Self { memory, shared }
     }
 
-    /// What its clock shows.
+    /// Returns the current time on the store's clock.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.memory.now()
     }
 
-    /// What a core of the server that is booted next gets.
+    /// Registers this store as the one that the cores of the next booted server receive.
     pub fn is_asked_for(&self) {
         STORE.with(|store| store.borrow_mut().replace(self.memory.clone()));
     }
 
-    /// A core's end of the store that [was asked for](Store::is_asked_for) last.
+    /// Returns a core's handle to the store that was [registered](Store::is_asked_for) last.
     ///
     /// # Panics
-    /// If none was.
+    /// Panics if no store has been registered on this thread.
     #[must_use]
     pub fn of_core(_core: &Core) -> Rc<dyn RemoteStore> {
         let store = STORE.with(|store| store.borrow().clone());
-        Rc::new(store.expect("a server with a tier has a store"))
+        Rc::new(store.expect("a server with tiering has a registered object store"))
     }
 
-    /// From now on this befalls calls.
+    /// Sets the fault rates for all later calls.
     pub fn set_faults(&self, faults: StoreFaults) {
         self.shared.faults.set(faults);
     }
 
-    /// Every call fails until then.
+    /// Makes every call fail until the virtual time `until`.
     pub fn go_away(&self, until: Duration) {
-        note("the object store is away");
+        note("the object store is unavailable");
         self.shared.count("away");
         self.shared.away_until.set(until);
     }
 
-    /// A bit of some object flips. Returns the partition whose records that may cost; `None` if it costs none, because there is no
-    /// object, or only an index rots, which can be made again.
+    /// Flips a bit in a random object. Returns the partition whose records may be lost as a result. Returns `None` if
+    /// the store is empty, or if the object is an index, which can be rebuilt.
     #[must_use]
     pub fn rot(&self, rng: &mut Rng) -> Option<Place> {
         let keys = self.memory.keys();
@@ -142,38 +145,38 @@ impl Store {
                 *byte ^= 1 << bit;
             }
         });
-        note(format!("{key} rots in the object store"));
+        note(format!("bit rot corrupts {key} in the object store"));
         self.shared.count("rot");
         self.shared.rotted.borrow_mut().insert(key.clone());
         let is_index = Path::new(key).extension().is_some_and(|name| name == "idx");
         (!is_index).then(|| place_of(key))
     }
 
-    /// Nothing befalls calls any more, from now on, and they are quick.
+    /// Stops injecting faults into calls, and lowers their latency.
     pub fn heal(&self) {
         self.shared.faults.take();
         self.shared.away_until.take();
         self.shared.is_well.set(true);
     }
 
-    /// The server is to die in a step, after so many more calls of it.
+    /// Schedules a server crash in `step`, after `calls` more calls of that step.
     pub fn order_death(&self, step: Step, calls: u64) {
         self.shared.ordered.set(Some((step, calls)));
     }
 
-    /// Nobody is to die any more.
+    /// Cancels the scheduled crash.
     pub fn call_off(&self) {
         self.shared.ordered.set(None);
         self.shared.is_deadly.set(false);
     }
 
-    /// Whether the server is to die now. Says it once.
+    /// Returns whether the server must crash now, and clears that flag.
     #[must_use]
     pub fn takes_its_life(&self) -> bool {
         self.shared.is_deadly.take()
     }
 
-    /// The steps of which a call was under way at the end of the process, which has come.
+    /// Returns the steps that had a call in flight. Call this when the process has exited.
     #[must_use]
     pub fn interrupted(&self) -> Vec<Step> {
         let now = world_time();
@@ -181,7 +184,7 @@ impl Store {
         under_way.filter(|(_, until)| *until > now).map(|(step, _)| step).collect()
     }
 
-    /// How often what struck.
+    /// Returns the counts of injected faults and of completed operations, by name.
     #[must_use]
     pub fn struck(&self) -> BTreeMap<&'static str, u64> {
         let stats = self.memory.stats();
@@ -192,8 +195,8 @@ impl Store {
         struck
     }
 
-    /// What is wrong between the manifests of a disk, which is the current node's, and the store: objects that a manifest
-    /// names and that are not there as they were sent, and objects from before `grown` that none names.
+    /// Compares the store with the manifests on the current node's disk. Reports listed objects that are missing or
+    /// differ from the upload, and unlisted objects from before `grown`.
     #[must_use]
     pub fn compare(&self, cluster: u64, grown: Option<Timestamp>) -> Kind {
         let (mut missing, mut named) = (Vec::new(), BTreeSet::new());
@@ -210,7 +213,7 @@ impl Store {
                         if object.len() as u64 != remote.bytes
                             || !has_rotted && hash(&object) != remote.hash =>
                     {
-                        missing.push(format!("{segment}, as it was sent"));
+                        missing.push(format!("{segment} with the uploaded content"));
                     }
                     Some(_) => {}
                 }
@@ -231,14 +234,14 @@ impl Store {
     }
 }
 
-/// The partition that an object is of.
+/// Returns the partition that an object belongs to.
 fn place_of(key: &str) -> Place {
     let mut parts = key.split('/').skip(1);
     let mut number = || parts.next().and_then(|part| part.parse().ok()).unwrap_or(u64::MAX);
     Place { log: number(), partition: u32::try_from(number()).unwrap_or(u32::MAX) }
 }
 
-/// The manifests of all partitions. One that cannot be read is left out: its partition says so.
+/// Returns the manifests of all partitions. Skips unreadable manifests, which their partitions report.
 fn manifests() -> Vec<Manifest> {
     let read = |(_, dir): (Place, PathBuf)| {
         let bytes = blocking::read_start(&dir.join(MANIFEST_NAME), SMALL_FILE_BYTES_MAX);
@@ -247,7 +250,7 @@ fn manifests() -> Vec<Manifest> {
     stored::partitions().into_iter().filter_map(read).collect()
 }
 
-/// The time of the world.
+/// Returns the virtual time of the simulation.
 fn world_time() -> Duration {
     elapsed().unwrap_or_default()
 }
@@ -257,7 +260,7 @@ impl Shared {
         *self.struck.borrow_mut().entry(what).or_default() += 1;
     }
 
-    /// What befalls a call.
+    /// Decides which fault or delay applies to a call.
     fn fate(&self, operation: Operation, key: &str) -> Fate {
         let (step, now) = (Step::of_call(operation), world_time());
         if let Some((ordered, calls)) =
@@ -265,7 +268,7 @@ impl Shared {
         {
             self.ordered.set(calls.checked_sub(1).map(|calls| (ordered, calls)));
             if calls == 0 {
-                note(format!("the server dies while it is {} {key}", operation.name()));
+                note(format!("the server crashes while it is {} {key}", operation.name()));
                 self.is_deadly.set(true);
                 self.under_way.borrow_mut().insert(ordered, Duration::MAX);
                 return if self.rng.borrow_mut().below(2) == 0 { Fate::Silent } else { Fate::Mute };
@@ -279,7 +282,7 @@ impl Shared {
             drawn => drawn,
         };
         if let Some(name) = name {
-            note(format!("the object store, {} {key}: {name}", operation.name()));
+            note(format!("object store fault while {} {key}: {name}", operation.name()));
             self.count(name);
         }
         if let (Some(step), Fate::Late(until) | Fate::Answers(until) | Fate::Breaks(until)) =
@@ -292,7 +295,8 @@ impl Shared {
         fate
     }
 
-    /// Whether it may lie about an object: what it says twice in a row is what the server has to believe.
+    /// Returns whether a call on `key` may produce an incorrect result. The server has to trust a result that it gets
+    /// twice in a row.
     fn may_lie(&self, key: &str, now: Duration) -> bool {
         let mut lied = self.lied.borrow_mut();
         let may = lied.get(key).is_none_or(|again| *again <= now);

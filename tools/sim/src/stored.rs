@@ -1,4 +1,4 @@
-//! What the disk of a node has of its partitions, read from outside while no process runs.
+//! Reads the partitions on a node's disk directly, while no process is running.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,16 +11,18 @@ use pyralog_runtime::file::blocking;
 
 use crate::history::{Place, StoredBatch};
 
-/// Where the partitions are.
+/// The directory that contains the partitions.
 const LOGS: &str = "/data/logs";
-/// Where it notes the logs that are deleted, whose objects go first and may have files yet.
+/// The directory in which the server marks deleted logs. Their objects are removed first, so their files may still
+/// exist.
 const DELETED: &str = "/data/tier";
-/// Bytes of a small file that are read: more than one of a run ever has.
+/// The maximum number of bytes to read from a small file. No small file grows this large in a run.
 pub(crate) const SMALL_FILE_BYTES_MAX: usize = 1 << 20;
-/// Bytes of a segment that are read first. Most hold little, and all have their full length from the start.
+/// The number of bytes to read from a segment at first. Segments are preallocated to full length, but most hold little
+/// data.
 const FIRST_BYTES: usize = 64 << 10;
 
-/// The directories of all partitions, but for those of deleted logs.
+/// Returns the directories of all partitions, except those of deleted logs.
 pub(crate) fn partitions() -> Vec<(Place, PathBuf)> {
     let deleted = blocking::list_dir(Path::new(DELETED)).unwrap_or_default();
     let is_deleted = |log: u64| deleted.iter().any(|it| it.name == format!("{log}.deleted"));
@@ -35,7 +37,8 @@ pub(crate) fn partitions() -> Vec<(Place, PathBuf)> {
     found
 }
 
-/// The newest segment of each partition: what follows a segment vouches for it, and nothing does for the end of this one yet.
+/// Returns the newest segment of each partition. Later data confirms the older segments, but nothing confirms the end
+/// of the newest one yet.
 pub(crate) fn newest_segments() -> BTreeSet<PathBuf> {
     let newest = |(_, dir): (Place, PathBuf)| {
         let entries = blocking::list_dir(&dir).unwrap_or_default();
@@ -45,7 +48,7 @@ pub(crate) fn newest_segments() -> BTreeSet<PathBuf> {
     partitions().into_iter().filter_map(newest).collect()
 }
 
-/// The names in a folder that are numbers.
+/// Returns the numeric entry names of a directory, in ascending order.
 fn numbers(folder: &Path) -> Vec<u64> {
     let entries = blocking::list_dir(folder).unwrap_or_default().into_iter();
     let mut found: Vec<u64> = entries.filter_map(|entry| entry.name.parse().ok()).collect();
@@ -53,7 +56,8 @@ fn numbers(folder: &Path) -> Vec<u64> {
     found
 }
 
-/// The batches in the directory of a partition, as the next recovery will find them, without those that compaction has changed.
+/// Returns the batches in a partition's directory as the next recovery will find them, excluding batches that
+/// compaction has rewritten.
 pub(crate) fn batches(dir: &Path) -> Vec<StoredBatch> {
     let small = |name| blocking::read_start(&dir.join(name), SMALL_FILE_BYTES_MAX).ok();
     let [checkpoint, damaged, manifest] = [CHECKPOINT_NAME, DAMAGED_NAME, MANIFEST_NAME].map(small);
@@ -83,7 +87,7 @@ fn read_segment(
     let mut scan = facts.scan(found, &bytes[..SEGMENT_HEADER_BYTES.min(bytes.len())], None);
     while let Some(need) = scan.need() {
         let [start, end] = [need.start, need.end.min(found.len)]
-            .map(|at| usize::try_from(at).expect("it fits the memory of the simulation"));
+            .map(|at| usize::try_from(at).expect("a segment fits in the simulation's memory"));
         if end > bytes.len() {
             bytes = read(end.next_power_of_two());
         }

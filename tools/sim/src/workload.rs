@@ -1,8 +1,8 @@
-//! What clients do: append, retry, read, tail, create, change and delete logs, take ids and numbers of counters; and what
-//! the checker does at the end.
+//! The client workloads, and the checker that runs at the end. Clients append, retry, read and tail; create, alter and
+//! delete logs; and request ids and counter numbers.
 //!
-//! Everything that is asked and answered gets into the history by the client itself, so a workload only decides what to
-//! do next. To add one, write an `async fn` that works until [`Shared::is_finishing`] and start it in [`client`].
+//! The client records every request and response in the history, so a workload only decides what to do next. To add a
+//! workload, write an `async fn` that runs until [`Shared::is_finishing`], and start it in [`client`].
 
 mod checker;
 mod churn;
@@ -28,53 +28,54 @@ use crate::client::{Identity, SimClient};
 use crate::history::{History, Kind, Outcome};
 use crate::scenario::{CounterPlan, LogPlan};
 
-/// How often a workload looks whether it is to finish.
+/// The interval at which a workload checks whether the run is finishing.
 const GLANCE: Duration = Duration::from_millis(50);
-/// Number of the checker in the history.
+/// The checker's client number in the history.
 const CHECKER: u32 = 1_000;
 
-/// What all clients of a run share.
-#[expect(clippy::struct_excessive_bools, reason = "each is there or not, whatever the others are")]
+/// The state that all clients of one database share.
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct Shared {
-    /// Where the server is, or the nodes of the cluster are.
+    /// The address of the server, or the addresses of the cluster's nodes.
     pub addresses: Vec<SocketAddr>,
-    /// The logs to work on.
+    /// The logs that the workloads use.
     pub logs: Vec<LogPlan>,
-    /// Whether to create and delete others.
+    /// Whether clients create and delete additional logs.
     pub churn: bool,
     /// Whether the server has an object store.
     pub store: bool,
-    /// Whether to let the beginnings of logs go.
+    /// Whether clients truncate the oldest records of logs.
     pub truncation: bool,
-    /// Whether to ask for ids.
+    /// Whether clients request Scarab ids.
     pub ids: bool,
-    /// The counters to take from.
+    /// The counters from which clients request numbers.
     pub counters: Vec<CounterPlan>,
-    /// Whether files of counters may be damaged: then whoever raises one answers for it, and has to know better than any client.
+    /// Whether counter files may be corrupted. If so, any raise may act as a repair, and must cover every number that a
+    /// client has seen.
     pub damaged_counters: bool,
-    /// The login of clients, which a server without accounts ignores.
+    /// The clients' credentials, which a server without accounts ignores.
     pub security: Security,
     /// The seed of the run.
     pub seed: u64,
-    /// What happened.
+    /// The history in which the clients record their events.
     pub history: Rc<RefCell<History>>,
-    /// Set when nothing new is to be begun.
+    /// Set when the clients must stop starting new operations.
     pub finishing: Cell<bool>,
 }
 
 impl Shared {
-    /// Whether nothing new is to be begun.
+    /// Returns whether the clients must stop starting new operations.
     #[must_use]
     pub fn is_finishing(&self) -> bool {
         self.finishing.get()
     }
 
-    /// Whether a log keeps its records in memory only.
+    /// Returns whether a log keeps its records in memory only.
     fn in_memory(&self, log: usize) -> bool {
         self.logs[log].config.storage == LogStorage::Memory
     }
 
-    /// Whether a log goes on with every record that it has shown, whatever happens.
+    /// Returns whether a log keeps every record that was ever visible, under any fault.
     fn keeps_everything(&self, log: usize) -> bool {
         let config = &self.logs[log].config;
         let is_changed = self.churn || self.truncation;
@@ -85,12 +86,12 @@ impl Shared {
             && !is_changed
     }
 
-    /// Connects a client; `None` if nobody answers before everything is to finish.
+    /// Connects a client. Returns `None` if no server responds before the run finishes.
     pub(crate) async fn client(&self, number: u32) -> Option<SimClient> {
         self.client_of(&self.addresses, number).await
     }
 
-    /// As [`Shared::client`], through other addresses.
+    /// Connects a client like [`Shared::client`], but to the given addresses.
     pub(crate) async fn client_of(
         &self,
         addresses: &[SocketAddr],
@@ -122,16 +123,17 @@ impl Shared {
     }
 }
 
-/// What a node with clients is for.
+/// The role of a client node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Task {
-    /// It works.
+    /// The node runs the workloads of the client with this index.
     Client(usize),
-    /// It looks at everything; how often that was done before.
+    /// The node runs the checker. The value is the number of earlier checks.
     Checker(usize),
 }
 
-/// Boots a node with clients. It ends by itself: a client when it is to finish and has an outcome for everything.
+/// Boots a client node, which exits on its own. A workload client exits when the run is finishing and all of its
+/// requests have an outcome.
 pub fn boot(sim: &Simulation, node: NodeId, shared: &Rc<Shared>, task: Task) {
     let config = MachineConfig { name: "client".to_owned(), ..MachineConfig::default() };
     let shared = Rc::clone(shared);
@@ -142,7 +144,7 @@ pub fn boot(sim: &Simulation, node: NodeId, shared: &Rc<Shared>, task: Task) {
                 Task::Client(index) => client(shared, u32::try_from(index).unwrap_or(0)).await,
                 Task::Checker(round) => {
                     let number = CHECKER + u32::try_from(round).unwrap_or(0);
-                    // It waits for as long as it takes, and the run for no longer than it may.
+                    // The checker has no deadline of its own. The run enforces the time limit.
                     if let Some(client) = shared.client(number).await {
                         checker::check(&shared, client).await;
                     }
@@ -152,14 +154,14 @@ pub fn boot(sim: &Simulation, node: NodeId, shared: &Rc<Shared>, task: Task) {
     });
 }
 
-/// One client: its producers, readers and administrator.
+/// Runs one client with its producers, readers and administrative tasks.
 async fn client(shared: Rc<Shared>, number: u32) {
     let Some(client) = shared.client(number).await else { return };
     let mut rng = shared.rng(number, 1);
     create_logs(&shared, &client).await;
     let (mut working, mut reading) = (Vec::new(), Vec::new());
     for index in 0..shared.logs.len() {
-        // Not every client does everything: some logs have one producer, some many, some readers only.
+        // Vary the mix of tasks for each client and log, so that some logs have one producer and others have many.
         for kind in 0..=rng.below(2) {
             let rng = shared.rng(number, 16 + index as u64 * 4 + kind);
             let (shared, client) = (Rc::clone(&shared), client.clone());
@@ -198,22 +200,22 @@ async fn client(shared: Rc<Shared>, number: u32) {
     while !shared.is_finishing() {
         time::sleep(GLANCE).await;
     }
-    // Readers at the tail would wait for ever.
+    // Cancel the readers, which would otherwise wait at the tail forever.
     drop(reading);
     for task in working {
-        // Err: it panicked, which the world has noted.
+        // An error means that the task panicked, which the simulation has recorded.
         task.await.ok();
     }
 }
 
-/// Creates the logs of the run, together with the other clients.
+/// Creates the scenario's logs, concurrently with the other clients.
 async fn create_logs(shared: &Shared, client: &SimClient) {
     for log in 0..shared.logs.len() {
         create_log(shared, client, log).await;
     }
 }
 
-/// Sees to it that a log of the run is there.
+/// Ensures that one of the scenario's logs exists.
 pub(crate) async fn create_log(shared: &Shared, client: &SimClient, log: usize) {
     let plan = &shared.logs[log];
     while !shared.is_finishing() {
@@ -225,7 +227,7 @@ pub(crate) async fn create_log(shared: &Shared, client: &SimClient, log: usize) 
     }
 }
 
-/// How many records of a history were acknowledged.
+/// Returns the number of acknowledged records in a history.
 #[must_use]
 pub fn acked(history: &History) -> u64 {
     let mut ended = BTreeSet::new();

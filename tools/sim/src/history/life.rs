@@ -1,98 +1,98 @@
-//! How long records live: what a log is told about it, and the keys that compaction goes by.
+//! History types for the record lifecycle: retention, compaction, tiering and proofs.
 
 use super::{Mark, Place, Seen};
 
-/// What a log is told about the life of its records. Zero is no bound, and never.
+/// The lifecycle settings of a log. A retention limit of zero means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Life {
-    /// Milliseconds after which a segment goes whose newest record is that old.
+    /// The age in milliseconds of a segment's newest record at which the segment is deleted.
     pub retention_ms: u64,
-    /// Bytes of a partition beyond which its oldest segments go.
+    /// The partition size in bytes above which the oldest segments are deleted.
     pub retention_bytes: u64,
     /// Whether only the newest record of each key is kept.
     pub is_compacted: bool,
-    /// Milliseconds after its append in which compaction does not touch a record.
+    /// The time in milliseconds after an append during which compaction leaves the record alone.
     pub lag_ms: u64,
-    /// Milliseconds for which a tombstone stays.
+    /// The time in milliseconds for which a tombstone is retained.
     pub tombstone_ms: u64,
-    /// Whether closed segments go to the object store.
+    /// Whether closed segments are uploaded to the object store.
     pub is_tiered: bool,
-    /// Whether its records can be proven.
+    /// Whether the log provides inclusion proofs for its records.
     pub is_proven: bool,
 }
 
-/// Changes of a [`Life`]; what is `None` stays.
+/// Changes to a [`Life`]. A field that is `None` leaves its setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LifeChanges {
-    /// Another [`Life::retention_ms`].
+    /// The new value of [`Life::retention_ms`].
     pub retention_ms: Option<u64>,
-    /// Another [`Life::retention_bytes`].
+    /// The new value of [`Life::retention_bytes`].
     pub retention_bytes: Option<u64>,
-    /// Another [`Life::is_compacted`].
+    /// The new value of [`Life::is_compacted`].
     pub is_compacted: Option<bool>,
-    /// Another [`Life::lag_ms`].
+    /// The new value of [`Life::lag_ms`].
     pub lag_ms: Option<u64>,
-    /// Another [`Life::tombstone_ms`].
+    /// The new value of [`Life::tombstone_ms`].
     pub tombstone_ms: Option<u64>,
-    /// Another [`Life::is_tiered`].
+    /// The new value of [`Life::is_tiered`].
     pub is_tiered: Option<bool>,
 }
 
-/// An object in the object store that no manifest names.
+/// An object in the object store that no manifest lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Orphan {
-    /// Its key.
+    /// The object's key.
     pub key: String,
-    /// The partition that it is of.
+    /// The partition that the object belongs to.
     pub place: Place,
 }
 
-/// The beginning of a partition went because somebody asked for it.
+/// An acknowledged request to remove the oldest records of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Truncated {
-    /// Taken before it was asked for.
+    /// The history position just before the request was sent.
     pub begun: Mark,
-    /// The partition.
+    /// The partition that the event refers to.
     pub place: Place,
-    /// The offset that was asked for.
+    /// The first offset that the client requested to keep.
     pub before: u64,
-    /// The oldest offset, as the answer says.
+    /// The low watermark in the response.
     pub low: u64,
 }
 
-/// A checkpoint of the tree of a partition.
+/// A signed checkpoint of a partition's Merkle tree, as a client received it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointSeen {
-    /// Taken before it was asked for.
+    /// The history position just before the request was sent.
     pub begun: Mark,
-    /// The partition.
+    /// The partition that the event refers to.
     pub place: Place,
-    /// The cluster that it names.
+    /// The cluster id in the checkpoint.
     pub cluster: u64,
     /// Batches in the tree.
     pub tree_size: u64,
-    /// The offset after the last record of the tree.
+    /// The offset after the last record that the tree covers.
     pub end: u64,
-    /// The root.
+    /// The root hash of the tree.
     pub root: [u8; 32],
 }
 
-/// A record was proven to be in a tree of which a client believes the checkpoint.
+/// A record whose inclusion proof a client verified against a trusted checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proven {
-    /// Taken before it was asked for.
+    /// The history position just before the request was sent.
     pub begun: Mark,
-    /// The partition.
+    /// The partition that the event refers to.
     pub place: Place,
-    /// The record.
+    /// The proven record.
     pub seen: Seen,
 }
 
-/// What a record is to compaction.
+/// A record's compaction key, and whether the record is a tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    /// Which of the few keys of its log.
+    /// The index of the key in the log's small set of keys.
     pub number: u16,
-    /// Whether it says that the key is gone.
+    /// Whether the record deletes the key.
     pub is_tombstone: bool,
 }

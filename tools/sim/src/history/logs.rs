@@ -1,86 +1,86 @@
-//! What clients ask of the list of logs, and what they are told.
+//! History types for catalog requests and their responses.
 
 use super::{Life, LifeChanges};
 
-/// What an acknowledgement promises, weakest first.
+/// The durability level that an acknowledgement guarantees, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Level {
-    /// Nothing once the process has ended.
+    /// The records may be lost when the process exits.
     Memory,
-    /// To survive the process.
+    /// The records survive a process crash.
     Written,
-    /// To survive a loss of power.
+    /// The records survive a power failure.
     Synced,
 }
 
-/// Where a log keeps its records.
+/// The storage type of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Storage {
     /// In files.
     Durable,
-    /// In memory only: they end with the process.
+    /// Records are kept in memory only, and are lost when the process exits.
     Memory,
 }
 
-/// What a log is created with.
+/// The settings with which a log is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogSettings {
-    /// How many partitions it has.
+    /// The number of partitions.
     pub partitions: u32,
-    /// The level of acknowledgements that ask for none, and of what readers see.
+    /// The default durability level of appends. Records become visible to readers at this level.
     pub level: Level,
-    /// Where its records are.
+    /// The storage type.
     pub storage: Storage,
-    /// The budget in bytes of each partition of a log in memory.
+    /// The memory budget in bytes for each partition of an in-memory log.
     pub memory_bytes_max: u64,
-    /// Milliseconds after which a record of a log in memory may go; 0 never.
+    /// The time in milliseconds after which a record of an in-memory log may expire, or 0 for never.
     pub ttl_ms: u64,
-    /// How long records of a durable log live.
+    /// The lifecycle settings of a durable log.
     pub life: Life,
 }
 
-/// Changes of a log; what is `None` stays.
+/// Changes to a log's settings. A field that is `None` leaves its setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogChanges {
-    /// Another level.
+    /// The new durability level.
     pub level: Option<Level>,
-    /// Another budget.
+    /// The new memory budget in bytes.
     pub memory_bytes_max: Option<u64>,
-    /// Another time to live.
+    /// The new time to live in milliseconds.
     pub ttl_ms: Option<u64>,
-    /// Another life of its records.
+    /// The changes to the lifecycle settings.
     pub life: LifeChanges,
 }
 
-/// A refusal by the server: its code and detail as docs/reference/protocol.md numbers them.
+/// An error response from the server, with its code and detail as defined in docs/reference/protocol.md.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Refusal {
-    /// The code; 0 if the client gave up by itself without the server having taken it.
+    /// The error code, or 0 if the client gave up on a request that the server had not accepted.
     pub code: u16,
-    /// First number of the detail, or 0.
+    /// The first number of the error detail, or 0.
     pub a: u64,
-    /// Second number of the detail, or 0.
+    /// The second number of the error detail, or 0.
     pub b: u64,
 }
 
-/// What a client asks of the catalog.
+/// A request to change the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatalogAsk {
-    /// A new log.
+    /// Creates a log.
     Create {
         /// Its name.
         name: String,
-        /// Its settings.
+        /// The settings of the new log.
         settings: LogSettings,
     },
-    /// Other settings for a log.
+    /// Changes the settings of a log.
     Alter {
         /// Its name.
         name: String,
-        /// What changes.
+        /// The settings to change.
         changes: LogChanges,
     },
-    /// The end of a log.
+    /// Deletes a log.
     Delete {
         /// Its name.
         name: String,
@@ -88,7 +88,7 @@ pub enum CatalogAsk {
 }
 
 impl CatalogAsk {
-    /// The name of the log that it is about.
+    /// Returns the name of the log that the request refers to.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -97,16 +97,16 @@ impl CatalogAsk {
     }
 }
 
-/// How a question to the catalog ended.
+/// The outcome of a catalog request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatalogAnswer {
-    /// It was done, to the log of this id.
+    /// The request succeeded.
     Done {
-        /// The id.
+        /// The id of the affected log.
         log: u64,
     },
-    /// It was certainly not done, and will not be.
+    /// The request was not executed and never will be.
     Refused(Refusal),
-    /// It may have been done, or may yet be.
+    /// The request may have been executed, or may still be executed later.
     Unknown,
 }

@@ -1,116 +1,117 @@
-//! What is asked of the sequencers, and what they answered: ids, and numbers of counters.
+//! History types for sequencer requests and responses: Scarab ids and counter numbers.
 
 use std::collections::BTreeMap;
 
 use super::{History, Kind, Mark, Refusal};
 
-/// Consecutive Scarab ids of records that a reader got: all of one batch.
+/// The consecutive Scarab ids of records that a reader received from one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdRun {
-    /// Offset of the first record.
+    /// The offset of the first record.
     pub offset: u64,
-    /// How many records.
+    /// The number of records.
     pub len: u64,
-    /// The id of the first; those after it are the ticks after its. 0: the record has none.
+    /// The id of the first record, or 0 if it has none. The following records have the following ticks.
     pub id: u64,
 }
 
-/// A run of ids that the id service dealt.
+/// A run of ids that the id service issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdsDealt {
-    /// Taken before they were asked for.
+    /// The history position just before the request was sent.
     pub begun: Mark,
-    /// The slot.
+    /// The slot of the ids.
     pub slot: u16,
-    /// The first tick.
+    /// The tick of the first id.
     pub first: u64,
-    /// How many ticks.
+    /// The number of ticks.
     pub count: u64,
 }
 
-/// What a counter does before a number leaves it.
+/// The durability mode of a counter, which determines what it persists before it issues a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CounterMode {
-    /// It reserves so many durably.
+    /// The counter durably reserves numbers in blocks.
     Reserve {
-        /// Numbers of a reservation.
+        /// The count of numbers in one reservation.
         block: u64,
     },
-    /// It makes each request durable.
+    /// The counter syncs once for each request.
     Always,
-    /// It makes all requests durable that wait.
+    /// The counter syncs once for all waiting requests.
     Group,
-    /// It makes durable what it has dealt, now and then.
+    /// The counter periodically syncs the numbers that it has already issued.
     UnsafeInterval,
-    /// Nothing.
+    /// The counter persists nothing.
     Memory,
 }
 
 impl CounterMode {
-    /// Whether no number comes twice, whatever happens.
+    /// Returns whether the mode guarantees that no number is issued twice, even after a failure.
     #[must_use]
     pub const fn is_strict(self) -> bool {
         matches!(self, Self::Reserve { .. } | Self::Always | Self::Group)
     }
 }
 
-/// What a client asks of a counter.
+/// A request to a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CounterAsk {
-    /// That there be one.
+    /// Creates the counter.
     Create {
-        /// How it is to work.
+        /// The durability mode of the new counter.
         mode: CounterMode,
     },
-    /// Numbers.
+    /// Allocates consecutive numbers.
     Take {
-        /// How many.
+        /// The count of numbers.
         count: u64,
     },
-    /// That it go on above a value.
+    /// Makes the counter continue above a value.
     Raise {
-        /// The value.
+        /// The value that all later numbers must exceed.
         value: u64,
     },
-    /// How it stands.
+    /// Returns the counter's state.
     Describe,
 }
 
-/// How a counter stands.
+/// The state of a counter, as the server reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CounterState {
-    /// How it works.
+    /// The counter's durability mode.
     pub mode: CounterMode,
-    /// The last number that was dealt.
+    /// The last number that was issued.
     pub last: u64,
-    /// The number up to which none is dealt twice, whatever happens.
+    /// The number up to which no number is issued twice, even after a failure.
     pub durable: u64,
 }
 
-/// How a question to a counter ended.
+/// The outcome of a counter request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CounterAnswer {
-    /// These numbers were taken.
+    /// The counter issued a range of numbers.
     Taken {
-        /// The first.
+        /// The first number of the range.
         first: u64,
-        /// How many.
+        /// The count of numbers.
         count: u64,
     },
-    /// So it stands: the answer to all other questions.
+    /// The counter's state, which is the response to all other requests.
     State(CounterState),
-    /// Its file is not what it was: it deals nothing until somebody answers for it.
+    /// The counter's file has regressed. The counter issues nothing until an operator raises it.
     Behind,
-    /// It is there, and deals nothing for another reason.
+    /// The counter exists, but cannot issue numbers for some other reason.
     Unopened,
-    /// Certainly no number was dealt for it.
+    /// The request was rejected and consumed no numbers.
     Refused(Refusal),
-    /// Numbers may have been dealt for it, or may yet be.
+    /// The request may have consumed numbers, or may still do so.
     Unknown,
 }
 
 impl History {
-    /// The highest number of a counter that anybody may have got, as far as clients know: where to go on above if it is lost.
+    /// Returns the highest number that any client may have received from `counter`, according to the history. If the
+    /// counter's state is lost, it must resume above this number.
     #[must_use]
     pub fn highest_number(&self, counter: &str) -> u64 {
         let (mut highest, mut doubtful) = (0_u64, 0_u64);

@@ -1,12 +1,12 @@
-//! The records of an append are in the log all or not at all, next to each other, in order.
+//! Checks that the records of an append are stored atomically, contiguously and in order.
 //!
-//! All batches of an append are taken or none (docs/reference/protocol.md), at once, so nothing comes between them. They are
-//! written in one group, and a recovery keeps a group or cuts it; eviction and visibility go by groups as well. Only
-//! damage takes single batches out of a group.
+//! The server accepts all batches of an append at once or none of them (docs/reference/protocol.md), so no other record
+//! comes between them. They are written in one write group, which recovery keeps or truncates as a whole. Eviction and
+//! visibility also work on whole write groups. Only corruption removes single batches from a write group.
 //!
-//! So wherever two neighbouring offsets are read, the second record is the next of the same append, or the first is the
-//! last of its append and the second the first of its own; what is visible ends with the last record of an append and
-//! begins with the first of one. Exact but next to damage, where nothing is said.
+//! Records at adjacent offsets are therefore either consecutive records of one append, or the last record of one append
+//! and the first of another. The visible range starts and ends at append boundaries. The check is exact, except that it
+//! skips offsets next to corruption.
 
 use super::evidence::{Evidence, Sighting};
 use super::{Violation, violation};
@@ -17,7 +17,8 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     for (event, sightings) in &evidence.sightings {
         for sighting in sightings.iter().filter(|sighting| sighting.base().is_none()) {
             let what = format!(
-                "record {} of {} is at {}: there is no room before it",
+                "record {} of {} is at offset {}: there is no room before it for the earlier \
+                 records",
                 sighting.first,
                 evidence.name(sighting.append),
                 sighting.offset
@@ -35,7 +36,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// What is visible begins and ends with whole appends.
+/// Checks that the visible range starts and ends at append boundaries.
 fn edges(
     evidence: &Evidence<'_>,
     event: usize,
@@ -61,7 +62,7 @@ fn edges(
     }
 }
 
-/// Whether somebody asked for a truncation of the partition of a read: that may be in the middle of an append.
+/// Returns whether a client requested a truncation of the partition that was read. A truncation may split an append.
 fn is_truncated(evidence: &Evidence<'_>, event: usize) -> bool {
     let place = match &evidence.events()[event].kind {
         Kind::Read(read) => read.place,
@@ -80,7 +81,7 @@ fn begins(
 ) {
     if sighting.first != 0 {
         let what = format!(
-            "{} begins with its record {} at {}",
+            "partial append: {} begins with its record {} at {}",
             evidence.name(sighting.append),
             sighting.first,
             sighting.offset
@@ -98,7 +99,7 @@ fn ends(
     let (next, len) = (sighting.first + sighting.len, evidence.appends[sighting.append].len());
     if next != len {
         let what = format!(
-            "{} ends with its record {} of {len} at {}",
+            "partial append: {} ends with its record {} of {len} at {}",
             evidence.name(sighting.append),
             next - 1,
             sighting.offset + sighting.len - 1

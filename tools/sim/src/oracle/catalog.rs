@@ -1,18 +1,20 @@
-//! Logs that were created stay, logs that were deleted stay deleted, and no id is dealt twice.
+//! Checks that created logs persist, deleted logs stay deleted, and no log id is allocated twice.
 //!
-//! A change of the catalog is on stable storage before it is answered, and made on every core (`shard::catalog_log`). So
+//! A catalog change is on stable storage and applied on every core before it is acknowledged (`shard::catalog_log`).
+//! Therefore:
 //!
-//! - a log that certainly exists is found by name and by id, until somebody asks to delete it, through every end of the
-//!   process; as long as its creation is not answered, by some cores and not yet by others;
-//! - a log whose deletion was answered is never found again, and neither takes appends nor answers reads;
-//! - a log is there only if somebody asked to create it, a creation is refused as taken only if the name may be taken;
-//! - ids are dealt in order, belong to one name each, and never come back.
+//! - A log that is known to exist is found by name and by id, across all restarts, until a client requests its
+//!   deletion. Until its creation is acknowledged, some cores may find it while others do not.
+//! - A log whose deletion was acknowledged is never found again, and serves neither appends nor reads.
+//! - A log exists only if a client requested its creation. A creation fails with a name conflict only if a log of that
+//!   name may exist.
+//! - Log ids are allocated in ascending order, belong to one name each, and are never reused.
 //!
-//! What nobody answered may have been done, or be done later. A new disk is a new catalog. After silent damage to the
-//! catalog's files nothing is said: the server has to refuse to start then, which is `progress`'s business, but if the
-//! damage is at the very end nothing vouches for what was there.
+//! A request without a response may have been executed, or may be executed later. A new disk starts a new catalog.
+//! Nothing is checked after silent corruption of the catalog's files. The server must then refuse to start, which
+//! `progress` handles, but it cannot detect corruption at the very end of the catalog.
 //!
-//! Exact, but that a deletion without an answer is taken to be possible for ever.
+//! The check is exact, except that a deletion without a response is assumed to remain possible forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,16 +24,16 @@ use super::evidence::{Append, Ask, Evidence, Window};
 use super::{Violation, violation};
 use crate::history::{CatalogAnswer, CatalogAsk, End, Kind, Mark, Outcome, Place, Target};
 
-/// The code of a refusal because there is no such log.
+/// The error code for a log that does not exist.
 const UNKNOWN_LOG: u16 = 300;
-/// The code of a refusal because there is no such partition.
+/// The error code for a partition that does not exist.
 const UNKNOWN_PARTITION: u16 = 301;
-/// The code of a refusal because the name is taken.
+/// The error code for a log name that is already in use.
 const LOG_EXISTS: u16 = 302;
 
 pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
-    // Appends by the life in which they ended.
+    // Group the appends by the disk lifetime in which they ended.
     let mut ended = vec![Vec::new(); evidence.lives()];
     for append in &evidence.appends {
         if let Some(life) = append.end.and_then(|(end, _)| evidence.life_at(end)) {
@@ -48,13 +50,13 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// A log of one life.
+/// A log within one disk lifetime.
 #[derive(Debug)]
 struct Log<'h> {
     name: &'h str,
-    /// The first event by which it certainly existed.
+    /// The first event that proves that the log existed.
     born: usize,
-    /// The event that answered its deletion.
+    /// The event that acknowledged the log's deletion.
     deleted: Option<usize>,
 }
 
@@ -63,9 +65,9 @@ struct Judge<'a, 'h> {
     life: usize,
     logs: BTreeMap<u64, Log<'h>>,
     ids: BTreeMap<&'h str, BTreeSet<u64>>,
-    /// The questions of this life that were not refused, by name.
+    /// The requests of this disk lifetime that were not rejected, by log name.
     asks: BTreeMap<&'h str, Vec<&'a Ask<'h>>>,
-    /// When the catalog's files were damaged.
+    /// The first event that corrupted the catalog's files, or `usize::MAX` if none did.
     struck: usize,
     violations: Vec<Violation>,
 }
@@ -94,7 +96,8 @@ impl<'a, 'h> Judge<'a, 'h> {
         judge
     }
 
-    /// Notes every log that certainly existed. What is told after the damage may be of others with the same ids.
+    /// Records every log that is known to have existed. Ignores responses after catalog corruption, because they may
+    /// refer to other logs with the same ids.
     fn learn(&mut self) {
         let struck = self.struck;
         let told = self.evidence.of_life(self.life).take_while(|(event, _)| *event < struck);
@@ -139,7 +142,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         self.violations.push(violation("catalog", self.evidence, events, what));
     }
 
-    /// Ids are dealt in order, each once.
+    /// Checks that log ids are allocated in ascending order, and only once.
     fn ids(&mut self) {
         let creations = self.evidence.logs.asks.iter().filter_map(|ask| {
             let certain = self.evidence.life_of(ask.window(self.evidence)) == Some(self.life);
@@ -147,7 +150,7 @@ impl<'a, 'h> Judge<'a, 'h> {
             let (event, id) = ask.done().filter(|_| created)?;
             Some((ask.asked, event, id))
         });
-        // By question; those that were answered before it wait for their turn.
+        // Visit the creations in request order, and compare each with those acknowledged before its request.
         let mut creations: Vec<(usize, usize, u64)> = creations.collect();
         creations.sort_unstable();
         let mut answered = creations.clone();
@@ -162,7 +165,7 @@ impl<'a, 'h> Judge<'a, 'h> {
                 continue;
             }
             if let Some((before, answer)) = highest.filter(|(before, _)| *before > id) {
-                self.say([answer, event], format!("id {id} was dealt after id {before}"));
+                self.say([answer, event], format!("id {id} was allocated after id {before}"));
             }
             if let Some(other) = dealt.insert(id, event) {
                 self.say([other, event], format!("id {id} was dealt twice"));
@@ -170,7 +173,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         }
     }
 
-    /// What clients were told about logs.
+    /// Checks the responses to catalog requests and reads.
     fn observations(&mut self) {
         for (event, entry) in self.evidence.of_life(self.life) {
             if event > self.struck {
@@ -198,7 +201,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         }
     }
 
-    /// What producers were told about logs.
+    /// Checks the responses to appends.
     fn appends(&mut self, ended: &[&Append<'_>]) {
         for append in ended {
             let last = append.sent.last().map_or(append.begun, |sent| sent.event);
@@ -238,7 +241,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         }
     }
 
-    /// Of the logs of this name only `found` is there, if any is.
+    /// Checks a response that found only the log `found` under `name`, or no log if `found` is `None`.
     fn absent(&mut self, window: Window, name: &str, found: Option<u64>) {
         let ids = self.ids.get(name).into_iter().flatten().copied();
         let missing: Vec<u64> = ids.filter(|id| Some(*id) != found).collect();
@@ -246,12 +249,12 @@ impl<'a, 'h> Judge<'a, 'h> {
             if self.is_known_to_all(window, id)
                 && let Some(born) = self.must_exist(window, id)
             {
-                self.say([born, window.until], format!("log {name} (id {id}) is gone"));
+                self.say([born, window.until], format!("log {name} (id {id}) is gone, but no client deleted it"));
             }
         }
     }
 
-    /// The event that proves that a log exists throughout a window, if it must.
+    /// Returns the event that proves that a log exists throughout `window`, or `None` if the log may be absent.
     fn must_exist(&self, window: Window, id: u64) -> Option<usize> {
         let log = self.logs.get(&id)?;
         let may_go = |ask: &&Ask<'h>| {
@@ -263,8 +266,8 @@ impl<'a, 'h> Judge<'a, 'h> {
         (log.born < window.since && !asks.any(|ask| may_go(&ask))).then_some(log.born)
     }
 
-    /// Whether all cores know a log throughout a window: they learn of it one after the other, and all do once its
-    /// creation was acknowledged, or the process began that found it in the catalog.
+    /// Returns whether every core has the log throughout `window`. Cores learn of a new log one at a time. All of them
+    /// have it once its creation is acknowledged, or once a restarted process has loaded it from the catalog.
     fn is_known_to_all(&self, window: Window, id: u64) -> bool {
         let Some(log) = self.logs.get(&id) else { return false };
         let mut creations = self.asks.get(log.name).into_iter().flatten();
@@ -280,7 +283,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         if let Some(event) = self.is_deleted(window, id) {
             self.say(
                 [event, window.until],
-                format!("log {name} (id {id}) is there, but was deleted"),
+                format!("log {name} (id {id}) is listed, but was deleted earlier"),
             );
         }
         let created = |ask: &&Ask<'h>| {
@@ -290,12 +293,12 @@ impl<'a, 'h> Judge<'a, 'h> {
         };
         let mut asks = self.asks.get(name).into_iter().flatten().copied();
         if !asks.any(|ask| created(&ask)) && !is_internal(name) {
-            let what = format!("log {name} (id {id}) is there, but nobody asked for it");
+            let what = format!("log {name} (id {id}) exists, but no client requested its creation");
             self.say([window.until], what);
         }
     }
 
-    /// The event that answered the deletion of a log, if that was before a window.
+    /// Returns the event that acknowledged the deletion of a log, if that event precedes `window`.
     fn is_deleted(&self, window: Window, id: u64) -> Option<usize> {
         self.logs.get(&id)?.deleted.filter(|event| *event < window.since)
     }
@@ -309,7 +312,7 @@ impl<'a, 'h> Judge<'a, 'h> {
             (CatalogAnswer::Refused(refusal), CatalogAsk::Create { name, .. })
                 if refusal.code == LOG_EXISTS && !self.may_exist(window, name) =>
             {
-                let what = format!("{name} was refused as taken, but there can be no such log");
+                let what = format!("the name {name} was refused as taken, but no such log can exist");
                 self.say([ask.asked, event], what);
             }
             (
@@ -320,14 +323,14 @@ impl<'a, 'h> Judge<'a, 'h> {
             }
             (CatalogAnswer::Done { log }, CatalogAsk::Alter { .. } | CatalogAsk::Delete { .. }) => {
                 if let Some(deleted) = self.is_deleted(window, log) {
-                    self.say([deleted, event], format!("log {log} was changed, but was deleted"));
+                    self.say([deleted, event], format!("log {log} was changed, but was deleted earlier"));
                 }
             }
             _ => {}
         }
     }
 
-    /// Whether a log of this name may exist at the moment of a window.
+    /// Returns whether a log with this name may exist at some moment of `window`.
     fn may_exist(&self, window: Window, name: &str) -> bool {
         let mut asks = self.asks.get(name).into_iter().flatten();
         asks.any(|ask| {
@@ -337,16 +340,16 @@ impl<'a, 'h> Judge<'a, 'h> {
         })
     }
 
-    /// A partition answered.
+    /// Checks that a partition that served a request does not belong to a deleted log.
     fn served(&mut self, window: Window, place: Place) {
         if self.is_ours(window)
             && let Some(deleted) = self.is_deleted(window, place.log)
         {
-            self.say([deleted, window.until], format!("{place} answers, but was deleted"));
+            self.say([deleted, window.until], format!("{place} served a request, but was deleted earlier"));
         }
     }
 
-    /// A partition was said not to exist.
+    /// Checks an error that reported a log or a partition as unknown.
     fn refused(&mut self, window: Window, place: Place, code: u16) {
         if !self.is_ours(window) {
             return;
@@ -355,14 +358,14 @@ impl<'a, 'h> Judge<'a, 'h> {
             && self.is_known_to_all(window, place.log)
             && let Some(born) = self.must_exist(window, place.log)
         {
-            self.say([born, window.until], format!("log {} is said not to exist", place.log));
+            self.say([born, window.until], format!("log {} was reported as unknown, but must exist", place.log));
         }
         let settings = self.evidence.logs.settings((self.life, place.log));
         if code == UNKNOWN_PARTITION
             && let Some(settings) = settings.filter(|known| place.partition < known.partitions)
         {
             let what =
-                format!("{place} is said not to exist, of {} partitions", settings.partitions);
+                format!("{place} was reported as unknown, but its log has {} partitions", settings.partitions);
             self.say([window.until], what);
         }
     }

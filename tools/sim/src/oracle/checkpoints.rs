@@ -1,14 +1,15 @@
-//! All checkpoints of a partition that anybody ever sees are of one tree that grows.
+//! Checks that all signed checkpoints of a partition belong to one append-only Merkle tree.
 //!
-//! - A tree never has fewer batches than one that was seen before the question, nor ends at an earlier offset: a checkpoint
-//!   covers what is synced, so no crash and no loss of power takes anything of it back. It is kept before it is shown.
-//! - Two trees of one size have one root and one end, whoever saw them and whenever; a larger one ends later.
-//! - A client that follows is given the proofs that the trust machine of the shipped client asks for (RFC 9162), and none of its
-//!   checks fails.
-//! - What a checkpoint covers stays readable: the high watermark never lies before its end.
+//! - A tree never has fewer batches or an earlier end offset than a tree that was seen before the request. A checkpoint
+//!   covers only synced records and is persisted before it is served, so no crash or power failure rolls it back.
+//! - Two trees of the same size have the same root and end offset, for all clients and at all times. A larger tree ends
+//!   at a later offset.
+//! - A client that follows the checkpoints receives the proofs that the production client's verifier requests (RFC
+//!   9162), and all of its checks pass.
+//! - The records that a checkpoint covers stay readable: the high watermark is never below the checkpoint's end.
 //!
-//! Exact, by the cluster that a checkpoint names, as long as nothing silently damaged the files of the partition: then its
-//! tree may be old, or be gone, and nothing is said.
+//! The check is exact for each cluster id that checkpoints name. It skips partitions whose files were silently
+//! corrupted, because their tree may be stale or missing.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
                 }
             }
             Kind::Distrusted { place, problem, .. } if !is_hurt(*place) => {
-                let what = format!("a checkpoint of {place} is not believed: {problem}");
+                let what = format!("a client failed to verify a checkpoint of {place}: {problem}");
                 violations.push(violation("checkpoints", evidence, [event], what));
             }
             _ => {}
@@ -46,19 +47,19 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// The checkpoints of one partition.
+/// The signed checkpoints that clients saw for one partition.
 #[derive(Default)]
 struct Tree {
-    /// By size: the event that first told it, and what it told.
+    /// For each tree size: the first event that reported it, the end offset and the root hash.
     by_size: BTreeMap<u64, (usize, u64, [u8; 32])>,
-    /// By event: the largest size until then.
+    /// The largest tree size seen up to each event, in event order.
     largest: Vec<(usize, u64)>,
-    /// By size: when the question was asked that first told it.
+    /// For each tree size: the history position of the first request that returned it.
     asked: BTreeMap<u64, usize>,
 }
 
 impl Tree {
-    /// Adds a checkpoint; returns what is wrong with it, and the event that it disagrees with.
+    /// Adds a checkpoint. If it conflicts with an earlier one, returns that checkpoint's event and a description.
     fn add(&mut self, event: usize, seen: &CheckpointSeen) -> Option<(usize, String)> {
         let CheckpointSeen { begun, place, tree_size, end, root, .. } = *seen;
         let before = self.largest.partition_point(|(at, _)| *at < begun.0);
@@ -66,13 +67,13 @@ impl Tree {
             && tree_size < size
         {
             let what =
-                format!("the tree of {place} has {tree_size} batches, and had {size} before");
+                format!("the Merkle tree of {place} has {tree_size} batches, and had {size} before");
             return Some((known, what));
         }
         let (known, known_end, known_root) =
             *self.by_size.entry(tree_size).or_insert((event, end, root));
         if (known_end, known_root) != (end, root) {
-            let what = format!("there are two trees of {tree_size} batches of {place}");
+            let what = format!("partition {place} has two trees of {tree_size} batches that differ");
             return Some((known, what));
         }
         let smaller = self.by_size.range(..tree_size).next_back();
@@ -82,7 +83,8 @@ impl Tree {
             wrong.or(larger.filter(|(_, (_, other, _))| *other <= end))
         {
             let what = format!(
-                "the trees of {place} of {size} and of {tree_size} batches do not end one after the other"
+                "the trees of {place} with {size} and {tree_size} batches do not end one after \
+                 the other: the larger tree must end later"
             );
             return Some((*known, what));
         }
@@ -94,11 +96,11 @@ impl Tree {
     }
 }
 
-/// Ranges that end before what a checkpoint covered.
+/// Reports high watermarks that are below the end of an earlier checkpoint.
 fn uncovered(evidence: &Evidence<'_>, place: Place, tree: &Tree, violations: &mut Vec<Violation>) {
     for (known, size) in &tree.largest {
         let (_, end, _) = tree.by_size[size];
-        // An answer may come after everything that the server had is gone.
+        // The response may have arrived after the server lost all of its data.
         let asked = Window { since: tree.asked[size], until: *known };
         let Some(life) = evidence.life_of(asked) else { continue };
         let Some(partition) = evidence.partitions.get(&(life, place)) else { continue };
@@ -106,7 +108,7 @@ fn uncovered(evidence: &Evidence<'_>, place: Place, tree: &Tree, violations: &mu
             partition.ranges.iter().find(|range| range.window.since > *known && range.high < end);
         if let Some(range) = behind {
             let what = format!(
-                "{place} ends at {}, and a checkpoint had covered it up to {end}",
+                "partition {place} ends at offset {}, but a checkpoint had covered it up to {end}",
                 range.high
             );
             violations.push(violation("checkpoints", evidence, [*known, range.window.until], what));

@@ -1,20 +1,21 @@
-//! The id service says that the clock is astray only if it was.
+//! Checks that the id service returns `ClockAstray` only if the clock really was wrong.
 //!
-//! A clock is followed within five seconds backwards (of what was reserved, at a start) and an hour forwards, and while it is not, the id service refuses, so that
-//! its clients ask another node (`docs/concepts/sequencers.md`). That is an honest answer of a node whose clock was set wrong; of any
-//! other it would be an outage.
+//! The id service follows a clock that moves up to five seconds backward (at startup, relative to the reserved time) or
+//! one hour forward. Beyond these limits it rejects requests, so that clients try another node
+//! (`docs/concepts/sequencers.md`). This error is correct on a node whose clock was set wrong. On any other node it is
+//! an outage.
 //!
-//! Lenient: any two moments between which clocks were moved by nearly that excuse it from then on, for a clock that was put right
-//! has to be caught up with.
+//! The check is lenient. Once the clock has moved by nearly that much between any two moments, the error is allowed for
+//! the rest of the run, because the service must catch up with a corrected clock.
 
 use super::evidence::Evidence;
 use super::{Violation, violation};
 use crate::history::Kind;
 
-/// The code of a refusal because the clock cannot be believed.
+/// The error code for a clock that cannot be trusted.
 const CLOCK_ASTRAY: u16 = 503;
-/// Microseconds: less than five seconds by the two that the mark of another life, or of another core, may lie ahead of the clock,
-/// and by what clocks that run wrong may add to a jump.
+/// The smallest clock movement in microseconds that justifies the error. It is five seconds, minus the two seconds
+/// by which the mark of another process run or core may be ahead of the clock, minus a margin for clock drift.
 const LEAST_US: i64 = 2_500_000;
 
 pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
@@ -30,7 +31,8 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
                 if refusal.code == CLOCK_ASTRAY && most - least < LEAST_US =>
             {
                 let moved = (most - least) / 1_000;
-                let what = format!("the clock is said to be astray, and was moved by {moved} ms");
+                let what = format!("the server returned `ClockAstray`, but its clock was moved by {moved} ms at \
+                     most");
                 violations.push(violation("clock_astray", evidence, [event], what));
             }
             _ => {}

@@ -1,24 +1,24 @@
-//! Compaction takes nothing but what a newer record of the same key has replaced.
+//! Checks that compaction removes only records that a newer record with the same key has replaced.
 //!
-//! What is promised of a log that is compacted:
+//! A compacted log guarantees the following:
 //!
-//! - **A record goes for a reason only.** It has a key, it is older than the lag, and there is a newer record of its key; or it
-//!   is a tombstone itself, and older than tombstones stay. A record without a key stays.
-//! - **The newest value of each key can be read.** A whole read has, for every key of which a value is missing, a newer
-//!   record; only an expired tombstone may be missing as well.
-//! - **What was deleted stays deleted.** Once an answer has shown that a record is gone, no read that begins later shows an
-//!   older value of its key, unless a newer record of that key may still be there. So a tombstone goes together with all
-//!   older values or after them, and a crash in between brings none of them back.
+//! - **A record is removed only for a reason.** It must have a key and be older than the compaction lag. In addition, a
+//!   newer record with its key must exist, or it must be a tombstone past the tombstone retention. A record without a
+//!   key is never removed.
+//! - **The newest value of each key is readable.** For every value that a full read lacks, the read contains a newer
+//!   record with the same key. That newer record may be missing only if it is an expired tombstone.
+//! - **Deleted keys stay deleted.** Once a response has shown that a record was removed, no later read returns an older
+//!   value of its key, unless a newer record with that key may still exist. A tombstone is therefore removed together
+//!   with all older values or after them, and a crash in between restores none of them.
 //!
-//! That offsets stay, and that what is at them is what was appended there, is judged by `offsets`; that a repetition is still
-//! known when the first copy was removed, by `duplicates`.
+//! `offsets` checks that offsets and their records never change. `duplicates` checks that a retry is still deduplicated
+//! after compaction has removed the first copy.
 //!
-//! How it is judged: a record is *certainly there* if it was told before the read began, and no end of the process since may
-//! have cut it. If a read passes over its offset without it, it is gone. The first and the last demand are exact but for
-//! records whose fate nobody knows: those may be the newer ones. The second is asked of whole reads that took less time than
-//! it takes [to close a segment](QUICK): what is appended during such a read is in no segment that could be compacted. Ages
-//! are judged from the moment at which a record was first sent, with one part in a hundred for clocks that run fast, and
-//! not at all once the wall clock has jumped.
+//! A record is *known to exist* if it was reported before the read began and no recovery since then may have truncated
+//! it. It counts as removed if a read skips its offset. The first and third checks are exact, except that a record with
+//! an unknown outcome may be the newer record. The second check applies only to full reads that took less than the time
+//! [to close a segment](QUICK), because records appended during such a read cannot be compacted yet. Ages are measured
+//! from a record's first send, with a 1% margin for fast clocks. They are not checked after the wall clock has jumped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -27,7 +27,7 @@ use super::evidence::{Bounds, Evidence, Fact, Partition, Window, covers, merged}
 use super::{Violation, violation};
 use crate::history::{FinalRead, Key, Kind, Place, Read, Seen, Storage};
 
-/// Nanoseconds in which no segment is closed because of its age: `SEGMENT_AGE_MS_MIN` of `wire`.
+/// The minimum age in nanoseconds at which a segment is closed: `SEGMENT_AGE_MS_MIN` in `wire`.
 const QUICK: u64 = 100 * MS;
 /// Nanoseconds in a millisecond.
 const MS: u64 = 1_000_000;
@@ -45,8 +45,8 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Whether a log may have been compacted before an answer of a window. One that comes after the server's data went may tell of
-/// the life before.
+/// Returns whether a log may have been compacted before the response that ends `window`. A response that arrives after
+/// the server lost its data may describe the previous disk lifetime.
 pub(super) fn is_possible(evidence: &Evidence<'_>, place: Place, window: Window) -> bool {
     evidence.lives_of(window).into_iter().any(|life| {
         let window = Window { since: evidence.span_of(life).since, until: window.until };
@@ -55,18 +55,18 @@ pub(super) fn is_possible(evidence: &Evidence<'_>, place: Place, window: Window)
     })
 }
 
-/// A record of a key that was sent to a partition.
+/// A keyed record that was sent to a partition.
 #[derive(Debug)]
 struct Candidate {
     append: usize,
-    /// The event before which it was not there.
+    /// The event at which the record was first sent.
     sent: usize,
-    /// The highest offset at which it was told to be; `None` if it never was.
+    /// The highest offset at which the record was reported, or `None` if it never was.
     offset: Option<u64>,
     is_tombstone: bool,
 }
 
-/// Answers about a range of offsets.
+/// The result of a read or a final read over a range of offsets.
 #[derive(Clone, Copy, Debug)]
 struct Reading<'h> {
     window: Window,
@@ -77,7 +77,7 @@ struct Reading<'h> {
     is_whole: bool,
 }
 
-/// A record that is missing where it was certainly there.
+/// A record that was known to exist but is missing from a read.
 #[derive(Clone, Copy, Debug)]
 struct Missing {
     fact: Fact,
@@ -88,14 +88,14 @@ struct Missing {
 struct Judge<'a, 'h> {
     evidence: &'a Evidence<'h>,
     partition: &'a Partition,
-    /// The records of each key, those of unknown place first, then from the highest offset down.
+    /// The records of each key: first those with an unknown offset, then the rest by descending offset.
     keys: BTreeMap<u16, Vec<Candidate>>,
-    /// What was told, by the first offset and the level.
+    /// The facts about appends, by base offset and durability level.
     known: BTreeMap<u64, [Option<Fact>; 3]>,
-    /// Records that are gone, by their offset and their append, and the event that showed it. An offset alone names no record:
-    /// one that was lost with the end of a process leaves its offset to another.
+    /// The removed records by offset and append, each with the event that showed its removal. An offset alone does not
+    /// identify a record, because the offset of a record that is lost in a restart is reused.
     gone: BTreeMap<(u64, usize), usize>,
-    /// Damaged, or said to be.
+    /// The offset ranges that were reported as corrupt.
     reported: Vec<Range<u64>>,
 }
 
@@ -138,7 +138,7 @@ impl<'a, 'h> Judge<'a, 'h> {
                 let (offset, until) = (missing.offset, reading.window.until);
                 let record = (offset, missing.fact.append);
                 self.gone.entry(record).and_modify(|at| *at = until.min(*at)).or_insert(until);
-                // What was lawful once stays so: there are more reasons with time.
+                // A removal that was valid once stays valid, because the reasons for removal only accumulate.
                 if !reading.is_whole && lawful.contains(&offset) {
                     continue;
                 }
@@ -180,7 +180,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         }
     }
 
-    /// What a reading passes over although it was certainly there before.
+    /// Returns the records that `reading` skips although they were known to exist.
     fn missing(&self, reading: &Reading<'_>) -> Vec<Missing> {
         let ends = reading.records.iter().map(|seen| seen.offset..seen.offset + 1);
         let ends = ends.chain(std::iter::once(reading.next..reading.next));
@@ -194,7 +194,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         missing
     }
 
-    /// The record that was certainly at an offset before a reading.
+    /// Returns the record that was known to exist at `offset` before `reading`.
     fn certainly_at(&self, offset: u64, reading: &Reading<'_>) -> Option<Missing> {
         let one = offset..offset + 1;
         if covers(&self.reported, &one) || reading.damaged.iter().any(|bad| bad.contains(&offset)) {
@@ -213,19 +213,19 @@ impl<'a, 'h> Judge<'a, 'h> {
         self.evidence.logs.life(log, Window { since, until }).unwrap_or_default()
     }
 
-    /// Why a record should not be missing.
+    /// Returns the reason why a missing record must not have been removed, or `None` if its removal is valid.
     fn wrong_with(&self, missing: &Missing, reading: &Reading<'_>) -> Option<String> {
         let Missing { fact, offset, key } = *missing;
         let (sent, until) = (self.evidence.appends[fact.append].first_sent(), reading.window.until);
         let bounds = self.bounds(sent, until);
         if !bounds.is_compacted {
-            return Some("and the log was not compacted".to_owned());
+            return Some("although the log was not compacted".to_owned());
         }
         let Some(Key { number, is_tombstone }) = key else {
-            return Some("which has no key".to_owned());
+            return Some("although it has no key".to_owned());
         };
         if self.evidence.is_younger(sent, until, bounds.lag_ms) {
-            return Some(format!("within the lag of {} ms", bounds.lag_ms));
+            return Some(format!("although it is within the lag of {} ms", bounds.lag_ms));
         }
         if is_tombstone && !self.evidence.is_younger(sent, until, bounds.tombstone_ms) {
             return None;
@@ -236,7 +236,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         let mut newer = self.keys.get(&number).into_iter().flatten().filter(newer);
         let took = self.evidence.at(until) - self.evidence.at(reading.window.since);
         if reading.is_whole && took < QUICK {
-            // Whatever replaced it is there, or was a tombstone.
+            // The record that replaced it must be in the read, or must be an expired tombstone.
             let shown = reading.records.iter().filter(|seen| seen.offset > offset);
             let mut shown = shown.filter_map(|seen| self.key_of(seen));
             let expired = |candidate: &Candidate| {
@@ -244,7 +244,7 @@ impl<'a, 'h> Judge<'a, 'h> {
                 candidate.is_tombstone
                     && !self.evidence.is_younger(candidate.sent, until, bounds.tombstone_ms)
             };
-            let why = || format!("and nothing newer of its key {number} is there");
+            let why = || format!("and nothing newer of its key {number} is in the log");
             return (!shown.any(|key| key.number == number) && !newer.any(expired)).then(why);
         }
         newer.next().is_none().then(|| format!("and nothing newer of its key {number} was sent"))
@@ -255,7 +255,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         self.evidence.appends[append].key(index)
     }
 
-    /// Values that are shown although something newer of their key is gone, and nothing newer may be there.
+    /// Reports values that a read returns although newer records with their key were removed and none can still exist.
     fn resurrected(&self, reading: &Reading<'_>, violations: &mut Vec<Violation>) {
         let Window { since, until } = reading.window;
         let is_gone = |record| self.gone.get(&record).filter(|at| **at < since);
@@ -278,7 +278,8 @@ impl<'a, 'h> Judge<'a, 'h> {
                 continue;
             };
             let what = format!(
-                "the value at {} of {} is there, although what was newer of its key {number} up to {last} is gone",
+                "the value at offset {} of {} is readable, although the newer records with its \
+                 key {number} up to offset {last} were removed",
                 seen.offset, self.partition.place
             );
             violations.push(violation("compaction", self.evidence, [event, until], what));
@@ -289,7 +290,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         let Missing { fact, offset, .. } = missing;
         let record = self.evidence.appends[fact.append].records
             [usize::try_from(offset - fact.base).unwrap_or(0)];
-        let what = format!("{record} at {offset} of {} is gone, {wrong}", self.partition.place);
+        let what = format!("record {record} at {offset} of {} is gone, {wrong}", self.partition.place);
         let events = [fact.event(), reading.window.until];
         violation("compaction", self.evidence, events, what)
     }

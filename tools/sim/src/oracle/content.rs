@@ -1,11 +1,11 @@
-//! Readers get the bytes that were sent, of records that were sent there.
+//! Checks that readers receive only unmodified records that were sent to the partition that they read.
 //!
-//! Every value says which record it is and cannot be changed unnoticed (`record`). A reader may be refused, but what it
-//! gets is a record that a client had sent to this partition before the answer. Damage on disk is no excuse: batches have
-//! checksums, and a batch that fails its own is reported, not served. Neither is a replaced disk: an append that had its
-//! answer before that is on the old one, or nowhere.
+//! Every value encodes its record's identity, so any change is detected (`record`). A read may fail, but every record
+//! that it returns must have been sent to that partition before the response. Disk corruption is no exception: a batch
+//! that fails its checksum is reported, not served. A disk replacement is no exception either: an append that completed
+//! before it exists only on the old disk, if at all.
 //!
-//! Exact, because a client says what it sends before it sends it, and nothing else writes to its logs.
+//! The check is exact, because a client records each append before sending it, and nothing else writes to its logs.
 
 use super::evidence::Evidence;
 use super::{Violation, violation};

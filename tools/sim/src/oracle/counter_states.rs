@@ -1,17 +1,18 @@
-//! What is said of a counter is true: its last number is no lower than any that was answered before, and numbers that are asked
-//! for afterwards are above it.
+//! Checks that a counter reports its state correctly: its last number is at least every number issued before, and later
+//! requests receive higher numbers.
 //!
-//! A description is made by the core that deals the numbers (`wire::message::CounterInfo`): `last` is the last number dealt, or
-//! what may have been dealt at most after a restart. So it never falls, as long as the mode remembers it, and never says less
-//! than clients know. In the strict modes nothing is dealt above what is durable, so `durable` is no less than `last`.
+//! The core that issues the numbers also describes the counter (`wire::message::CounterInfo`). `last` is the last
+//! issued number or, after a restart, the highest number that may have been issued. As long as the mode persists it,
+//! `last` never decreases and is never below a number that clients have seen. The strict modes issue only durable
+//! numbers, so `durable` is at least `last`.
 //!
-//! A counter is said to be behind only if somebody damaged its files: no crash, loss of power or failed call leaves it so
-//! (`seq::obelisk_file`), for an operator who has to answer for it may answer wrongly.
+//! A counter returns `CounterBehind` only if its files were corrupted. No crash, power failure or failed file operation
+//! may cause that error (`seq::obelisk_file`), because the operator who must repair the counter can make a mistake.
 //!
-//! It works as somebody has asked for, not as whoever looked at it first: a creation that was cut short leaves none. And once
-//! anybody was told anything of it, it is there.
+//! A counter has a mode that a client requested, regardless of which request accessed it first. An interrupted creation
+//! leaves no counter. Once any response has described a counter, the counter continues to exist.
 //!
-//! Exact: windows of questions that overlap are in any order.
+//! The check is exact: concurrent requests may take effect in any order.
 
 use super::counters::{Counter, counters};
 use super::evidence::{Evidence, Window};
@@ -23,7 +24,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     let struck = evidence
         .numbered()
         .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
-    // Whoever raises a counter whose sidecar was damaged raises one of which nobody knows how it worked.
+    // Raising a counter whose sidecar is corrupt cannot restore its original mode, so the mode checks end here.
     let struck = struck.map_or(usize::MAX, |(event, _)| event);
     for counter in counters(evidence) {
         violations.extend(behind(evidence, &counter));
@@ -38,19 +39,19 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
             let is_wanted =
                 asked_for.any(|(asked, mode)| *asked < window.until && *mode == state.mode);
             if !is_wanted && window.until < struck {
-                let what = format!("{name} is {:?}, and nobody has asked for that", state.mode);
+                let what = format!("{name} has mode {:?}, which no client requested", state.mode);
                 say([window.until; 2], what);
             }
             if Some(state.mode) != counter.mode && window.until < struck {
                 let what =
-                    format!("{name} was said to be {:?}, and is {:?}", counter.mode, state.mode);
+                    format!("{name} was first reported with mode {:?}, but now has {:?}", counter.mode, state.mode);
                 say([window.until; 2], what);
             }
             if state.mode.is_strict() && state.durable < state.last {
                 let (last, durable) = (state.last, state.durable);
                 say(
                     [window.until; 2],
-                    format!("{name} has dealt {last}, and {durable} is durable"),
+                    format!("{name} has issued {last}, but is only durable up to {durable}"),
                 );
             }
             let known = told.iter().filter(|(before, _)| before.until < window.since);
@@ -59,7 +60,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
                 && *known > state.last
             {
                 let what =
-                    format!("{name} is said to be at {}, and was at {known} before", state.last);
+                    format!("{name} reports {} as its last number, but had reached {known}", state.last);
                 say([before.until, window.until], what);
             }
         }
@@ -71,7 +72,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
                 && taken.first <= state.last
             {
                 let (name, first, last) = (counter.name, taken.first, state.last);
-                let what = format!("{first} of {name} was dealt after it was said to be at {last}");
+                let what = format!("{name} issued {first} after reporting {last} as its last number");
                 say([window.until, taken.event()], what);
             }
         }
@@ -79,28 +80,28 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Whether it was refused as behind although nothing was done to the files of counters.
+/// Returns a violation if the counter returned `CounterBehind` although no counter file was corrupted.
 fn behind(evidence: &Evidence<'_>, counter: &Counter<'_>) -> Option<Violation> {
     let strikes = evidence
         .of_life(counter.life)
         .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
     let struck = strikes.map_or(usize::MAX, |(event, _)| event);
     let event = counter.behind.iter().find(|event| **event < struck)?;
-    let what = format!("{} is said to be behind, and nothing was done to its files", counter.name);
+    let what = format!("{} returned `CounterBehind`, but its files were not corrupted", counter.name);
     Some(violation("counter_states", evidence, [*event], what))
 }
 
-/// Whether it was said not to be there although it was before.
+/// Returns a violation if the counter was reported as unknown after it was known to exist.
 fn gone(evidence: &Evidence<'_>, counter: &Counter<'_>) -> Option<Violation> {
     let mut known: Vec<usize> = told(counter).iter().map(|(window, _)| window.until).collect();
     known.extend(&counter.behind);
     let known = known.into_iter().min()?;
     let unknown = counter.unknown.iter().find(|window| known < window.since)?;
-    let what = format!("{} is said not to be there, and was before", counter.name);
+    let what = format!("{} was reported as unknown, but existed before", counter.name);
     Some(violation("counter_states", evidence, [known, unknown.until], what))
 }
 
-/// Every moment at which a number was known to have been dealt.
+/// Returns every observation of the counter's progress: its window and the last issued number.
 fn told(counter: &Counter<'_>) -> Vec<(Window, u64)> {
     let taken = counter.taken.iter().map(|taken| (taken.window, taken.end() - 1));
     taken.chain(counter.states.iter().map(|(window, state)| (*window, state.last))).collect()
@@ -135,7 +136,7 @@ mod tests {
                 story.end(End::Power);
             }
             story.counter_state(Always, 2, 3);
-            story.assert_guilty("counter_states", "is said to be at 2, and was at 3");
+            story.assert_guilty("counter_states", "reports 2 as its last number, but had reached 3");
             story.assert_guilty_only("counter_states");
         }
     }
@@ -159,7 +160,7 @@ mod tests {
         story.end(End::Process);
         story.counter_state(Reserve { block: 10 }, 9, 10);
         story.took(9, 1);
-        story.assert_guilty("counter_states", "9 of counter was dealt after");
+        story.assert_guilty("counter_states", "counter issued 9 after");
         story.assert_guilty_only("counter_states");
     }
 
@@ -179,7 +180,7 @@ mod tests {
         story.counter(Always);
         let mut struck = story.clone();
         story.counter_asked(CounterAsk::Describe, CounterAnswer::Behind);
-        story.assert_guilty("counter_states", "is said to be behind");
+        story.assert_guilty("counter_states", "returned `CounterBehind`");
         story.assert_guilty_only("counter_states");
         struck.strike_counters();
         struck.counter_asked(CounterAsk::Describe, CounterAnswer::Behind);
@@ -191,8 +192,8 @@ mod tests {
         let mut story = Story::new();
         story.counter(Always);
         story.counter_state(Memory, 0, 0);
-        story.assert_guilty("counter_states", "was said to be");
-        story.assert_guilty("counter_states", "nobody has asked for that");
+        story.assert_guilty("counter_states", "was first reported with mode");
+        story.assert_guilty("counter_states", "which no client requested");
         let mut story = Story::new();
         let (ask, unknown) = (CounterAsk::Create { mode: Always }, CounterAnswer::Unknown);
         story.counter_asked(ask, unknown);
@@ -210,7 +211,7 @@ mod tests {
         let mut wiped = story.clone();
         story.end(End::Power);
         story.counter_asked(CounterAsk::Take { count: 1 }, unknown);
-        story.assert_guilty("counter_states", "is said not to be there");
+        story.assert_guilty("counter_states", "was reported as unknown, but existed before");
         story.assert_guilty_only("counter_states");
         wiped.wipe();
         wiped.create();

@@ -1,9 +1,9 @@
-//! Counters as a history has them, gathered for the oracles about their numbers: no oracle itself.
+//! Collects the counter events of a history for the counter oracles. This module is not an oracle itself.
 //!
-//! A counter is a name in one life of the disk. How it works was said when it was created, and stays. What its numbers survive
-//! follows from that (`docs/concepts/sequencers.md`): in the strict modes everything, with `unsafe-interval` an end in order
-//! (decision 9), with `memory` nothing. A failed call on the files of counters excuses `unsafe-interval` as well: what it was to make durable
-//! in the background is not.
+//! A counter is identified by its name within one disk lifetime. Its mode is fixed at creation and determines which
+//! failures its numbers survive (`docs/concepts/sequencers.md`): all failures in the strict modes, a clean shutdown
+//! with `unsafe-interval` (decision 9), and none with `memory`. A failed operation on the counter files also exempts
+//! `unsafe-interval`, because the background sync has then not made its numbers durable.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ use crate::history::{
     CounterAnswer, CounterAsk, CounterMode, CounterState, End, Kind, Refusal, Target,
 };
 
-/// The code of a refusal because there is no such counter.
+/// The error code for a counter that does not exist.
 const UNKNOWN_COUNTER: u16 = 310;
-/// The code of a refusal because the server is going down.
+/// The error code for a server that is shutting down.
 const SHUTTING_DOWN: u16 = 501;
-/// The code of a refusal because the disk is full, or a file too large.
+/// The error code for a full disk or a file that is too large.
 const NO_SPACE: u16 = 600;
 
-/// Numbers that were taken.
+/// A range of numbers that a counter issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Taken {
     pub(super) first: u64,
@@ -28,59 +28,59 @@ pub(super) struct Taken {
 }
 
 impl Taken {
-    /// The number after the last.
+    /// Returns the number after the last one in the range.
     pub(super) const fn end(&self) -> u64 {
         self.first.saturating_add(self.count)
     }
 
-    /// The event that tells it.
+    /// Returns the event of the response that reported the range.
     pub(super) const fn event(&self) -> usize {
         self.window.until
     }
 }
 
-/// A counter in one life of the disk.
+/// The observations of one counter within one disk lifetime.
 #[derive(Debug, Default)]
 pub(super) struct Counter<'h> {
     pub(super) life: usize,
     pub(super) name: &'h str,
     pub(super) mode: Option<CounterMode>,
-    /// By the event that tells them.
+    /// The issued ranges, in the order of their responses.
     pub(super) taken: Vec<Taken>,
-    /// Numbers that may have been skipped for a question without them: when it was asked, and how many.
+    /// The requests that may have consumed numbers without returning them: the request event and the count.
     pub(super) doubtful: Vec<(usize, u64)>,
-    /// Questions that were refused for want of space: when they were asked, and for how many numbers.
+    /// The requests that were rejected for lack of disk space: the request event and the count.
     pub(super) cramped: Vec<(usize, u64)>,
-    /// When somebody asked to go on above a value, and the value.
+    /// The requests to raise the counter: the request event and the value.
     pub(super) raises: Vec<(usize, u64)>,
-    /// The modes that somebody has asked for, and when.
+    /// The requests to create the counter: the request event and the mode.
     pub(super) asked_for: Vec<(usize, CounterMode)>,
-    /// Answers that there is no such counter.
+    /// The windows of the responses that reported the counter as unknown.
     pub(super) unknown: Vec<Window>,
-    /// Answers that its files are not what they were.
+    /// The events of the `CounterBehind` responses.
     pub(super) behind: Vec<usize>,
-    /// What was said of it, by the event that tells it.
+    /// The reported states, in the order of their responses.
     pub(super) states: Vec<(Window, CounterState)>,
-    /// Ends of the process after which it may have forgotten what it dealt, and failed calls that had the same effect.
+    /// The process exits and failed file operations after which the counter may have forgotten issued numbers.
     pub(super) lapses: Vec<usize>,
 }
 
 impl Counter<'_> {
-    /// Whether it may have forgotten, by the moment of one window, what was true at that of another.
+    /// Returns whether the counter may have lost state between the two windows.
     pub(super) fn may_forget(&self, one: Window, other: Window) -> bool {
         let between = one.since.min(other.since)..one.until.max(other.until);
         self.lapses.iter().any(|lapse| between.contains(lapse))
     }
 }
 
-/// A question, until it is answered.
+/// A counter request that has no response yet.
 struct Open<'h> {
     asked: usize,
     name: &'h str,
     ask: CounterAsk,
 }
 
-/// All counters, by life and name.
+/// Returns all counters, ordered by disk lifetime and name.
 pub(super) fn counters<'h>(evidence: &Evidence<'h>) -> Vec<Counter<'h>> {
     let mut counters: BTreeMap<(usize, &'h str), Counter<'h>> = BTreeMap::new();
     let mut open: BTreeMap<u64, Open<'h>> = BTreeMap::new();
@@ -89,7 +89,7 @@ pub(super) fn counters<'h>(evidence: &Evidence<'h>) -> Vec<Counter<'h>> {
         match &entry.kind {
             Kind::CounterAsked { request, name, ask } => {
                 open.insert(*request, Open { asked: event, name, ask: *ask });
-                // Until it is answered, and nobody knows when that is, it may be done.
+                // The request may be executed at any time until its response, whose time is not known here.
                 for life in evidence.lives_of(Window { since: event, until: last }) {
                     let counter = entry_of(&mut counters, life, name);
                     match ask {
@@ -132,7 +132,7 @@ fn entry_of<'a, 'h>(
     counters.entry((life, name)).or_insert_with(|| Counter { life, name, ..Counter::default() })
 }
 
-/// Notes how a question ended, if it did.
+/// Records the outcome of a request. `answer` is `None` if the request has no response.
 fn note<'h>(
     evidence: &Evidence<'h>,
     counters: &mut BTreeMap<(usize, &'h str), Counter<'h>>,
@@ -174,7 +174,7 @@ fn note<'h>(
     }
 }
 
-/// Puts in order what is known of a counter.
+/// Sorts a counter's observations, and derives its mode and the events at which it may have lost state.
 fn settle(evidence: &Evidence<'_>, life: usize, counter: &mut Counter<'_>) {
     counter.taken.sort_by_key(Taken::event);
     counter.states.sort_by_key(|(window, _)| window.until);

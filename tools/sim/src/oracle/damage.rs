@@ -1,15 +1,16 @@
-//! Damage is reported only where damage was done, and what is refused for it is what was asked for.
+//! Checks that corruption is reported only where it was injected, and that a rejected read names a matching range.
 //!
-//! A crash leaves torn writes, and a torn write must never look like damage: the operator would be told that records are
-//! lost that were never promised, and worse, a recovery that takes a torn tail for damage keeps offsets that nobody has.
-//! Marks promise only what was synced (decision 3), so a report of damaged offsets without silent damage to the files of
-//! the partition is wrong. Failed calls are no excuse: they were told, and nothing was promised after them.
+//! A crash leaves torn writes, which must never be mistaken for corruption. The operator would see a loss of records
+//! that were never guaranteed. Worse, a recovery that treats a torn tail as corruption keeps offsets that hold no
+//! records. Commit marks cover only synced data (decision 3), so a report of corrupt offsets is a violation unless the
+//! partition's files were silently corrupted. Failed file operations are no exception: the server saw the errors and
+//! guaranteed nothing afterward.
 //!
-//! A refused read names the range to skip. It has to hold the offset that was asked for, or whoever skips it skips too
-//! much or asks again for ever.
+//! A rejected read names the range to skip. The range must contain the requested offset, or the client either skips too
+//! much or retries forever.
 //!
-//! Exact but for one thing: whether *these* offsets were hit is not asked, because one damaged mark may hide many records
-//! until the next that the index knows.
+//! The check is exact, except that it does not verify that *these* offsets were hit. One corrupt commit mark may hide
+//! many records, up to the next mark in the index.
 
 use super::evidence::{DATA_DAMAGED, Evidence};
 use super::{Violation, violation};
@@ -21,7 +22,8 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
         for (event, range) in &partition.reports {
             if !range.is_empty() && !partition.struck_before(*event) {
                 let what = format!(
-                    "{} is said to be damaged at {}..{}, but no silent damage was done to it",
+                    "partition {} reports corruption at offsets {}..{}, but no silent damage was \
+                     done to it",
                     partition.place, range.start, range.end
                 );
                 violations.push(violation("damage", evidence, [*event], what));
@@ -34,7 +36,8 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
             && !(refusal.a..refusal.b).contains(from)
         {
             let what = format!(
-                "a read of {place} at {from} was refused for damage at {}..{}",
+                "a read of {place} at offset {from} was refused for damage at {}..{}, which does \
+                 not include that offset",
                 refusal.a, refusal.b
             );
             violations.push(violation("damage", evidence, [event], what));

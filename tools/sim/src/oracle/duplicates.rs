@@ -1,17 +1,17 @@
-//! An append is in the log once, however often it was sent.
+//! Checks that an append is stored only once, however often it was sent.
 //!
-//! - With a session, the server recognises a repetition and answers it with the first one's offsets. So at no moment is
-//!   an append at two places. It may be seen at two places one after the other, if a recovery cut the first: the
-//!   session's memory is made from the log and goes with it.
-//! - Without a session, each attempt may leave a copy, and no more than one. So there are at most as many places as
-//!   attempts. This holds with a session as well.
-//! - One answer to a read is one moment, at which an append of a session has one place.
+//! - With a producer session, the server detects a retry and responds with the original offsets, so an append is never
+//!   at two offsets at once. It may appear at two offsets in succession if recovery truncated the first copy, because
+//!   the session state is rebuilt from the log.
+//! - Without a producer session, each attempt may store at most one copy, so an append has at most as many copies as
+//!   attempts. This bound also holds with a session.
+//! - One read response is a snapshot, in which an idempotent append has only one copy.
 //!
-//! Damage that is reported takes a copy from its place as well, and with it the session's memory of it: an append without
-//! an answer that is sent again after that is taken again, and readers find it once.
+//! Reported corruption also removes a copy and the session's record of it. If an unacknowledged append is retried
+//! afterward, the server accepts it again, and readers find it once.
 //!
-//! Exact: places are told by acknowledgements and reads; two of them are lawful if and only if some end of the process in
-//! between may have cut the earlier one (see `evidence`).
+//! The check is exact. Acknowledgements and reads reveal the offsets of copies. Two copies are valid if and only if a
+//! recovery between them may have truncated the earlier one (see `evidence`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// The appends that were seen at more than one place, with their facts by event.
+/// Returns the appends that were seen at more than one base offset, each with its facts in event order.
 fn of_more_than_one_place(partition: &Partition) -> BTreeMap<usize, Vec<Fact>> {
     let mut first: BTreeMap<usize, u64> = BTreeMap::new();
     let facts = partition.facts.iter();
@@ -58,7 +58,7 @@ fn too_many_copies(
     let attempts = evidence.appends[append].sent.len();
     if places.len() > attempts {
         let what = format!(
-            "{} was sent {attempts} times and is at {} places: {places:?}",
+            "{} was sent {attempts} times and is at {} places in the log: offsets {places:?}",
             evidence.name(append),
             places.len()
         );
@@ -77,7 +77,7 @@ fn copies(
         let moved = one.base != next.base;
         if moved && !partition.may_follow_in_some_order(one, next) && !is_hidden(partition, one) {
             let what = format!(
-                "{} is in {} twice, at {} and at {}",
+                "{} is stored in {} twice, at {} and at {}",
                 evidence.name(one.append),
                 partition.place,
                 one.base,
@@ -89,7 +89,7 @@ fn copies(
     }
 }
 
-/// Whether what a fact tells is reported as damaged.
+/// Returns whether the offsets of `fact` were reported as corrupt.
 fn is_hidden(partition: &Partition, fact: &Fact) -> bool {
     let reports = partition.reports.iter().map(|(_, range)| range.clone());
     covers(&merged(reports), &(fact.base..fact.end))
@@ -98,14 +98,14 @@ fn is_hidden(partition: &Partition, fact: &Fact) -> bool {
 fn twice_in_an_answer(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
     for (event, sightings) in &evidence.sightings {
         if !matches!(evidence.events()[*event].kind, Kind::Read(_)) {
-            continue; // A final read is many answers.
+            continue; // A final read consists of many responses, so it is not a snapshot.
         }
         let mut seen: BTreeMap<usize, Option<u64>> = BTreeMap::new();
         for sighting in sightings {
             let (append, base) = (sighting.append, Sighting::base(sighting));
             let first = *seen.entry(append).or_insert(base);
             if first != base && evidence.appends[append].idempotent {
-                let what = format!("{} is twice in one answer", evidence.name(append));
+                let what = format!("{} appears twice in one read response", evidence.name(append));
                 violations.push(violation("duplicates", evidence, [*event], what));
             }
         }
@@ -125,7 +125,7 @@ mod tests {
         story.acked(append, 0);
         story.read(&[(append, 0), (append, 2)]);
         story.assert_guilty("duplicates", "twice, at 0 and at 2");
-        story.assert_guilty("duplicates", "twice in one answer");
+        story.assert_guilty("duplicates", "twice in one read response");
     }
 
     #[test]

@@ -1,27 +1,29 @@
-//! What was acknowledged at a level, or shown to a reader, survives what the level promises.
+//! Checks that acknowledged or visible records survive the failures that their durability level covers.
 //!
-//! | level | a stop in order | the end of the process | a loss of power |
+//! | level | clean shutdown | process crash | power failure |
 //! |---|---|---|---|
-//! | `memory` | stays | may go | may go |
-//! | `written` | stays | stays | may go |
-//! | `synced` | stays | stays | stays |
+//! | `memory` | survives | may be lost | may be lost |
+//! | `written` | survives | survives | may be lost |
+//! | `synced` | survives | survives | survives |
 //!
-//! This is the meaning of an acknowledgement (docs/reference/protocol.md, Append), of a stop (docs/operate/running.md: accepted work is
-//! finished and synced), and for readers of decision 5: what is visible has reached the level *of the log*. If calls on
-//! the partition's files failed before a stop, memory is all that `memory` had. A log in memory loses all at every end.
+//! The table follows from the meaning of an acknowledgement (docs/reference/protocol.md, Append) and of a shutdown
+//! (docs/operate/running.md: accepted work is finished and synced). For readers it follows from decision 5: a visible
+//! record has reached the level *of the log*. If operations on the partition's files failed before a clean shutdown,
+//! `memory` records may be lost too. An in-memory log loses everything whenever the process exits.
 //!
-//! What may go, goes from the end: a recovery cuts, it makes no holes. So the loss of a `memory` record is a violation
-//! all the same if something behind it was promised, or stayed. What a recovery cut has its offsets dealt again.
+//! Records are lost only from the end of the log: recovery truncates and never leaves gaps. The loss of a `memory`
+//! record is therefore still a violation if a later record was guaranteed or survived. Truncated offsets are reused.
 //!
-//! Silent damage may cost what was promised, if it is reported: a loss is excused where the offsets are in a reported
-//! range. That the damage was there is `damage`'s business. In one case nobody can know: see `evidence::partition` for
-//! how much may go unreported then. Rot in the very last group, which nothing behind it vouches for, cannot be told from
-//! a torn tail: it is cut, said to be cut, and its offsets are dealt again. Offsets that a recovery reports as damaged are
-//! never dealt again, so another record in the place of a promised one is not excused by such a report.
+//! Silent corruption may destroy guaranteed records, so a loss is allowed within a range that was reported as corrupt.
+//! `damage` checks that such a report is justified. One case is undetectable, and `evidence::partition` bounds how much
+//! may be lost without a report: bit rot in the very last write group, which no later write confirms, looks like a torn
+//! tail. Recovery truncates that write group, reports the truncation and reuses its offsets. Offsets that recovery
+//! reports as corrupt are never reused, so such a report does not justify a different record at the offset of a
+//! guaranteed one.
 //!
-//! Two kinds of observation show a loss: another append at the same offsets, and a final read, which has everything. The
-//! oracle is exact up to what cannot be seen: it complains if and only if no choice of moments and cuts makes the loss
-//! lawful (see `evidence`).
+//! Two kinds of observation reveal a loss: another append at the same offsets, and a final read, which covers the whole
+//! partition. The oracle is exact for everything observable: it reports a violation if and only if no choice of timings
+//! and truncation points makes the loss valid (see `evidence`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,22 +40,23 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Appends that gave way to others although no recovery may have cut them.
+/// Reports appends that were replaced by other appends although no recovery may have truncated them.
 fn replaced(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<Violation>) {
     for (before, after) in partition.conflicts() {
-        // Without an end of the process in between it is not about durability: see `offsets`.
+        // Without a process exit in between, the conflict is not a durability problem: see `offsets`.
         let ended = partition.ended_between(&before, &after);
-        // By a recovery: a read that is refused names all that it cannot reach, which may be there and go later.
+        // Only reports from recovery count. A rejected read names every offset that it cannot reach, and those records
+        // may still exist and be truncated later.
         let by_recovery = |at: usize| {
             (before.event()..=after.event()).contains(&at)
                 && matches!(evidence.events()[at].kind, Kind::DamageReported { .. })
         };
         let reports = partition.reports.iter().filter(|(at, _)| by_recovery(*at));
         let reported = merged(reports.map(|(_, range)| range.clone()));
-        // Said to be damaged, and dealt again all the same.
+        // The offsets were reported as corrupt but were still reused.
         let again = covers(&reported, &(before.base..before.end));
-        // Rot in the last group that nothing behind it vouches for looks like a torn tail, and is reported as one: the
-        // recovery says where it cut, and deals those offsets again.
+        // Bit rot in the last write group, which no later write confirms, looks like a torn tail and is reported as
+        // one. Recovery reports where it truncated, and reuses those offsets.
         let lawful = partition.struck_before(after.event())
             || partition.may_follow_in_some_order(&before, &after);
         if again || ended && !lawful {
@@ -68,7 +71,7 @@ fn replaced(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec
     }
 }
 
-/// Appends that a final read does not have.
+/// Reports guaranteed appends that are missing from a final read.
 fn missing(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<Violation>) {
     for event in &partition.finals {
         let Kind::FinalRead(read) = &evidence.events()[*event].kind else { continue };
@@ -84,7 +87,7 @@ fn missing(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<
                 continue;
             }
             if is_compacted {
-                continue; // `compaction` asks record by record.
+                continue; // `compaction` checks each record individually.
             }
             let lost = facts.iter().flatten().find(|fact| !partition.may_be_lost(fact, window));
             if let Some(fact) = lost {
@@ -96,13 +99,14 @@ fn missing(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<
     }
 }
 
-/// The appends that a final read has.
+/// Returns the appends that a final read contains, with their base offsets.
 fn present(evidence: &Evidence<'_>, event: usize) -> BTreeSet<Pair> {
     let sightings = evidence.sightings.get(&event).into_iter().flatten();
     sightings.filter_map(|sighting| Some((sighting.append, sighting.base()?))).collect()
 }
 
-/// What was told before a window: for each append and place, by level the fact that was told last.
+/// Returns the facts reported before `window`: for each append and base offset, the latest fact at each durability
+/// level.
 fn told_before(partition: &Partition, window: Window) -> BTreeMap<Pair, [Option<Fact>; 3]> {
     let mut told: BTreeMap<Pair, [Option<Fact>; 3]> = BTreeMap::new();
     for fact in partition.facts.iter().filter(|fact| fact.event() < window.since) {
@@ -115,14 +119,14 @@ fn told_before(partition: &Partition, window: Window) -> BTreeMap<Pair, [Option<
 }
 
 impl Evidence<'_> {
-    /// What a fact tells, for people.
+    /// Describes a fact for a violation message.
     fn describe(&self, place: Place, fact: &Fact) -> String {
         let Fact { base, end, level, .. } = fact;
         let level = format!("{level:?}").to_lowercase();
         format!("{}, {level} at {base}..{end} of {place},", self.name(fact.append))
     }
 
-    /// The name of an append, for people.
+    /// Returns a readable name for an append.
     pub(super) fn name(&self, append: usize) -> String {
         match self.appends[append].records {
             [] => "an append without records".to_owned(),

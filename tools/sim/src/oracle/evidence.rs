@@ -1,9 +1,9 @@
-//! What a history proves, gathered once for all oracles: which appends were seen where, and when that was true.
+//! The analysis of a history that all oracles share: which appends were seen at which offsets, and when.
 //!
-//! A question and its answer are a [`Window`]: what the answer says was true at some moment between them. An oracle may
-//! only complain if there is *no* choice of these moments that makes the history a lawful one; that is what keeps the
-//! oracles free of false alarms. Everything else here only makes that fast: records are grouped into appends, appends
-//! into partitions, and partitions keep running bounds (see `partition`).
+//! A request and its response form a [`Window`]: the response describes the state at some moment between them. To avoid
+//! false positives, an oracle may report a violation only if *no* choice of these moments makes the history valid. The
+//! rest of this module only makes that check fast: it groups records into appends and appends into partitions, which
+//! keep running bounds (see `partition`).
 
 use std::collections::BTreeMap;
 
@@ -21,15 +21,15 @@ pub(super) use logs::{Ask, Bounds, Logs};
 use partition::Recovery;
 pub(super) use partition::{Bound, Fact, Pair, Partition, Range};
 
-/// Offsets of a partition.
+/// A range of offsets in a partition.
 pub(super) type Offsets = std::ops::Range<u64>;
 
-/// The code of a refusal because of damage.
+/// The error code for corrupt data.
 pub(super) const DATA_DAMAGED: u16 = 602;
-/// The code of a refusal because the offset lies outside.
+/// The error code for an offset outside the partition's range.
 pub(super) const OFFSET_OUT_OF_RANGE: u16 = 304;
 
-/// The moments at which something may have been true: after every event before `since`, before the event `until`.
+/// The interval in which an observation may have been true: after all events before `since`, and before event `until`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Window {
     pub(super) since: usize,
@@ -37,13 +37,13 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Whether an event may lie on either side of the moment.
+    /// Returns whether `event` is in the window, and so may precede or follow the observed moment.
     pub(super) const fn contains(self, event: usize) -> bool {
         self.since <= event && event < self.until
     }
 }
 
-/// An attempt of an append.
+/// One attempt to send an append.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
     pub(super) event: usize,
@@ -52,7 +52,7 @@ pub(super) struct Sent {
     pub(super) bytes: u64,
 }
 
-/// An append with all that is known of it.
+/// An append, with its attempts and its outcome.
 #[derive(Clone, Debug)]
 pub(super) struct Append<'h> {
     pub(super) begun: usize,
@@ -60,80 +60,80 @@ pub(super) struct Append<'h> {
     pub(super) level: Option<Level>,
     pub(super) idempotent: bool,
     pub(super) records: &'h [RecordId],
-    /// What each of them is to compaction; empty if none has a key.
+    /// The compaction key of each record. Empty if no record has a key.
     pub(super) keys: &'h [Option<Key>],
     pub(super) sent: Vec<Sent>,
     pub(super) end: Option<(usize, Outcome)>,
 }
 
 impl Append<'_> {
-    /// What its record at `index` is to compaction.
+    /// Returns the compaction key of the record at `index`.
     pub(super) fn key(&self, index: u64) -> Option<Key> {
         *self.keys.get(to_usize(index))?
     }
 
-    /// How many records it has.
+    /// Returns the number of records.
     pub(super) const fn len(&self) -> u64 {
         self.records.len() as u64
     }
 
-    /// Whose it is; `None` if it has no records.
+    /// Returns the client that created the append, or `None` if the append has no records.
     pub(super) fn client(&self) -> Option<u32> {
         self.records.first().map(|record| record.client)
     }
 
-    /// Before this event nothing of it can have been at the server.
+    /// Returns the earliest event at which the append can have reached the server.
     pub(super) fn first_sent(&self) -> usize {
         self.sent.first().map_or(self.begun, |sent| sent.event)
     }
 
-    /// The event at which it was acknowledged.
+    /// Returns the event that acknowledged the append, if any.
     pub(super) fn acked(&self) -> Option<usize> {
         self.end.filter(|(_, outcome)| matches!(outcome, Outcome::Acked { .. })).map(|(at, _)| at)
     }
 
-    /// The window of an acknowledgement of `attempt` at `event`.
+    /// Returns the window from the sending of `attempt` to its acknowledgement at `event`.
     pub(super) fn window(&self, attempt: u32, event: usize) -> Window {
         let sent = self.sent.iter().find(|sent| sent.attempt == attempt);
         Window { since: sent.map_or(self.begun, |sent| sent.event) + 1, until: event }
     }
 }
 
-/// Consecutive records of one append, as a read has them.
+/// Consecutive records of one append that a read returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sighting {
     pub(super) append: usize,
-    /// The first of them, counted within the append.
+    /// The index of the first record within the append.
     pub(super) first: u64,
-    /// Its offset.
+    /// The offset of the first record.
     pub(super) offset: u64,
     pub(super) len: u64,
 }
 
 impl Sighting {
-    /// The offset of the append's first record; `None` if there is no room for the records before these.
+    /// Returns the append's base offset, or `None` if it would be negative.
     pub(super) const fn base(&self) -> Option<u64> {
         self.offset.checked_sub(self.first)
     }
 }
 
-/// Records that a read should not have.
+/// A record that a read must not have returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Strange {
     pub(super) event: usize,
     pub(super) what: String,
-    /// The event at which the record was begun, if it ever was.
+    /// The event that began the record's append, if any.
     pub(super) begun: Option<usize>,
 }
 
-/// From one disk to the next.
+/// A disk lifetime: the range of events between two disk replacements.
 #[derive(Clone, Copy, Debug)]
 struct Life {
     start: usize,
     end: usize,
 }
 
-/// Consecutive records of one client in one append.
+/// Consecutive records of one client within one append.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     append: usize,
@@ -141,7 +141,7 @@ struct Run {
     len: u64,
 }
 
-/// See the module.
+/// The indexed contents of a history, which all oracles read.
 #[derive(Debug)]
 pub(crate) struct Evidence<'h> {
     history: &'h History,
@@ -149,21 +149,21 @@ pub(crate) struct Evidence<'h> {
     runs: BTreeMap<RecordId, Run>,
     pub(super) appends: Vec<Append<'h>>,
     pub(super) logs: Logs<'h>,
-    /// Partitions by life and place.
+    /// The partitions, by disk lifetime and partition id.
     pub(super) partitions: BTreeMap<(usize, Place), Partition>,
-    /// What each read and final read saw, by event.
+    /// The records that each read and final read returned, by event.
     pub(super) sightings: BTreeMap<usize, Vec<Sighting>>,
     pub(super) strange: Vec<Strange>,
-    /// By how many nanoseconds answers may lag that are not confirmed.
+    /// The maximum staleness of an unconfirmed response, in nanoseconds.
     lag: u64,
-    /// The first event at which the wall clock of the database jumped.
+    /// The first event at which the database's wall clock jumped.
     jumped: Option<usize>,
-    /// The history itself is not one.
+    /// The violations of the rules for recording a history.
     pub(super) malformed: Vec<Violation>,
 }
 
 impl<'h> Evidence<'h> {
-    /// Gathers what `history` proves.
+    /// Analyzes `history`.
     pub(crate) fn of(history: &'h History) -> Self {
         let mut evidence = Self {
             history,
@@ -190,7 +190,7 @@ impl<'h> Evidence<'h> {
         let ends = evidence.recoveries();
         for ((life, _), partition) in &mut evidence.partitions {
             let Life { start, end } = evidence.lives[*life];
-            // The end that wipes the disk ends the life, and nothing is asked of it.
+            // The exit that wipes the disk ends the disk lifetime, and nothing has to survive it.
             let ends =
                 ends.iter().filter(|recovery| start <= recovery.event && recovery.event < end);
             partition.settle(&evidence.appends, ends.copied());
@@ -198,22 +198,22 @@ impl<'h> Evidence<'h> {
         evidence
     }
 
-    /// All events.
+    /// Returns all events.
     pub(super) fn events(&self) -> &'h [Event] {
         self.history.events()
     }
 
-    /// The events with their places.
+    /// Returns all events with their indices.
     pub(super) fn numbered(&self) -> impl Iterator<Item = (usize, &'h Event)> + use<'h> {
         self.events().iter().enumerate()
     }
 
-    /// When an event happened.
+    /// Returns the virtual time of an event in nanoseconds.
     pub(super) fn at(&self, event: usize) -> u64 {
         self.events().get(event).map_or(0, |event| event.at)
     }
 
-    /// Every end of the process, in order.
+    /// Returns all process exits in order.
     pub(super) fn ends(&self) -> Vec<(usize, End)> {
         let end = |(at, event): (usize, &Event)| match event.kind {
             Kind::Ended { end, .. } => Some((at, end)),
@@ -222,7 +222,7 @@ impl<'h> Evidence<'h> {
         self.numbered().filter_map(end).collect()
     }
 
-    /// Every end of the process with the recovery after it.
+    /// Returns all process exits, each with the recovery that followed it.
     fn recoveries(&self) -> Vec<Recovery> {
         let boots = self.numbered().filter(|(_, event)| matches!(event.kind, Kind::Booted { .. }));
         let boots: Vec<usize> = boots.map(|(event, _)| event).collect();
@@ -233,7 +233,7 @@ impl<'h> Evidence<'h> {
         self.ends().into_iter().map(recovery).collect()
     }
 
-    /// The moments at which an answer may have been true that nobody has confirmed.
+    /// Returns the window of a response that no quorum confirmed, extended by the allowed staleness.
     pub(super) fn answered(&self, begun: Mark, event: usize) -> Window {
         let oldest = self.at(begun.0).saturating_sub(self.lag);
         let since = match self.lag {
@@ -243,35 +243,36 @@ impl<'h> Evidence<'h> {
         Window { since, until: event }
     }
 
-    /// Whether the wall clock of the database jumped before an event: then ages say nothing.
+    /// Returns whether the database's wall clock jumped before `event`, which makes record ages meaningless.
     pub(super) fn clock_jumped_before(&self, event: usize) -> bool {
         self.jumped.is_some_and(|at| at < event)
     }
 
-    /// Whether what was sent at an event is certainly younger than this at another, clocks that run a hundredth fast included.
+    /// Returns whether a record sent at event `sent` is certainly younger than `ms` milliseconds at event `until`, even
+    /// on a clock that runs 1% fast.
     pub(super) fn is_younger(&self, sent: usize, until: usize, ms: u64) -> bool {
         let age = self.at(until).saturating_sub(self.at(sent));
         let most = age.saturating_add(age / 100);
         most < ms.saturating_mul(1_000_000) && !self.clock_jumped_before(until)
     }
 
-    /// How many disks there were.
+    /// Returns the number of disk lifetimes.
     pub(super) fn lives(&self) -> usize {
         self.lives.len()
     }
 
-    /// The life in which the whole window lies.
+    /// Returns the disk lifetime that contains the whole window, if any.
     pub(super) fn life_of(&self, window: Window) -> Option<usize> {
         let life = self.lives.partition_point(|life| life.end < window.until);
         self.lives.get(life).filter(|life| life.start <= window.since).map(|_| life)
     }
 
-    /// The life in which something happened.
+    /// Returns the disk lifetime that contains `event`.
     pub(super) fn life_at(&self, event: usize) -> Option<usize> {
         self.life_of(Window { since: event, until: event })
     }
 
-    /// The events of a life, with the one that ended it.
+    /// Returns the events of a disk lifetime, including the event that ended it.
     pub(super) fn of_life(
         &self,
         life: usize,
@@ -280,20 +281,20 @@ impl<'h> Evidence<'h> {
         self.numbered().take(end + 1).skip(start)
     }
 
-    /// The lives in which a window lies in part.
+    /// Returns the disk lifetimes that overlap `window`.
     pub(super) fn lives_of(&self, window: Window) -> std::ops::RangeInclusive<usize> {
         let last = self.lives.len() - 1;
         let of = |event| self.lives.partition_point(|life| life.end < event).min(last);
         of(window.since)..=of(window.until)
     }
 
-    /// A window as long as a life.
+    /// Returns the window that spans a whole disk lifetime.
     pub(super) fn span_of(&self, life: usize) -> Window {
         let Life { start, end } = self.lives[life];
         Window { since: start, until: end }
     }
 
-    /// The append of a record, and its place there.
+    /// Returns the append that contains a record, and the record's index within it.
     pub(super) fn owner(&self, id: RecordId) -> Option<(usize, u64)> {
         let (start, run) = self.runs.range(..=id).next_back()?;
         let behind = id.sequence.wrapping_sub(start.sequence);
@@ -347,7 +348,7 @@ impl<'h> Evidence<'h> {
         }
     }
 
-    /// The append of this number, which has to have begun and not to be over.
+    /// Returns the append with this number. The history is malformed unless the append is in progress.
     fn open_append(
         &mut self,
         event: usize,
@@ -365,7 +366,7 @@ impl<'h> Evidence<'h> {
         Some(&mut self.appends[at])
     }
 
-    /// Notes which records belong to an append, run by run.
+    /// Indexes the records of an append as runs of consecutive identities.
     fn note_records(&mut self, event: usize, append: usize, records: &'h [RecordId]) {
         if records.is_empty() {
             self.malformed(event, "an append without a record");
@@ -381,7 +382,7 @@ impl<'h> Evidence<'h> {
                 found.client == start.client && found.sequence + run.len > start.sequence
             });
             if taken.is_some() {
-                self.malformed(event, format!("{start} or one after it belongs to another append"));
+                self.malformed(event, format!("{start} or a later record is already in another append"));
             }
             self.runs.insert(start, Run { append, first, len });
             first += len;
@@ -425,7 +426,7 @@ impl<'h> Evidence<'h> {
         }
     }
 
-    /// Notes where an acknowledged append is.
+    /// Records the offsets of an acknowledged append.
     fn note_ack(&mut self, at: usize) {
         let append = &self.appends[at];
         let Some((event, Outcome::Acked { attempt, base_offset, .. })) = append.end else { return };
@@ -435,7 +436,7 @@ impl<'h> Evidence<'h> {
         }
         let (place, asked, end) = (append.place, append.level, base_offset + append.len());
         let window = append.window(attempt, event);
-        // Between two disks: which of them it speaks of is not known.
+        // If the window spans a disk replacement, the response may refer to either disk.
         let Some(life) = self.life_of(window) else { return };
         let (weakest, strongest) = self.logs.levels((life, place.log), window);
         let level = asked.unwrap_or(weakest);
@@ -444,7 +445,7 @@ impl<'h> Evidence<'h> {
         self.partition(life, place).facts.push(fact);
     }
 
-    /// Notes which appends a read saw.
+    /// Records which appends a read returned.
     fn note_sightings(&mut self, window: Window, place: Place, records: &[Seen]) {
         let sightings = self.sight(window, place, records);
         if let Some(life) = self.life_of(window) {
@@ -460,13 +461,13 @@ impl<'h> Evidence<'h> {
         self.sightings.insert(window.until, sightings);
     }
 
-    /// Notes which append a proven record is of: it is on stable storage.
+    /// Records the append that contains a proven record. The proof implies that the append is on stable storage.
     fn note_proven(&mut self, window: Window, place: Place, seen: &Seen) {
         let sightings = self.sight(window, place, std::slice::from_ref(seen));
         let Some((sighting, life)) = sightings.first().zip(self.life_of(window)) else { return };
         let append = sighting.append;
         let Some(base) = sighting.base() else {
-            let what = format!("a record proven at {} of {place} is too near zero", seen.offset);
+            let what = format!("the proven record at {} of {place} is too near zero", seen.offset);
             let begun = Some(self.appends[append].begun);
             self.strange.push(Strange { event: window.until, what, begun });
             return;
@@ -483,7 +484,7 @@ impl<'h> Evidence<'h> {
                 Ok(id) => *id,
                 Err(wrong) => {
                     let what =
-                        format!("the record at {} of {place} is wrong: {wrong}", seen.offset);
+                        format!("the record at {} of {place} is invalid: {wrong}", seen.offset);
                     self.strange.push(Strange { event: window.until, what, begun: None });
                     continue;
                 }
@@ -501,7 +502,7 @@ impl<'h> Evidence<'h> {
                     sightings.push(Sighting { append, first, offset: seen.offset, len: 1 });
                 }
                 Err((why, begun)) => {
-                    let what = format!("{id}, seen at {} of {place}, {why}", seen.offset);
+                    let what = format!("{id}, read at offset {} of {place}, {why}", seen.offset);
                     self.strange.push(Strange { event: window.until, what, begun });
                 }
             }
@@ -509,7 +510,7 @@ impl<'h> Evidence<'h> {
         sightings
     }
 
-    /// The append of a record that was seen in `place`, or why it cannot have been.
+    /// Returns the append and index of a record that was read from `place`, or the reason why that read is impossible.
     fn place_of(
         &self,
         id: RecordId,
@@ -524,11 +525,11 @@ impl<'h> Evidence<'h> {
         if append.first_sent() >= window.until {
             return Err(("had not been sent yet", Some(append.begun)));
         }
-        // An append that had its answer before the disk was replaced is on the old disk or nowhere.
+        // An append that completed before the disk was replaced exists only on the old disk, if at all.
         let born = self.lives[*self.lives_of(window).start()].start;
         let answered = append.end.filter(|(_, outcome)| *outcome != Outcome::Unknown);
         if answered.is_some_and(|(end, _)| end < born) {
-            return Err(("had its answer before the disk was replaced", Some(append.begun)));
+            return Err(("completed before the disk was replaced", Some(append.begun)));
         }
         Ok((at, first))
     }
@@ -545,7 +546,7 @@ impl<'h> Evidence<'h> {
     }
 }
 
-/// The lives of a history: each but the last ends with the event that wiped the disk.
+/// Splits a history into disk lifetimes. Each one except the last ends with the event that wiped the disk.
 fn lives(history: &History) -> Vec<Life> {
     let events = history.events();
     let ends_life = |event: &Event| matches!(event.kind, Kind::Ended { wiped: true, .. });
@@ -555,7 +556,7 @@ fn lives(history: &History) -> Vec<Life> {
     starts.zip(&ends).map(|(start, end)| Life { start, end: *end }).collect()
 }
 
-/// Ranges in order and apart from each other, with the same offsets in them.
+/// Merges `ranges` into sorted, disjoint ranges that cover the same offsets.
 pub(super) fn merged(ranges: impl Iterator<Item = Offsets>) -> Vec<Offsets> {
     let mut ranges: Vec<_> = ranges.filter(|range| !range.is_empty()).collect();
     ranges.sort_by_key(|range| range.start);
@@ -569,7 +570,7 @@ pub(super) fn merged(ranges: impl Iterator<Item = Offsets>) -> Vec<Offsets> {
     merged
 }
 
-/// Whether all of `wanted`, which is not empty, is in `ranges`, which are [`merged`].
+/// Returns whether `ranges`, which must be [`merged`], contain all of the non-empty range `wanted`.
 pub(super) fn covers(ranges: &[Offsets], wanted: &Offsets) -> bool {
     let after = ranges.partition_point(|range| range.start <= wanted.start);
     after.checked_sub(1).is_some_and(|at| wanted.end <= ranges[at].end)

@@ -1,15 +1,16 @@
-//! The high watermark is never below what was visible, nor below what was acknowledged at the level of the log.
+//! Checks that the high watermark never falls below records that were visible or acknowledged at the log's durability
+//! level.
 //!
-//! What is visible stays so until a recovery may have cut it; a recovery makes all that it keeps visible. An append that
-//! was acknowledged at the level of the log, or above, has reached what visibility asks for (decision 5), so a reader that
-//! asks after the acknowledgement sees it: clients read what they wrote. The end of the log is never below either, nor
-//! below what was acknowledged at any level.
+//! A visible record stays visible until a recovery may have truncated it, and recovery makes every record that it keeps
+//! visible. An append that was acknowledged at the log's level or above meets the condition for visibility (decision
+//! 5). A read that starts after the acknowledgement therefore sees it, so clients read their own writes. The log's end
+//! offset obeys the same bounds, and also covers appends acknowledged at any level.
 //!
-//! In a cluster a former leader may answer for a while, so only what a quorum has confirmed is judged by the moment of the question:
-//! a linearizable read is never stale.
+//! In a cluster, a deposed leader may keep responding for a while. Only responses that a quorum has confirmed are
+//! therefore checked against the time of their request: a linearizable read is never stale.
 //!
-//! Exact: the bound is of the moment at which the watermark was asked for, and falls at an end of the process to what a
-//! recovery certainly keeps (see `evidence`).
+//! The check is exact. The bound is taken at the time of the request. At a process exit, it falls to the offset that
+//! recovery is certain to keep (see `evidence`).
 
 use super::evidence::{Evidence, Partition};
 use super::{Violation, violation};
@@ -37,7 +38,7 @@ fn too_low(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<
     }
 }
 
-/// The ends of logs: a description has both.
+/// Checks the end offsets in describe responses, which contain both the high watermark and the end offset.
 fn ends(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
     for (event, entry) in evidence.numbered() {
         let Kind::Watermarks(Watermarks { begun, place, high, end: Some(end), .. }) = &entry.kind
@@ -50,7 +51,8 @@ fn ends(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
         let least = partition.certain.least(window, &partition.cuts).max(*high);
         if *end < least {
             let what =
-                format!("the end of {place} is {end}, although everything below {least} was taken");
+                format!("the end offset of {place} is {end}, although everything below {least} was \
+                     taken");
             violations.push(violation("high_watermark", evidence, [event], what));
         }
     }
@@ -156,7 +158,7 @@ mod tests {
                 story.assert_clean();
             }
         }
-        // After silent damage nothing is certain that was there before the end.
+        // After silent corruption, no record from before the process exit is certain to survive.
         let mut story = Story::new();
         let append = story.append(4);
         story.strike("bit rot");

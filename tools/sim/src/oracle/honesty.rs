@@ -1,14 +1,16 @@
-//! An error is true: what was refused is not there, and what is called a repetition was sent before.
+//! Checks that responses are truthful: a rejected append is not stored, and an append reported as a duplicate was sent
+//! before.
 //!
-//! - A refusal that promises that nothing was done (every retry class but `UnknownOutcome`, docs/reference/protocol.md section 7)
-//!   invites the client to send its records again, under another session or by another way. If they were taken all the
-//!   same, silently, that makes a second copy that no session prevents. So a record whose append was refused in all its
-//!   attempts is never seen, at any time. But a log of level `memory` shows what it has taken; if its files fail before the
-//!   process ends, that was all it had, and what asked for more is refused and gone with the process.
-//! - An acknowledgement that says `duplicate` speaks of an earlier attempt; if there was none, somebody else's offsets are
-//!   being handed out.
+//! - An error that guarantees that nothing was done (every retry class except `UnknownOutcome`,
+//!   docs/reference/protocol.md section 7) lets the client resend its records under another producer session or by
+//!   another route. If the server had silently accepted them, the result would be a duplicate that no session prevents.
+//!   A record whose attempts were all rejected must therefore never be read. The exception is a log with `memory`
+//!   durability, which shows records as soon as it accepts them. If its files fail before the process exits, those
+//!   records exist only in memory: an append that requested a higher level is rejected, and is lost with the process.
+//! - An acknowledgement with `duplicate` set refers to an earlier attempt. If no such attempt exists, the server has
+//!   returned the offsets of another append.
 //!
-//! Exact: clients report a refusal only if every attempt was refused (see `history`).
+//! The check is exact, because clients record a rejection only if every attempt was rejected (see `history`).
 
 use std::collections::BTreeMap;
 
@@ -32,7 +34,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
             Some((event, Outcome::Refused(Refusal { code, .. }))) => {
                 if let Some(read) = seen.get(&at) {
                     let what = format!(
-                        "{} was refused (code {code}) and is in {} all the same",
+                        "{} was refused (code {code}), but was read from partition {}",
                         evidence.name(at),
                         append.place
                     );
@@ -41,7 +43,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
             }
             Some((event, Outcome::Acked { duplicate: true, .. })) if append.sent.len() < 2 => {
                 let what = format!(
-                    "{} was sent once and is said to have been there before",
+                    "{} was sent only once, but was acknowledged as a duplicate",
                     evidence.name(at)
                 );
                 violations.push(violation("honesty", evidence, [append.begun, event], what));
@@ -52,7 +54,8 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Whether what an event shows of an append may have gone with the process that took it, as memory that was never written.
+/// Returns whether the append that was read at event `seen` may have existed only in memory, and been lost with the
+/// process that accepted it.
 fn may_have_gone(evidence: &Evidence<'_>, append: usize, seen: usize, ends: &[usize]) -> bool {
     let append = &evidence.appends[append];
     let sent = append.first_sent();
@@ -129,6 +132,6 @@ mod tests {
         let mut story = Story::new();
         let append = story.append(2);
         story.duplicate(append, 0);
-        story.assert_guilty("honesty", "said to have been there before");
+        story.assert_guilty("honesty", "was acknowledged as a duplicate");
     }
 }

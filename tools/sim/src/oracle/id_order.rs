@@ -1,14 +1,14 @@
-//! Ids of one slot rise in the order in which they were dealt.
+//! Checks that the ids of one slot increase in the order in which they were issued.
 //!
-//! A slot belongs to one core, and its ticks never go back, whatever the clock does; every life begins above all the
-//! former ones (`docs/concepts/sequencers.md`). What can be seen of the order of dealing:
+//! A slot belongs to one core, and its ticks never decrease, whatever the clock does. Every run of the process starts
+//! above all earlier runs (`docs/concepts/sequencers.md`). The order is observable in two ways:
 //!
-//! - within an answer of a reader, the records of one slot have rising ids, because they were appended in that order;
-//! - ids that a client asks for after others of the slot were answered, or seen on records, are above those.
+//! - Within one read response, the records of a slot have increasing ids, because they were appended in that order.
+//! - If a client requests ids after other ids of the slot were issued or seen on records, the new ids are higher.
 //!
-//! Between slots nothing is promised: a partition whose core turns to another slot may go back in its ids.
+//! No order is guaranteed between slots: a partition's ids may decrease when its core switches to another slot.
 //!
-//! Exact for what it looks at; ids of records that nobody has read yet are not seen.
+//! The check is exact for the ids that it observes. It cannot observe the ids of records that no client has read.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ fn within_reads(evidence: &Evidence<'_>, runs: &[Run], violations: &mut Vec<Viol
             let Owner::Records { place, offset, .. } = run.owner else { continue };
             if let Some(end) = reached.insert(run.slot, run.end()).filter(|end| *end > run.tick) {
                 let what = format!(
-                    "the record at {offset} of {place} has id {}, and one before it {}",
+                    "the record at {offset} of {place} has id {}, but an earlier record has id {}",
                     id(run.slot, run.tick),
                     id(run.slot, end - 1)
                 );
@@ -41,7 +41,7 @@ fn within_reads(evidence: &Evidence<'_>, runs: &[Run], violations: &mut Vec<Viol
     }
 }
 
-/// Goes through the questions in order; those that were answered before one count.
+/// Compares each id request, in request order, with the ids that were reported before the request was sent.
 fn between_answers(evidence: &Evidence<'_>, runs: &[Run], violations: &mut Vec<Violation>) {
     let asked = runs.iter().filter(|run| run.owner == Owner::Client);
     let mut asked: Vec<&Run> = asked.collect();
@@ -55,7 +55,7 @@ fn between_answers(evidence: &Evidence<'_>, runs: &[Run], violations: &mut Vec<V
         }
         if let Some((end, event)) = reached.get(&(run.era, run.slot)).filter(|at| at.0 > run.tick) {
             let (was, is) = (id(run.slot, end - 1), id(run.slot, run.tick));
-            let what = format!("id {is} was dealt after id {was} was known");
+            let what = format!("id {is} was issued after id {was} was known");
             violations.push(violation("id_order", evidence, [*event, run.event()], what));
         }
     }

@@ -1,38 +1,39 @@
-//! Scarab ids as a history has them, gathered for the oracles about ids: no oracle itself.
+//! Collects the Scarab ids of a history for the id oracles. This module is not an oracle itself.
 //!
-//! An id is 41 bits of milliseconds, 10 of a slot, 13 of a sequence (`docs/concepts/sequencers.md`). Time and sequence together are the
-//! *tick* of the slot. Readers get ids batch by batch, so what is compared are runs of ticks.
+//! An id has 41 bits of milliseconds, 10 bits of slot and 13 bits of sequence (`docs/concepts/sequencers.md`). The time
+//! and the sequence together form the slot's *tick*. Readers receive ids batch by batch, so the oracles compare runs of
+//! ticks.
 //!
-//! Ids are of a cluster. A replaced disk is a new cluster, unless the slots of the lost one were given to the node: then the
-//! ids of both lives are of one *era*.
+//! Ids are unique within a cluster. A replaced disk starts a new cluster, unless the node takes over the slots of the
+//! lost disk. In that case the ids of both disk lifetimes belong to one *era*.
 
 use super::evidence::{Evidence, Window};
 use crate::history::{IdRun, IdsDealt, Kind, Place, Read};
 
-/// Bits of the sequence.
+/// The number of bits in the sequence field.
 const SEQUENCE_BITS: u32 = 13;
-/// Bits of the slot, above the sequence.
+/// The number of bits in the slot field, which is above the sequence field.
 const SLOT_BITS: u32 = 10;
 
-/// Who has a run of ids.
+/// The recipient of a run of ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// Whoever asked for them.
+    /// The client that requested the ids.
     Client,
-    /// Records of a partition.
+    /// Records in a partition.
     Records {
-        /// In which life of the disk.
+        /// The disk lifetime.
         life: usize,
-        /// The partition.
+        /// The partition that the event refers to.
         place: Place,
-        /// The offset of the first.
+        /// The offset of the first record.
         offset: u64,
-        /// The append that it is of, and its place there, if it is known.
+        /// The append that contains the first record, and the record's index within it, if known.
         append: Option<(usize, u64)>,
     },
 }
 
-/// Consecutive ticks of a slot.
+/// A run of consecutive ticks in one slot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Run {
     pub(super) era: usize,
@@ -44,18 +45,18 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// The tick after the last.
+    /// Returns the tick after the last one in the run.
     pub(super) const fn end(&self) -> u64 {
         self.tick + self.len
     }
 
-    /// The event that tells it.
+    /// Returns the event of the response that reported the range.
     pub(super) const fn event(&self) -> usize {
         self.window.until
     }
 }
 
-/// Slot and tick of an id.
+/// Splits an id into its slot and its tick.
 pub(super) const fn parts(id: u64) -> (u16, u64) {
     let slot = (id >> SEQUENCE_BITS) & ((1 << SLOT_BITS) - 1);
     let tick =
@@ -63,7 +64,7 @@ pub(super) const fn parts(id: u64) -> (u16, u64) {
     (slot as u16, tick)
 }
 
-/// Everything that was dealt, by the event that tells it. Records without an id are not among them.
+/// Returns all issued ids as runs, in the order of the events that reported them. Omits records without an id.
 pub(super) fn runs(evidence: &Evidence<'_>) -> Vec<Run> {
     let eras = eras(evidence);
     let mut runs = Vec::new();
@@ -99,7 +100,7 @@ pub(super) fn runs(evidence: &Evidence<'_>) -> Vec<Run> {
     runs
 }
 
-/// Splits a run where the append changes: offset, id, length, and place in the append.
+/// Splits a run at append boundaries. Yields each part's offset, first id, length and position in its append.
 fn of_records<'a>(
     evidence: &'a Evidence<'_>,
     read: &'a Read,
@@ -127,7 +128,7 @@ fn of_records<'a>(
     })
 }
 
-/// The id of a tick.
+/// Builds an id from a slot and a tick.
 pub(super) const fn id(slot: u16, tick: u64) -> u64 {
     let sequence = tick & ((1 << SEQUENCE_BITS) - 1);
     (tick >> SEQUENCE_BITS) << (SLOT_BITS + SEQUENCE_BITS)
@@ -135,7 +136,7 @@ pub(super) const fn id(slot: u16, tick: u64) -> u64 {
         | sequence
 }
 
-/// The era of each life.
+/// Returns the era of each disk lifetime.
 fn eras(evidence: &Evidence<'_>) -> Vec<usize> {
     let mut eras: Vec<usize> = (0..evidence.lives()).collect();
     for (event, entry) in evidence.numbered() {

@@ -1,20 +1,23 @@
-//! The low watermark only moves forward, and records go only for a reason.
+//! Checks that the low watermark only moves forward, and that records are removed only for a valid reason.
 //!
-//! - It never goes back: a reader that was told that records are gone will not look for them again. In a log in memory it
-//!   begins anew with the process, as the offsets do. A truncation that was acknowledged holds from then on.
-//! - A durable log keeps its beginning, but for records that are reported as damaged, that somebody asked to truncate, or that
-//!   retention may have taken: everything that went is older than its age, or there were more bytes than it keeps.
-//! - A log in memory drops records when it is over its budget, or when they are older than its time to live, and the
-//!   oldest first (docs/reference/protocol.md, `LogConfig`). Nothing is over its budget that holds less than
-//!   [a sixteenth](OVERHEAD_MAX) of it, so as long as no more was sent, nothing may go. No record goes before its time to
-//!   live has passed by the clock that counts, which is the wall clock: when that jumped, nothing is said.
+//! - The low watermark never decreases, because a reader that has learned that records were removed does not request
+//!   them again. In an in-memory log it is reset on restart, as the offsets are. An acknowledged truncation is
+//!   permanent.
+//! - A durable log keeps its oldest records, unless they were reported as corrupt, a client requested their truncation,
+//!   or retention may have removed them. Retention applies if all removed records exceed the retention time, or if the
+//!   partition exceeded the retention size.
+//! - An in-memory log evicts records, oldest first, when it exceeds its memory budget or they exceed its time to live
+//!   (docs/reference/protocol.md, `LogConfig`). A partition whose payload is less than [a sixteenth](OVERHEAD_MAX) of
+//!   the budget is never over budget, so it must evict nothing until more was sent. No record expires before its time
+//!   to live has passed on the wall clock. Expiry is not checked after that clock has jumped.
 //!
-//! Exact for the first, and for truncation. The age of what went is judged from the moment at which the newest of it was sent,
-//! and not at all once the wall clock has jumped. Bytes are those of files, which a client does not see: as many as [each append
-//! may take](STORED_MAX) are counted for all that was sent. The last demand is lenient, because what a budget counts is memory, not records: groups of batches
-//! in buffers that are at least a quarter full, a chunk being filled, one being emptied and a group being gathered, which
-//! together never come to sixteen times the payload at the smallest budget (1 MiB). It finds logs that drop what they
-//! should keep, not those that keep a little less than they could.
+//! The check is exact for the first rule and for truncation. The age of removed records is measured from when the
+//! newest of them was sent, and is not checked after the wall clock has jumped. The retention size counts file
+//! bytes, which clients cannot see, so the oracle assumes [the maximum overhead](STORED_MAX) for every append that was
+//! sent. The last rule is lenient because the budget counts memory, not records: write groups in buffers that are at
+//! least a quarter full, one chunk being filled, one being emptied, and one write group being assembled. Together these
+//! never reach sixteen times the payload at the smallest budget (1 MiB). The oracle finds logs that evict what they
+//! must keep, but not logs that keep slightly less than they could.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +25,14 @@ use super::evidence::{Append, Bound, Evidence, Partition, Range, Window, covers,
 use super::{Violation, violation};
 use crate::history::{Kind, Mark, Outcome, Place, Storage, Truncated};
 
-/// Most bytes of memory that a byte of payload takes, over a whole partition.
+/// The maximum bytes of memory per byte of payload, averaged over a whole partition.
 const OVERHEAD_MAX: u64 = 16;
-/// Most bytes of a file that an attempt of an append takes besides its payload: its block, and that of a mark.
+/// The maximum file bytes that one attempt of an append uses besides its payload: its own block and a commit mark's
+/// block.
 const STORED_MAX: u64 = 2 * 4096;
 /// Nanoseconds in a millisecond.
 const MS: u64 = 1_000_000;
-/// Nanoseconds after which nothing arrives any more that was given up: see `history`.
+/// The time in nanoseconds after which an abandoned request can no longer arrive: see `history`.
 const LATE_MAX: u64 = 60_000 * MS;
 
 pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
@@ -98,7 +102,7 @@ fn backwards(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Ve
     }
 }
 
-/// A durable log has lost its beginning.
+/// Reports a durable log whose oldest records were removed without a valid reason.
 fn gone(
     evidence: &Evidence<'_>,
     partition: &Partition,
@@ -119,7 +123,7 @@ fn gone(
             explained = range.low;
             continue;
         }
-        let what = format!("{} begins at {}, not at {explained}", partition.place, range.low);
+        let what = format!("{} begins at {}, not at {explained}: records were lost", partition.place, range.low);
         violations.push(violation("low_watermark", evidence, [range.window.until], what));
     }
 }
@@ -129,7 +133,7 @@ fn is_truncated(partition: &Partition, range: &Range) -> bool {
     asked.any(|(event, before)| *event < range.window.until && range.low <= *before)
 }
 
-/// Whether retention may have taken everything below a range.
+/// Returns whether retention may have removed all records below the low watermark of `range`.
 fn is_over(
     evidence: &Evidence<'_>,
     partition: &Partition,
@@ -141,7 +145,7 @@ fn is_over(
     let newest = went.map(|fact| evidence.appends[fact.append].first_sent()).max();
     let since = newest.unwrap_or(evidence.span_of(partition.life).since);
     let log = (partition.life, partition.place.log);
-    // The leader may have heard of a change of the log a little later.
+    // The leader may learn of a change to the log's settings with a delay.
     let window = evidence.answered(Mark(since), until);
     let Some(bounds) = evidence.logs.life(log, window) else { return true };
     let is_old = |ms| newest.is_none_or(|newest| !evidence.is_younger(newest, until, ms));
@@ -152,7 +156,7 @@ fn is_over(
         || bounds.retention_bytes.is_some_and(|most| stored > most)
 }
 
-/// A log in memory dropped records that it had room and time for.
+/// Reports an in-memory log that evicted records that were within its memory budget and its time to live.
 fn evicted(
     evidence: &Evidence<'_>,
     partition: &Partition,
@@ -161,7 +165,7 @@ fn evicted(
 ) {
     let mut facts = partition.facts.iter().peekable();
     let mut cuts = partition.cuts.iter().peekable();
-    // Appends of this life of the process, by offset.
+    // The appends of the current run of the process, by base offset.
     let mut known = BTreeMap::new();
     let mut low = 0;
     for range in &partition.ranges {
@@ -176,7 +180,8 @@ fn evicted(
         if !partition.cuts_in(range.window).is_empty() || range.low <= low {
             continue;
         }
-        // The newest of those that went: everything behind it was still there when it was dropped.
+        // Unless a truncation explains the removal, check the newest evicted append. All later appends still existed
+        // when it was evicted.
         if is_truncated(partition, range) {
             low = range.low;
             continue;
@@ -185,7 +190,7 @@ fn evicted(
             let reason = Reason { evidence, partition, traffic };
             if let Some(missing) = reason.missing(*append, range) {
                 let what = format!(
-                    "{} at {base} of {} was dropped, {missing}",
+                    "{} at offset {base} of {} was evicted, {missing}",
                     evidence.name(*append),
                     partition.place
                 );
@@ -197,7 +202,7 @@ fn evicted(
     }
 }
 
-/// Why a record may be dropped.
+/// The context for deciding whether an eviction was justified.
 struct Reason<'a, 'h> {
     evidence: &'a Evidence<'h>,
     partition: &'a Partition,
@@ -205,7 +210,8 @@ struct Reason<'a, 'h> {
 }
 
 impl Reason<'_, '_> {
-    /// What speaks against an append having been dropped when a range was told; `None` if nothing does.
+    /// Returns the reason why `append` must not have been evicted when `range` was reported, or `None` if it may have
+    /// been.
     fn missing(&self, append: usize, range: &Range) -> Option<String> {
         let Self { evidence, partition, traffic } = self;
         let append = &evidence.appends[append];
@@ -222,29 +228,30 @@ impl Reason<'_, '_> {
             return Some(format!("although at most {bytes} bytes of {budget} came after it"));
         };
         let age = evidence.at(window.until) - evidence.at(window.since);
-        // One part in a hundred: a clock that runs fast.
+        // Allow 1% for a clock that runs fast.
         let old = age.saturating_add(age / 100) >= ttl.saturating_mul(MS);
         let jumped = evidence
             .numbered()
             .take(window.until)
             .any(|(_, event)| matches!(event.kind, Kind::ClockJumped { .. }));
-        (!old && !jumped).then(|| format!("{} ms old of {ttl}", age / MS))
+        (!old && !jumped).then(|| format!("although only {} ms old of {ttl} ms allowed", age / MS))
     }
 }
 
-/// How many bytes were sent to a partition up to each event, and from where on they may lie behind an append.
+/// The bytes sent to a partition over time, used to bound how many bytes may be stored after an append.
 struct Traffic {
-    /// By event: bytes sent up to it.
+    /// The cumulative bytes sent up to each event.
     sent: Vec<(usize, u64)>,
-    /// By event at which an append began: the first event of an append that was still on its way.
+    /// For each event that began an append: the first event of the oldest append that was still in flight.
     on_their_way: Vec<(usize, usize)>,
-    /// By the time at which they were given up: bytes of appends that may have been taken, from there on.
+    /// For each time at which an append was abandoned: the bytes of all appends with an unknown outcome that were
+    /// abandoned then or later.
     unknown: Vec<(u64, u64)>,
 }
 
 impl Traffic {
     fn of(evidence: &Evidence<'_>, partition: &Partition, appends: &[&Append<'_>]) -> Self {
-        // Those of an earlier disk may only land late if nobody knows what became of them.
+        // An append from an earlier disk lifetime can arrive late only if its outcome is unknown.
         let life = evidence.span_of(partition.life);
         let born = evidence.at(life.since).saturating_sub(LATE_MAX);
         let appends = appends.iter().copied().filter(|append| {
@@ -294,8 +301,8 @@ impl Traffic {
         Self { sent, on_their_way, unknown }
     }
 
-    /// The most bytes that may lie behind the append that began at `begun`, it included, before `until`. What was
-    /// given up before the time `born` is not among them.
+    /// Returns an upper bound on the bytes stored by event `until`, from the append that began at `begun` onward.
+    /// Excludes appends that were abandoned before the time `born`.
     fn since(&self, begun: usize, until: usize, born: u64) -> u64 {
         let unknown = self.unknown.partition_point(|(end, _)| *end < born);
         let unknown = self.unknown.get(unknown).map_or(0, |(_, bytes)| *bytes);

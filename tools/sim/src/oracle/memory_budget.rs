@@ -1,11 +1,11 @@
-//! A partition of a log in memory holds no more bytes than its budget.
+//! Checks that a partition of an in-memory log never exceeds its memory budget.
 //!
-//! The budget is what an operator plans the machine's memory by; it counts all that the partition holds, buffers that are
-//! not full included. It is kept at every append, before its answer. A budget that was lowered counts from the next append
-//! on (or the next expiry), so what was held under the old one may be held until then.
+//! Operators size a host's memory by the budget, so it counts everything that the partition holds, including partly
+//! filled buffers. The server enforces it at every append, before responding. A lowered budget takes effect at the next
+//! append or expiry, and the old budget applies until then.
 //!
-//! Exact: the most that may be held is the largest budget that was possible between the last append that certainly came
-//! before the question, and the answer.
+//! The check is exact. The limit is the largest budget that may have applied between the last append that certainly
+//! preceded the request, and the response.
 
 use std::collections::BTreeMap;
 
@@ -28,18 +28,19 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
         let possible = Window { since: last.max(born), until: event };
         let Some((_, budget)) = evidence.logs.budgets(log, possible) else { continue };
         if *bytes > budget {
-            let what = format!("{place} holds {bytes} bytes, and its budget is {budget}");
+            let what = format!("{place} holds {bytes} bytes, but its budget is {budget}");
             violations.push(violation("memory_budget", evidence, [event], what));
         }
     }
     violations
 }
 
-/// For each acknowledgement of a partition, by event: the latest event after which one of those so far was carried out.
+/// Returns, for each partition and each acknowledgement in event order, the latest event after which an append
+/// acknowledged so far was certainly executed.
 fn carried_out(evidence: &Evidence<'_>) -> BTreeMap<Place, Vec<(usize, usize)>> {
     let mut appends: BTreeMap<Place, Vec<(usize, usize)>> = BTreeMap::new();
     for append in &evidence.appends {
-        // A repetition was carried out earlier, nobody knows when.
+        // Skip duplicates: their original was executed at an unknown earlier time.
         if let Some((event, Outcome::Acked { attempt, duplicate: false, .. })) = append.end {
             let since = append.window(attempt, event).since;
             appends.entry(append.place).or_default().push((event, since));
@@ -56,7 +57,7 @@ fn carried_out(evidence: &Evidence<'_>) -> BTreeMap<Place, Vec<(usize, usize)>> 
     appends
 }
 
-/// The latest event after which an append was carried out that was acknowledged before `event`.
+/// Returns the latest event after which an append that was acknowledged before `event` was certainly executed.
 fn last_before(appends: &[(usize, usize)], event: usize) -> usize {
     let after = appends.partition_point(|(acked, _)| *acked < event);
     after.checked_sub(1).map_or(0, |at| appends[at].1)

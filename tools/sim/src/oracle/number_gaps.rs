@@ -1,21 +1,21 @@
-//! A counter skips no more numbers than its mode says.
+//! Checks that a counter skips no more numbers than its mode allows.
 //!
-//! `always` and `group` skip only numbers whose answer was lost: those of a question without an answer, or one that the server was
-//! too late to answer before it went down. `reserve` skips in addition what is left of a reservation at each end of the process:
-//! a block at most (`docs/concepts/sequencers.md`). `unsafe-interval` and `memory` skip as much as their repeats leave, so nothing is asked
-//! of them. Numbers that somebody raised the counter above are skipped on purpose. Where a file of a counter ends and the next
-//! begins, a request that was refused for want of space may have skipped what it asked for.
+//! `always` and `group` skip only numbers whose response was lost: the request got no response, or the server shut down
+//! before it could respond. `reserve` also skips the rest of a reservation, at most one block, at each process exit
+//! (`docs/concepts/sequencers.md`). `unsafe-interval` and `memory` may repeat numbers, so their gaps are not checked.
+//! Raising a counter skips numbers on purpose. At the boundary between two counter files, a request that was rejected
+//! for lack of disk space may have skipped the numbers that it requested.
 //!
-//! Judged from the first number on, gap by gap and in sum, because one lost answer explains one gap. An answer that is late
-//! fills its gap like any other. Once a file of a counter was silently damaged, an operator says where it goes on, and nothing
-//! more is asked.
+//! The oracle walks the gaps from the first number on and checks their running total, because one lost response
+//! explains only one gap. A late response fills its gap like any other. Once a counter file has been silently
+//! corrupted, an operator decides where the counter resumes, and the check ends.
 
 use super::counters::{Counter, Taken, counters};
 use super::evidence::Evidence;
 use super::{Violation, violation};
 use crate::history::{CounterMode, Kind, Target};
 
-/// Files of a counter begin at multiples of this.
+/// The smallest stride. Every counter file starts at a multiple of this number.
 const STRIDE_LEAST: u64 = 1 << 32;
 
 pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
@@ -24,7 +24,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
         .numbered()
         .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
     let struck = struck.map_or(usize::MAX, |(event, _)| event);
-    // The clients of a cluster do not see when another node takes over.
+    // The clients of a cluster cannot observe a failover, so the blocks that `reserve` skips cannot be counted.
     let is_of_server = |kind: &Kind| matches!(kind, Kind::Booted { .. } | Kind::Ended { .. });
     let is_cluster = !evidence.events().iter().any(|it| is_of_server(&it.kind));
     for counter in counters(evidence) {
@@ -48,19 +48,21 @@ fn gaps(
     let mut taken: Vec<Taken> =
         counter.taken.iter().filter(|taken| taken.event() < struck).copied().collect();
     taken.sort_by_key(|taken| taken.first);
-    // Answered only when more could be meant than the gaps up to here.
+    // Ranges that were requested before the corruption but reported after it are not in `taken`, so they may explain
+    // gaps.
     let late =
         counter.taken.iter().filter(|taken| taken.window.since < struck && struck <= taken.event());
     let late: u64 = late.map(|taken| taken.count).sum();
-    // What everything up to here has skipped, and up to when everything up to here was asked and answered.
+    // The next expected number, the total skipped so far, and the latest response event of the ranges so far.
     let (mut reached, mut skipped, mut known) = (1, 0, 0);
-    // What the files that were begun up to here may have skipped.
+    // The count of numbers that may have been skipped at the start of new files so far.
     let mut begun: u64 = 0;
     let mut before = None;
     for taken in taken {
         known = known.max(taken.event());
         let raised = counter.raises.iter().filter(|(asked, _)| *asked < known);
-        // Up to the highest on purpose. A raise that was cut off may have come to any number below its own.
+        // Numbers up to the highest raise are skipped on purpose. An interrupted raise may have reached any number
+        // below its target.
         let from = raised.map(|(_, value)| value + 1).max().unwrap_or(reached).max(reached);
         let gap = taken.first.saturating_sub(from);
         skipped += gap;
@@ -75,8 +77,8 @@ fn gaps(
         let most = doubtful.saturating_add(block.saturating_mul(lives));
         if skipped > most {
             let what = format!(
-                "{} has skipped {skipped} numbers up to {}, and may have skipped {most}: {lives} ends of the process, \
-                 {doubtful} numbers in doubt",
+                "{} has skipped {skipped} numbers up to {}, but at most it may have skipped \
+                 {most}: {lives} ends of the process, {doubtful} numbers with an unknown outcome",
                 counter.name, taken.first
             );
             let events = [before, Some(taken.event())].into_iter().flatten();

@@ -1,9 +1,10 @@
-//! Numbers of a counter rise in real time: who asks after another was answered gets higher ones.
+//! Checks that a counter's numbers increase in real-time order: a request sent after a response receives higher
+//! numbers.
 //!
-//! One core owns a counter and deals its numbers in order, so this holds between all clients and connections, whichever
-//! core they talk to, and across every end of the process as long as the mode remembers it (see `counters`).
+//! One core owns a counter and issues its numbers in order. The property therefore holds across all clients,
+//! connections and cores. It also holds across restarts, as long as the mode persists the counter (see `counters`).
 //!
-//! Exact for what clients were answered.
+//! The check is exact for all numbers that clients received.
 
 use super::counters::counters;
 use super::evidence::Evidence;
@@ -15,7 +16,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
         let mut asked = counter.taken.clone();
         asked.sort_by_key(|taken| taken.window.since);
         let mut answered = counter.taken.iter().peekable();
-        // The highest since the last lapse, and the one that it is of.
+        // The highest range end since the counter last may have lost state, and the window of that range.
         let mut highest = None;
         for taken in asked {
             while let Some(told) = answered.next_if(|told| told.event() < taken.window.since) {
@@ -24,7 +25,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
                 }
             }
             if highest.is_some_and(|(_, window)| counter.may_forget(window, taken.window)) {
-                // What came after the lapse counts, and is not much.
+                // Only the ranges issued after the possible state loss count. They are few, so a scan is cheap.
                 let since = counter.lapses.iter().rfind(|lapse| **lapse < taken.window.until);
                 let since = since.copied().unwrap_or(0);
                 let still = counter
@@ -35,7 +36,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
             }
             if let Some((end, window)) = highest.filter(|(end, _)| *end > taken.first) {
                 let what = format!(
-                    "{} of {} was dealt to one who asked after {} was answered",
+                    "number {} of {} was issued to a request sent after {} was answered",
                     taken.first,
                     counter.name,
                     end - 1
@@ -78,7 +79,7 @@ mod tests {
             story.took(50, 3);
             story.assert_guilty(
                 "number_order",
-                "50 of counter was dealt to one who asked after 102",
+                "50 of counter was issued to a request sent after 102",
             );
             story.assert_guilty_only("number_order");
         }

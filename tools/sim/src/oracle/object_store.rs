@@ -1,12 +1,13 @@
-//! The object store has what manifests name, and nothing else for long.
+//! Checks that the object store has every object that a manifest lists, and that other objects are eventually deleted.
 //!
-//! - Whenever no process runs, every object that a manifest of the disk names is there, byte for byte as it was sent, but for
-//!   those that the store let rot: the manifest names it last, and forgets it first.
-//! - Once faults have stopped, a start and a while later, nothing is left that is older than the grace and that no manifest
-//!   names. But a partition that cannot be opened looks after nothing, so nothing is asked once its own stored bytes, or those of
-//!   the catalog, were silently damaged.
+//! - Whenever no process is running, every object that a manifest on disk lists exists with exactly the uploaded bytes,
+//!   unless bit rot was injected into it. An object is added to the manifest after its upload, and removed from the
+//!   manifest before its deletion.
+//! - After fault injection has stopped and the server has restarted and run for a while, no unlisted object older than
+//!   the grace period remains. A partition that cannot be opened does not clean up, so the check is skipped once its
+//!   files or the catalog's files were silently corrupted.
 //!
-//! Exact: both sides are read off the disk and the store, by the world itself.
+//! The check is exact, because the simulator reads both the disk and the object store directly.
 
 use super::evidence::Evidence;
 use super::{Violation, violation};
@@ -17,19 +18,19 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     for (event, entry) in evidence.numbered() {
         let Kind::StoreCompared { missing, orphans } = &entry.kind else { continue };
         if let Some(key) = missing.first() {
-            let what = format!("the object store has no {key}, which a manifest names");
+            let what = format!("the object store has no {key}, although a manifest lists it");
             violations.push(violation("object_store", evidence, [event], what));
         }
         let left = orphans.iter().find(|orphan| !is_hurt(evidence, event, orphan));
         if let Some(orphan) = left {
-            let what = format!("no manifest names {}, and it is still there", orphan.key);
+            let what = format!("no manifest names {}, but the object still exists", orphan.key);
             violations.push(violation("object_store", evidence, [event], what));
         }
     }
     violations
 }
 
-/// Whether nobody may be able to open the partition of an object, or to know of its log.
+/// Returns whether corruption may prevent the server from opening the orphan's partition, or from finding its log.
 fn is_hurt(evidence: &Evidence<'_>, event: usize, orphan: &Orphan) -> bool {
     let Some(life) = evidence.life_at(event) else { return true };
     evidence.of_life(life).any(|(_, entry)| match entry.kind {

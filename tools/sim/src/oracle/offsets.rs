@@ -1,18 +1,19 @@
-//! Offsets are dealt in order, and each to one record.
+//! Checks that offsets are assigned in order, and each to only one record.
 //!
-//! Three demands, all between two ends of the process; across one, what a recovery cut is dealt again, and whether it may
-//! have cut is `durability`'s business:
+//! The three rules below apply between two process exits. Offsets that a recovery truncates are reused, and
+//! `durability` checks whether the truncation was allowed.
 //!
-//! - **One record per offset.** Two observations of one offset name the same record, whether they are acknowledgements or
-//!   reads. So a record is where its acknowledgement says it is, and two reads agree.
-//! - **Order of time.** What was certainly there before an append was first sent lies before it. "Certainly there" is
-//!   all below an acknowledged or visible append: the log is dense.
-//! - **Order of a session.** Of two appends of one session the one with the lower sequence lies before the other
-//!   (docs/reference/protocol.md: appends to one partition on one connection keep their order; a session refuses gaps).
+//! - **One record per offset.** All acknowledgements and reads of an offset name the same record. A record is therefore
+//!   at its acknowledged offset, and any two reads agree.
+//! - **Real-time order.** Records that were known to exist before an append was first sent have lower offsets than that
+//!   append. The log has no gaps, so this covers all offsets below an acknowledged or visible append.
+//! - **Session order.** Within a producer session, the append with the lower sequence number has the lower offset
+//!   (docs/reference/protocol.md: appends to one partition on one connection keep their order, and a session rejects
+//!   gaps).
 //!
-//! Exact for the first two: an append is taken at one moment, at the offset that comes next then. If moments can be
-//! chosen that explain the observations, nothing is said. The third only looks at acknowledgements, because only these
-//! say which session it was.
+//! The first two checks are exact: the server accepts an append at a single moment, at the next free offset. No
+//! violation is reported if some choice of moments explains the observations. The third check uses only
+//! acknowledgements, because only they identify the session.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,8 @@ fn out_of_time(evidence: &Evidence<'_>, partition: &Partition, violations: &mut 
         let taken = partition.certain.least(window, &partition.cuts);
         if fact.base < taken {
             let what = format!(
-                "{} is at {} of {}, but when it was first sent everything below {taken} was taken",
+                "{} is at offset {} of {}, but when it was first sent everything below {taken} \
+                 was taken",
                 evidence.name(fact.append),
                 fact.base,
                 partition.place
@@ -68,7 +70,7 @@ fn out_of_time(evidence: &Evidence<'_>, partition: &Partition, violations: &mut 
     }
 }
 
-/// An acknowledged append of a session.
+/// An acknowledged append of a producer session.
 struct Member {
     append: usize,
     window: Window,
@@ -102,7 +104,7 @@ fn out_of_sequence(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
             });
             if life.is_some() && next.base < end {
                 let what = format!(
-                    "{} is at {} of {place}, before the end of {} at {end}, which comes before it in their session",
+                    "{} is at offset {} of {place}, before the end of {} at offset {end}, which precedes it in their session",
                     evidence.name(next.append),
                     next.base,
                     evidence.name(one.append),

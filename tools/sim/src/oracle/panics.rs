@@ -1,7 +1,8 @@
-//! No task panics.
+//! Checks that no task panics.
 //!
-//! What can happen is a value; what cannot is an assertion. Peers, disks, clocks and users never trip one. So whatever
-//! was broken, a panic is a mistake in the code that panicked.
+//! Possible failures are returned as values, and assertions cover only impossible states. Peers, disks, clocks and
+//! users must never trigger an assertion. Whatever fault was injected, a panic is therefore a bug in the code that
+//! panicked.
 
 use super::evidence::Evidence;
 use super::{Violation, violation};

@@ -1,20 +1,20 @@
-//! Once nothing is broken any more, everything comes to serve again.
+//! Checks liveness: after fault injection stops, everything recovers and serves requests again.
 //!
-//! Safety alone is easily had by refusing everything. So each run ends with a phase without faults
-//! ([`Kind::FaultsStopped`]), and then
+//! A server that rejects every request would satisfy all safety properties. Each run therefore ends with a phase
+//! without faults ([`Kind::FaultsStopped`]), in which the following must hold:
 //!
-//! - whatever is tried works ([`Kind::Probed`]), and something is;
-//! - the server starts. It may refuse to if files were silently damaged that it cannot do without: the catalog, the
-//!   identity of the node. Then nothing more is asked of it;
-//! - every append of a session whose first batch begins in this phase and has an outcome is acknowledged, unless it was
-//!   wrong in itself, its log may be gone, or the process ended meanwhile. (A client may give up without an outcome; that
-//!   all clients come to an end is something to be tried.) An older session may have lost an earlier batch to what was
-//!   broken before; its producer then gives up what follows in that partition without sending it, so what was never sent
-//!   is not asked for if its client had lost something there before. And once a disk was replaced a producer may find its
-//!   log gone and give up by itself;
-//! - every partition of every log that certainly exists is read to its end.
+//! - At least one probe runs, and every probe succeeds ([`Kind::Probed`]).
+//! - The server starts. It may refuse to start if essential files were silently corrupted: the catalog or the node's
+//!   identity. In that case nothing else is checked.
+//! - If a producer session sends its first batch in this phase, each of its appends that has an outcome is
+//!   acknowledged, unless the append is invalid, its log may have been deleted, or the process exited in the meantime.
+//!   (A client may give up without an outcome; a separate probe checks that all clients finish.) An older session may
+//!   have lost a batch to an earlier fault. Its producer then abandons later batches for that partition without sending
+//!   them, so unsent appends are exempt if their client had lost one in that partition before. After a disk
+//!   replacement, a producer may also find that its log no longer exists, and give up.
+//! - Every partition of every log that is known to exist is read to its end.
 //!
-//! A history without that phase is not judged: it was not a run.
+//! A history without this phase is not a complete run and is not checked.
 
 use std::collections::BTreeSet;
 
@@ -65,13 +65,13 @@ pub(super) fn judge_probes(evidence: &Evidence<'_>) -> Vec<Violation> {
         }
     }
     if !tried {
-        let what = "nothing was tried after faults had stopped";
+        let what = "nothing was tried after fault injection had stopped";
         violations.push(violation("progress", evidence, [stopped], what));
     }
     violations
 }
 
-/// Whether silent damage was done to files that a server cannot start without.
+/// Returns whether files that a server needs in order to start were silently corrupted.
 fn needs_an_operator(evidence: &Evidence<'_>, event: usize) -> bool {
     let life = evidence.life_at(event);
     let span = life.map_or(Window { since: 0, until: event }, |life| evidence.span_of(life));
@@ -82,19 +82,19 @@ fn needs_an_operator(evidence: &Evidence<'_>, event: usize) -> bool {
     })
 }
 
-/// Whether silent damage was done to the catalog in a life.
+/// Returns whether the catalog was silently corrupted during a disk lifetime.
 fn catalog_struck(evidence: &Evidence<'_>, life: usize) -> bool {
     let mut events = evidence.of_life(life);
     events.any(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Catalog, .. }))
 }
 
-/// Appends that were not acknowledged although nothing stood in their way.
+/// Reports appends that were not acknowledged although no fault prevented it.
 fn unanswered(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Violation>) {
     if catalog_struck(evidence, evidence.lives() - 1) {
-        return; // A log may have gone with the end of the catalog.
+        return; // A log may have been lost with the last entries of the catalog.
     }
     if evidence.lives() > 1 {
-        return; // A producer may be one of a log that went with its disk, and the new log may have its id.
+        return; // A producer may belong to a log that was lost with its disk, and a new log may have the same id.
     }
     let ends = evidence.ends();
     let sessions = |append: &Append<'_>| -> Vec<u64> {
@@ -124,7 +124,7 @@ fn unanswered(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Viol
         let ended = ends.iter().any(|(event, _)| window.contains(*event));
         if !wrong && !ended && !may_be_deleted(evidence, append.place.log, end) {
             let what = format!(
-                "{} was not acknowledged in {}, although nothing was broken",
+                "{} was not acknowledged in partition {}, although fault injection had stopped",
                 evidence.name(at),
                 append.place
             );
@@ -133,7 +133,7 @@ fn unanswered(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Viol
     }
 }
 
-/// Whether a log may be gone at an event: its name is not known, or somebody asked to delete it.
+/// Returns whether a log may no longer exist at `event`: its name is unknown, or a client requested its deletion.
 fn may_be_deleted(evidence: &Evidence<'_>, log: u64, event: usize) -> bool {
     let Some(life) = evidence.life_at(event) else { return true };
     let Some(name) = evidence.logs.name((life, log)) else { return true };
@@ -144,7 +144,7 @@ fn may_be_deleted(evidence: &Evidence<'_>, log: u64, event: usize) -> bool {
     })
 }
 
-/// Partitions that nobody has read to their end.
+/// Reports partitions that were not read to their end.
 fn unread(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Violation>) {
     let last = evidence.events().len();
     let life = evidence.lives() - 1;
@@ -178,7 +178,7 @@ mod tests {
     use crate::history::{CatalogAnswer, CatalogAsk, End, Kind, Target};
     use crate::oracle::story::Story;
 
-    /// A story whose faults have stopped, and in which everything works.
+    /// Returns a test history in which fault injection has stopped and everything works.
     fn calm() -> Story {
         let mut story = Story::new();
         let append = story.wrote(2, 0);
@@ -276,7 +276,7 @@ mod tests {
         story.push(Kind::FaultsStopped);
         story.probe(Ok(()));
         story.assert_guilty("progress", "partition 7/0 of log was not read");
-        // Neither what is gone nor what nobody can know of has to be read.
+        // A log does not have to be read if its disk was wiped or if the corrupt catalog may have lost it.
         let mut damaged = story.clone();
         damaged.push(Kind::Struck { target: Target::Catalog, fault: "bit rot" });
         damaged.assert_clean();
@@ -326,7 +326,7 @@ mod tests {
             let complaints = story.judge("progress");
             assert_eq!(complaints.is_empty(), clean, "{before} {after}: {complaints:?}");
         }
-        // What is sent all the same has to be answered.
+        // An append that the producer does send must still be acknowledged.
         let mut story = Story::new();
         let lost = story.append(1);
         story.unknown(lost);

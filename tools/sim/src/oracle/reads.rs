@@ -1,15 +1,16 @@
-//! An answer to a read has exactly the records that it says: from where it was asked to where it says to go on.
+//! Checks that a read response contains exactly the records from the requested offset to its reported next offset.
 //!
-//! - It was asked for an offset in the range that it names: `low <= from <= high`.
-//! - It has every offset from `from` to `next`, once, in order, so `next` skips nothing. Only where compaction may have been on,
-//!   offsets may be missing; which of them, is asked by `compaction`.
-//! - It stays below `high`: what is not committed is not shown.
-//! - Below `high` it makes progress: at least one batch (docs/reference/protocol.md, Fetch).
-//! - A refusal because of the range names one that the offset really lies outside of.
-//! - A final read has every offset from `low` to `high` that is not in a range that was refused as damaged.
+//! - The requested offset is within the reported range: `low <= from <= high`.
+//! - The response has every offset from `from` to `next` exactly once and in order, so `next` skips nothing. Offsets
+//!   may be missing only if compaction may have been enabled, and `compaction` checks which ones.
+//! - All records are below `high`: uncommitted records are not returned.
+//! - A read below `high` makes progress by returning at least one batch (docs/reference/protocol.md, Fetch).
+//! - An out-of-range error names a range that really excludes the requested offset.
+//! - A final read has every offset from `low` to `high`, except in ranges that were rejected as corrupt.
 //!
-//! Exact: the server takes records, range and next offset at one moment, and these are demands on one answer alone.
-//! Whether two answers agree is judged by `offsets`, whether something disappears by `durability`.
+//! The check is exact, because the server determines the records, the range and the next offset at one moment, and each
+//! rule concerns a single response. `offsets` checks that two responses agree, and `durability` checks that no record
+//! disappears.
 
 use super::compaction::is_possible as is_compacted;
 use super::evidence::{Evidence, OFFSET_OUT_OF_RANGE, Window, covers, merged};
@@ -37,9 +38,9 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 
 fn wrong_with(read: &Read, may_have_gaps: impl Fn() -> bool) -> Option<String> {
     let Read { place, from, records, next, low, high, .. } = read;
-    let of = format!("a read of {place} at {from}");
+    let of = format!("a read of {place} at offset {from}");
     if from < low || from > high {
-        return Some(format!("{of} was answered although there is only {low}..{high}"));
+        return Some(format!("{of} succeeded although there is only {low}..{high}"));
     }
     let dense = (*from..).zip(records).find(|(expected, seen)| *expected != seen.offset);
     if let Some((expected, seen)) = dense
@@ -49,18 +50,18 @@ fn wrong_with(read: &Read, may_have_gaps: impl Fn() -> bool) -> Option<String> {
     }
     let end = records.last().map_or(*from, |seen| seen.offset + 1);
     if *next < end || *next > end && !may_have_gaps() {
-        return Some(format!("{of} ends at {end} and says to go on at {next}"));
+        return Some(format!("{of} ends at offset {end}, but reports {next} as the next offset"));
     }
     if *next > *high {
         return Some(format!(
-            "{of} shows offsets up to {end}, but only those below {high} may be seen"
+            "{of} returns offsets up to {end}, but only those below {high} may be seen"
         ));
     }
     (records.is_empty() && from < high && next == from)
-        .then(|| format!("{of} is empty although there is {low}..{high}"))
+        .then(|| format!("{of} is empty although the partition has offsets {low}..{high}"))
 }
 
-/// Whether records lie at and after an offset, each after the one before it.
+/// Returns whether the offsets of `records` are at least `from` and strictly increasing.
 fn is_rising(from: u64, records: &[Seen]) -> bool {
     let starts = records.first().is_none_or(|seen| seen.offset >= from);
     starts && records.windows(2).all(|pair| pair[0].offset < pair[1].offset)
@@ -80,7 +81,8 @@ fn wrong_with_final(read: &FinalRead, may_have_gaps: impl Fn() -> bool) -> Optio
     let (of, damaged) = (format!("a final read of {place}"), merged(damaged.iter().cloned()));
     let mut expected = *low;
     for seen in records {
-        // A range may be refused that is only hidden behind damage, so what lies in one may be there.
+        // A rejected range may include intact records that the corruption only hides, so the read may contain some of
+        // them.
         let skipped = expected..seen.offset;
         let is_whole = || skipped.is_empty() || covers(&damaged, &skipped) || may_have_gaps();
         if seen.offset < expected || !is_whole() {
@@ -90,7 +92,7 @@ fn wrong_with_final(read: &FinalRead, may_have_gaps: impl Fn() -> bool) -> Optio
     }
     if expected > *high {
         return Some(format!(
-            "{of} shows offsets up to {expected}, but only those below {high} may be seen"
+            "{of} returns offsets up to {expected}, but only those below {high} may be seen"
         ));
     }
     let rest = expected..*high;
@@ -103,7 +105,7 @@ mod tests {
     use crate::history::{FinalRead, Kind, Read, Refusal};
     use crate::oracle::story::Story;
 
-    /// A story with six records, and a lawful read of the last four of them.
+    /// Returns a test history with six records, and a valid read of the last four.
     fn read() -> (Story, Read) {
         let mut story = Story::new();
         let append = story.wrote(6, 0);
@@ -137,7 +139,7 @@ mod tests {
     fn records_that_are_left_out_are_a_violation() {
         guilty(|read| drop(read.records.remove(1)), "has 4 where 3 belongs");
         guilty(|read| drop(read.records.remove(0)), "has 3 where 2 belongs");
-        guilty(|read| drop(read.records.pop()), "ends at 5 and says to go on at 6");
+        guilty(|read| drop(read.records.pop()), "ends at offset 5, but reports 6 as the next offset");
     }
 
     #[test]

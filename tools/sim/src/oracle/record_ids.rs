@@ -1,11 +1,12 @@
-//! Every record has a Scarab id, and keeps it.
+//! Checks that every record has a Scarab id that never changes.
 //!
-//! The core that appends a batch gives it a run of ids, stored in its header (`docs/reference/formats.md`). Every server of the simulation
-//! deals ids, so no record is without. A record is appended once, so whoever reads it, whenever, gets the same id, through every
-//! end of the process: recovery that writes a batch again does not deal it again.
+//! The core that appends a batch assigns it a run of ids, which is stored in the batch header
+//! (`docs/reference/formats.md`). Every simulated server issues ids, so every record has one. A record is appended only
+//! once, so every reader sees the same id, across all restarts. When recovery rewrites a batch, it does not assign new
+//! ids.
 //!
-//! Exact but for what may have been appended again: an append that a recovery may have cut, and whose producer had no
-//! acknowledgement yet, can come back to the same offsets as another batch, with other ids.
+//! The check is exact, except for appends that may have been repeated. If recovery may have truncated an unacknowledged
+//! append, the append can return to the same offsets as a new batch with different ids.
 
 use std::collections::BTreeMap;
 
@@ -27,10 +28,10 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// An append where it was seen.
+/// The location of an append: its disk lifetime, partition, append index and base offset.
 type Seat = (usize, Place, usize, u64);
 
-/// Records with one id at one time and another at another.
+/// Reports records whose id differs between two reads.
 fn changed(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
     let mut seats: BTreeMap<Seat, Vec<(u64, Run)>> = BTreeMap::new();
     for run in runs(evidence) {
@@ -43,7 +44,7 @@ fn changed(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
     let ends: Vec<usize> = evidence.ends().into_iter().map(|(event, _)| event).collect();
     for ((_, place, append, _), runs) in seats {
         let acked = evidence.appends[append].acked();
-        // By event: what is told of each record last.
+        // The runs of ids that earlier events reported for the records of this append.
         let mut told: Vec<(u64, Run)> = Vec::new();
         for (at, run) in runs {
             let overlaps =
@@ -56,7 +57,7 @@ fn changed(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
             if let Some((start, other)) = other {
                 let nth = at.max(*start);
                 let what = format!(
-                    "record {nth} of {} in {place} had id {} and has id {}",
+                    "record {nth} of {} in {place} had id {} and has id {} now",
                     evidence.name(append),
                     id(other.slot, other.tick + (nth - start)),
                     id(run.slot, run.tick + (nth - at))
@@ -74,12 +75,12 @@ fn changed(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Whether the append may have been cut and appended again between two reads.
+/// Returns whether the append may have been truncated and appended again between two reads.
 fn may_be_again(ends: &[usize], acked: Option<usize>, one: &Run, other: &Run) -> bool {
     let since = one.window.since.min(other.window.since);
     let until = one.window.until.max(other.window.until);
     let mut between = ends.iter().filter(|end| (since..until).contains(end));
-    // Nobody sends it again once it was acknowledged.
+    // A client never resends an append after it was acknowledged.
     between.any(|end| acked.is_none_or(|acked| *end < acked))
 }
 

@@ -1,15 +1,15 @@
-//! Replicas have the same records, and every epoch has one leader.
+//! Checks that replicas have the same records, and that every epoch has one leader.
 //!
-//! - **An epoch has one writer.** Whoever leads a partition gives its records ids of its own slots: so all batches of an epoch have
-//!   ids of one node.
-//! - **What was written in an epoch never changes.** Wherever and whenever a replica has a batch of an epoch at an offset, it is the
-//!   same, byte for byte: also if it was never final, and after the epoch is over.
-//! - **In the end all replicas are equal.** Once nothing is broken and nothing is appended, they have the same batches; what
-//!   retention has removed from the front may differ, with an object store each has files of other segments, and where silent damage
-//!   has struck, batches may be missing until the scrubber comes by.
+//! - **An epoch has one writer.** A partition's leader assigns ids from its own slots, so all batches of an epoch have
+//!   ids of the same node.
+//! - **The records of an epoch never change.** A batch with a given epoch and offset has the same bytes on every
+//!   replica and at all times, even if it was never committed, and even after the epoch has ended.
+//! - **All replicas converge.** After faults and appends have stopped, they have the same batches, with three
+//!   exceptions. Retention may have removed different prefixes. With an object store, each replica may keep different
+//!   segments on disk. After silent corruption, batches may be missing until the scrubber repairs them.
 //!
-//! Exact, because the world reads the disks by itself while no process runs. Batches that compaction has changed are not compared:
-//! each replica compacts when it likes.
+//! The check is exact, because the simulator reads the disks directly while no process is running. Batches that
+//! compaction has rewritten are not compared, because each replica compacts on its own schedule.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use super::evidence::{Evidence, Window};
 use super::{Violation, compaction, ids, violation};
 use crate::history::{Kind, Place, StoredBatch, Target};
 
-/// What a server had when it was looked at.
+/// The batches of a partition on one server's disk at one event.
 #[derive(Clone, Copy)]
 struct Look<'h> {
     event: usize,
@@ -56,7 +56,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// An epoch in which two nodes have dealt ids.
+/// Returns a violation if two nodes assigned ids in the same epoch.
 fn other_writer(evidence: &Evidence<'_>, place: Place, looks: &[Look<'_>]) -> Option<Violation> {
     let mut writers: BTreeMap<u64, (u16, usize)> = BTreeMap::new();
     for Look { event, batches } in looks {
@@ -75,7 +75,7 @@ fn other_writer(evidence: &Evidence<'_>, place: Place, looks: &[Look<'_>]) -> Op
     None
 }
 
-/// A batch of an epoch where another one of that epoch was.
+/// Returns a violation if two different batches have the same epoch and base offset.
 fn other_batch(evidence: &Evidence<'_>, place: Place, looks: &[Look<'_>]) -> Option<Violation> {
     let mut known: BTreeMap<(u64, u64), (StoredBatch, usize)> = BTreeMap::new();
     for Look { event, batches } in looks {
@@ -91,7 +91,7 @@ fn other_batch(evidence: &Evidence<'_>, place: Place, looks: &[Look<'_>]) -> Opt
     None
 }
 
-/// A replica that ends up with other batches than the first.
+/// Returns a violation if a replica's final batches differ from those of the first replica.
 fn other_end(
     evidence: &Evidence<'_>,
     place: Place,
@@ -100,7 +100,7 @@ fn other_end(
 ) -> Option<Violation> {
     let (first, others) = looks.split_first()?;
     others.iter().find_map(|other| {
-        // One that has nothing any more says nothing.
+        // A replica that has no batches left is not compared.
         let low = |look: &Look<'_>| look.batches.first().map_or(u64::MAX, |batch| batch.base);
         let from = low(first).max(low(other));
         let [one, two] = [first, other].map(|look| {
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
     use crate::oracle::story::Story;
 
-    /// A batch of two records that a node has written.
+    /// Returns a batch of two records that `node` has written.
     fn batch(epoch: u64, base: u64, node: u16) -> StoredBatch {
         let first_id = ids::id(node * ID_SLOTS_PER_NODE + 3, 1 << 20 | base);
         StoredBatch { epoch, base, end: base + 2, first_id, checksum: epoch << 32 | base }

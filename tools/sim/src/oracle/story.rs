@@ -1,4 +1,4 @@
-//! Histories written by hand, for tests.
+//! A builder for handwritten test histories.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,11 +12,10 @@ use crate::history::{
     Who,
 };
 
-/// Nanoseconds between two events.
+/// The time between two events, in nanoseconds.
 const STEP: u64 = 1_000;
 
-/// A history in the making. What is said about a partition is said about [`Story::place`], which is of a log that exists
-/// from the beginning.
+/// A test history under construction. Partition events refer to [`Story::place`], whose log exists from the start.
 #[derive(Clone, Debug)]
 pub(super) struct Story {
     history: History,
@@ -28,31 +27,31 @@ pub(super) struct Story {
     next: u64,
 }
 
-/// A durable log.
+/// Returns the settings of a durable log.
 pub(super) fn durable(level: Level) -> LogSettings {
     let storage = Storage::Durable;
     let life = Life::default();
     LogSettings { partitions: 1, level, storage, memory_bytes_max: 0, ttl_ms: 0, life }
 }
 
-/// A log in memory.
+/// Returns the settings of an in-memory log.
 pub(super) fn in_memory(memory_bytes_max: u64) -> LogSettings {
     let (level, storage) = (Level::Memory, Storage::Memory);
     LogSettings { level, storage, memory_bytes_max, ..durable(level) }
 }
 
 impl Story {
-    /// With a synced log.
+    /// Creates a history with a log of `synced` durability.
     pub(super) fn new() -> Self {
         Self::of(Level::Synced)
     }
 
-    /// With a durable log of this level.
+    /// Creates a history with a durable log of the given durability level.
     pub(super) fn of(level: Level) -> Self {
         Self::with(durable(level))
     }
 
-    /// With a log in memory.
+    /// Creates a history with an in-memory log.
     pub(super) fn in_memory(budget: u64) -> Self {
         Self::with(in_memory(budget))
     }
@@ -93,12 +92,12 @@ impl Story {
         self.history.push(self.now, Who::Server(0), kind);
     }
 
-    /// Lets time pass.
+    /// Advances the time by `ns` nanoseconds.
     pub(super) fn pass(&mut self, ns: u64) {
         self.now += ns;
     }
 
-    /// Tells something about another partition.
+    /// Runs `tell` with `place` as the current partition.
     pub(super) fn at<T>(&mut self, place: Place, tell: impl FnOnce(&mut Self) -> T) -> T {
         let before = std::mem::replace(&mut self.place, place);
         let told = tell(self);
@@ -106,7 +105,7 @@ impl Story {
         told
     }
 
-    // The catalog.
+    // Catalog events.
 
     pub(super) fn ask(&mut self, ask: CatalogAsk, answer: CatalogAnswer) {
         let request = self.history.next_request();
@@ -114,7 +113,7 @@ impl Story {
         self.push(Kind::CatalogAnswered { request, answer });
     }
 
-    /// The log of the story comes to be.
+    /// Records the creation of the default log.
     pub(super) fn create(&mut self) {
         self.create_as("log", self.place.log);
     }
@@ -141,7 +140,7 @@ impl Story {
         self.push(Kind::CatalogSeen { begun, names, present });
     }
 
-    // Appends.
+    // Append events.
 
     fn begin(&mut self, client: u32, records: u64, level: Option<Level>, idempotent: bool) -> u64 {
         let append = self.history.next_append();
@@ -155,18 +154,19 @@ impl Story {
         append
     }
 
-    /// An append with these keys that was acknowledged: a negative one is a tombstone of its number, `None` no key.
+    /// Records an acknowledged append with these keys. A negative key is a tombstone for its absolute value, and `None`
+    /// is a record without a key.
     pub(super) fn wrote_keys(&mut self, base: u64, keys: &[Option<i32>]) -> u64 {
         let append = self.sent_keys(keys);
         self.acked(append, base);
         append
     }
 
-    /// The same, not acknowledged yet.
+    /// Records an append with these keys that is sent but not yet acknowledged.
     pub(super) fn sent_keys(&mut self, keys: &[Option<i32>]) -> u64 {
         let append = self.begun(keys.len() as u64);
         let key = |key: i32| Key {
-            number: u16::try_from(key.unsigned_abs()).expect("a small number"),
+            number: u16::try_from(key.unsigned_abs()).expect("test keys fit in a u16"),
             is_tombstone: key < 0,
         };
         let keys = keys.iter().map(|number| number.map(key)).collect();
@@ -175,7 +175,7 @@ impl Story {
         append
     }
 
-    /// A final read of these offsets of appends that lie next to each other from 0 on.
+    /// Records a final read that returns `offsets` from `appends`, which are stored contiguously from offset 0.
     pub(super) fn final_read_of(&mut self, appends: &[u64], offsets: &[u64]) {
         let (begun, place) = (self.mark(), self.place);
         let records = self.dense(appends, offsets);
@@ -184,12 +184,12 @@ impl Story {
         self.push(Kind::FinalRead(FinalRead { begun, place, low: 0, high, records, damaged }));
     }
 
-    /// A read of these offsets of appends that lie next to each other from 0 on.
+    /// Records a read that returns `offsets` from `appends`, which are stored contiguously from offset 0.
     pub(super) fn read_of(&mut self, appends: &[u64], offsets: &[u64]) {
         self.read_begun(self.mark(), appends, offsets);
     }
 
-    /// The same, asked for at an earlier mark.
+    /// Records a read like `read_of`, but with a request that was sent at the earlier mark `begun`.
     pub(super) fn read_begun(&mut self, begun: Mark, appends: &[u64], offsets: &[u64]) {
         let place = self.place;
         let records = self.dense(appends, offsets);
@@ -213,26 +213,26 @@ impl Story {
         self.begin(1, records, None, true)
     }
 
-    /// The same, of a client: others are of client 1.
+    /// Begins an idempotent append for `client`. All other appends belong to client 1.
     pub(super) fn begun_by(&mut self, client: u32, records: u64) -> u64 {
         self.begin(client, records, None, true)
     }
 
-    /// An append with a session that was sent once.
+    /// Records an idempotent append that is sent once.
     pub(super) fn append(&mut self, records: u64) -> u64 {
         let append = self.begun(records);
         self.sent(append);
         append
     }
 
-    /// The same, of a level.
+    /// Records an idempotent append with an explicit durability level that is sent once.
     pub(super) fn leveled(&mut self, level: Level, records: u64) -> u64 {
         let append = self.begin(1, records, Some(level), true);
         self.sent(append);
         append
     }
 
-    /// The same, without a session.
+    /// Records an append without a producer session that is sent once.
     pub(super) fn raw(&mut self, records: u64) -> u64 {
         let append = self.begin(1, records, None, false);
         self.sent(append);
@@ -262,13 +262,13 @@ impl Story {
         self.push(Kind::AppendEnded { append, outcome });
     }
 
-    /// The last attempt was acknowledged.
+    /// Records an acknowledgement of the last attempt.
     pub(super) fn acked(&mut self, append: u64, base_offset: u64) {
         let attempt = self.attempts.get(&append).copied().unwrap_or_default();
         self.ended(append, Outcome::Acked { attempt, base_offset, duplicate: false });
     }
 
-    /// The last attempt was acknowledged as a repetition.
+    /// Records an acknowledgement of the last attempt as a duplicate.
     pub(super) fn duplicate(&mut self, append: u64, base_offset: u64) {
         let attempt = self.attempts.get(&append).copied().unwrap_or_default();
         self.ended(append, Outcome::Acked { attempt, base_offset, duplicate: true });
@@ -282,14 +282,14 @@ impl Story {
         self.ended(append, Outcome::Unknown);
     }
 
-    /// An append that was acknowledged.
+    /// Records an append that is sent and acknowledged.
     pub(super) fn wrote(&mut self, records: u64, base: u64) -> u64 {
         let append = self.append(records);
         self.acked(append, base);
         append
     }
 
-    /// The same, of so many bytes.
+    /// Records an acknowledged append with a payload of `bytes` bytes.
     pub(super) fn wrote_bytes(&mut self, records: u64, base: u64, bytes: u64) -> u64 {
         let append = self.begun(records);
         self.sent_bytes(append, bytes);
@@ -297,26 +297,26 @@ impl Story {
         append
     }
 
-    /// The records of an append.
+    /// Returns the records of an append.
     pub(super) fn records(&self, append: u64) -> &[RecordId] {
         &self.records[&append]
     }
 
-    // Reads.
+    // Read events.
 
-    /// Some records of an append, to be read.
+    /// Returns the contents of a range of an append's records.
     pub(super) fn seen(&self, append: u64, records: Range<usize>) -> Vec<Content> {
         self.records(append)[records].iter().map(|id| Ok(*id)).collect()
     }
 
-    /// Some records of an append that is at `base`, as read.
+    /// Returns a range of an append's records as a reader sees them if the append is stored at `base`.
     pub(super) fn final_seen(&self, append: u64, records: Range<usize>, base: u64) -> Vec<Seen> {
         let first = base + records.start as u64;
         let contents = self.seen(append, records);
         (first..).zip(contents).map(|(offset, content)| Seen { offset, content }).collect()
     }
 
-    /// Whole appends at their places, as read.
+    /// Returns all records of `appends`, given as pairs of append and base offset, as a reader sees them.
     fn whole(&self, appends: &[(u64, u64)]) -> Vec<Seen> {
         let seen = appends.iter();
         seen.flat_map(|(append, base)| {
@@ -325,7 +325,7 @@ impl Story {
         .collect()
     }
 
-    /// A read of whole appends that lie next to each other.
+    /// Records a read of whole, adjacent appends.
     pub(super) fn read(&mut self, appends: &[(u64, u64)]) {
         let begun = self.mark();
         self.read_since(begun, appends);
@@ -347,7 +347,7 @@ impl Story {
         }));
     }
 
-    /// A read of records from an offset on.
+    /// Records a read that returns `contents`, starting at offset `from`.
     pub(super) fn read_seen(&mut self, begun: Mark, from: u64, contents: Vec<Content>) {
         let (next, place) = (from + contents.len() as u64, self.place);
         let records = (from..).zip(contents).map(|(offset, content)| Seen { offset, content });
@@ -369,12 +369,12 @@ impl Story {
         self.push(Kind::ReadRefused(ReadRefused { begun, place, from, refusal }));
     }
 
-    /// A final read that has these appends, from 0 to the end of the last.
+    /// Records a final read that returns these appends, and covers offset 0 to the end of the last one.
     pub(super) fn final_read(&mut self, appends: &[(u64, u64)]) {
         self.final_read_without(appends, &[]);
     }
 
-    /// The same, with ranges that were refused as damaged.
+    /// Records a final read in which the `damaged` ranges were rejected as corrupt.
     pub(super) fn final_read_without(&mut self, appends: &[(u64, u64)], damaged: &[(u64, u64)]) {
         let (begun, place, records) = (self.mark(), self.place, self.whole(appends));
         let seen = records.last().map_or(0, |seen| seen.offset + 1);
@@ -393,21 +393,21 @@ impl Story {
         self.push(Kind::Watermarks(Watermarks { begun, place, low, high, end: None }));
     }
 
-    // Sequencers.
+    // Sequencer events.
 
-    /// A run of ids that a client got.
+    /// Records a run of ids that a client received.
     pub(super) fn dealt(&mut self, slot: u16, first: u64, count: u64) {
         let begun = self.mark();
         self.push(Kind::IdsDealt(IdsDealt { begun, slot, first, count }));
     }
 
-    /// A read of a whole append with ids from a tick of a slot on; tick 0 of slot 0 is none.
+    /// Records a read of a whole append whose ids start at the slot and tick `first`. `(0, 0)` means no id.
     pub(super) fn read_ids(&mut self, append: u64, base: u64, first: (u16, u64)) {
         let begun = self.mark();
         self.read_with_ids(begun, &[(append, base)], &[first]);
     }
 
-    /// A read of two appends, one after the other from 0 on, each with its ids.
+    /// Records a read of two appends that are stored contiguously from offset 0, each with its own ids.
     pub(super) fn read_both(&mut self, one: (u64, (u16, u64)), other: (u64, (u16, u64))) {
         let begun = self.mark();
         let base = self.records(one.0).len() as u64;
@@ -427,7 +427,7 @@ impl Story {
         self.push(Kind::Read(Read { begun, place, from, records, ids, next, low: 0, high: next }));
     }
 
-    /// The counter of the story comes to be.
+    /// Records the creation of the default counter.
     pub(super) fn counter(&mut self, mode: CounterMode) {
         let state = CounterState { mode, last: 0, durable: 0 };
         self.counter_asked(CounterAsk::Create { mode }, CounterAnswer::State(state));
@@ -439,12 +439,12 @@ impl Story {
         self.push(Kind::CounterAnswered { request, answer });
     }
 
-    /// Numbers of it were taken.
+    /// Records that the counter issued `count` numbers, starting at `first`.
     pub(super) fn took(&mut self, first: u64, count: u64) {
         self.counter_asked(CounterAsk::Take { count }, CounterAnswer::Taken { first, count });
     }
 
-    /// It was described.
+    /// Records a description of the counter's state.
     pub(super) fn counter_state(&mut self, mode: CounterMode, last: u64, durable: u64) {
         let state = CounterState { mode, last, durable };
         self.counter_asked(CounterAsk::Describe, CounterAnswer::State(state));
@@ -455,7 +455,7 @@ impl Story {
         self.world(Kind::Struck { target, fault: "an old file" });
     }
 
-    // The world.
+    // Process and fault events.
 
     pub(super) fn end(&mut self, end: End) {
         self.world(Kind::Ended { end, wiped: false });
@@ -479,28 +479,28 @@ impl Story {
         self.world(Kind::Probed { what: "probe".to_owned(), result });
     }
 
-    // The judgement.
+    // Checks and assertions.
 
-    /// What an oracle says.
+    /// Returns the violation messages of the oracle `name`.
     pub(super) fn judge(&self, name: &str) -> Vec<String> {
         let violations = judge(&self.history).into_iter();
         violations.filter(|found| found.oracle == name).map(|violation| violation.what).collect()
     }
 
-    /// No oracle says anything.
+    /// Asserts that no oracle reports a violation.
     pub(super) fn assert_clean(&self) {
         let violations: Vec<_> = judge(&self.history).iter().map(ToString::to_string).collect();
         assert!(violations.is_empty(), "{violations:#?}\nof {:#?}", self.history.events());
     }
 
-    /// An oracle says this, in part.
+    /// Asserts that the oracle `name` reports a violation whose message contains `what`.
     pub(super) fn assert_guilty(&self, name: &str, what: &str) {
         let violations = self.judge(name);
         let found = violations.iter().any(|violation| violation.contains(what));
         assert!(found, "{what:?} is not in {violations:#?} of {:#?}", self.history.events());
     }
 
-    /// No other oracle says anything.
+    /// Asserts that no oracle other than `name` reports a violation.
     pub(super) fn assert_guilty_only(&self, name: &str) {
         let others: Vec<_> =
             judge(&self.history).into_iter().filter(|violation| violation.oracle != name).collect();

@@ -1,11 +1,13 @@
-//! No Scarab id is dealt twice: not to two clients, not to two records, not to a client and a record, in the whole life of a
-//! cluster, whatever node, core or life of a process dealt it.
+//! Checks that no Scarab id is issued twice in the lifetime of a cluster, whether to clients or to records, and
+//! whichever node, core or run of a process issued it.
 //!
-//! Between lives only a high-water mark is remembered, which is durable ahead of every id (`docs/concepts/sequencers.md`, requirement 1.2).
-//! So neither a crash nor a loss of power, another number of cores, a clock that goes back, nor another machine that goes on
-//! with the slots may repeat one. Nothing excuses it, silent damage neither: a mark that cannot be trusted is refused.
+//! Only a high-water mark survives a restart, and it is made durable ahead of every id (`docs/concepts/sequencers.md`,
+//! requirement 1.2). An id must therefore not repeat after a crash, a power failure, a change in the number of cores, a
+//! backward clock jump, or a takeover of the slots by another host. Even silent corruption is no exception, because the
+//! server rejects a mark that it cannot trust.
 //!
-//! Exact: an id that is seen again is that of the same record at the same offset, or it was dealt twice.
+//! The check is exact: an id that is seen twice either belongs to the same record at the same offset, or was issued
+//! twice.
 
 use super::evidence::Evidence;
 use super::ids::{Owner, Run, id, runs};
@@ -37,7 +39,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Whether both tell of the same records.
+/// Returns whether two runs of ids describe the same records.
 fn is_same(one: &Run, other: &Run) -> bool {
     let (
         Owner::Records { life, place, offset, append },
@@ -46,11 +48,11 @@ fn is_same(one: &Run, other: &Run) -> bool {
     else {
         return false;
     };
-    // By how much the second begins behind the first.
+    // The number of ticks by which the second run starts after the first.
     let by = other.tick - one.tick;
     let is_same_append = match (append, append_2) {
         (Some((append, at)), Some((append_2, at_2))) => append == append_2 && at + by == at_2,
-        // What is wrong with a record is said elsewhere.
+        // Another oracle reports invalid records.
         _ => true,
     };
     (life, place, offset + by) == (life_2, place_2, offset_2) && is_same_append
@@ -111,7 +113,7 @@ mod tests {
         story.read_ids(one, 0, (0, 100));
         story.read_ids(other, 4, (0, 103));
         story.assert_guilty("unique_ids", "was dealt twice");
-        // Also if both are at one offset, one after the other.
+        // The repeat is also a violation if the two records have the same offset at different times.
         let mut story = Story::new();
         let lost = story.append(4);
         story.read_ids(lost, 0, (0, 100));

@@ -1,12 +1,13 @@
-//! No number of a counter is dealt twice, as long as its mode promises that.
+//! Checks that a counter never issues a number twice, as far as its mode guarantees that.
 //!
-//! In the modes `reserve`, `always` and `group` a number is dealt only if a length above it was synced in the same life of the
-//! process (`docs/concepts/sequencers.md`, requirement 1.1), so nothing may repeat one: no crash, no loss of power, no failed sync, no
-//! file that came back shorter, which has to be refused. `unsafe-interval` repeats after a crash only, never after a stop in
-//! order, which makes durable what was dealt. `memory` repeats after the process has ended.
+//! In the modes `reserve`, `always` and `group`, a number is issued only after the same run of the process has synced a
+//! file length above it (`docs/concepts/sequencers.md`, requirement 1.1). A number must therefore not repeat after a
+//! crash, a power failure, a failed sync, or a rollback to a shorter file, which the server must reject.
+//! `unsafe-interval` may repeat numbers after a crash, but not after a clean shutdown, which makes all issued numbers
+//! durable. `memory` may repeat numbers after any process exit.
 //!
-//! Exact for strict counters. For `unsafe-interval` any crash between two answers excuses a repeat, unless the number was said to
-//! be durable.
+//! The check is exact for strict counters. For `unsafe-interval`, any crash between two responses allows a repeat,
+//! unless the number had been reported as durable.
 
 use super::counters::{Counter, Taken, counters};
 use super::evidence::Evidence;
@@ -25,7 +26,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
                     || was_durable(&counter, other, &taken)
                 {
                     let what =
-                        format!("number {} of {} was dealt twice", taken.first, counter.name);
+                        format!("number {} of {} was issued twice", taken.first, counter.name);
                     let events = [other.event(), taken.event()];
                     violations.push(violation("unique_numbers", evidence, events, what));
                 }
@@ -36,8 +37,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Whether somebody was told, before the second of two takes was asked for and after the first was answered, that a number of
-/// both is durable.
+/// Returns whether a number in both ranges was reported as durable between the first response and the second request.
 fn was_durable(counter: &Counter<'_>, one: &Taken, other: &Taken) -> bool {
     let (first, second) = if one.event() < other.event() { (one, other) } else { (other, one) };
     let shared = one.first.max(other.first);
@@ -55,7 +55,7 @@ mod tests {
     use crate::history::{End, Kind, Target};
     use crate::oracle::story::Story;
 
-    /// Whether numbers that come twice, with this in between, are a violation.
+    /// Returns whether issuing the same numbers before and after the events of `between` is a violation.
     fn repeats(mode: CounterMode, between: impl Fn(&mut Story)) -> bool {
         let mut story = Story::new();
         story.counter(mode);

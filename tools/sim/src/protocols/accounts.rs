@@ -1,4 +1,5 @@
-//! An administrator removes users while clients try to log in as them, over Kafka's and Redis' protocols.
+//! The accounts workload: an administrator removes users while clients try to log in as them over the Kafka and Redis
+//! protocols.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
@@ -18,7 +19,7 @@ use crate::client::SimClient;
 use crate::scenario::below;
 use crate::server::PORT;
 
-/// The administrator, as whom most clients log in.
+/// The name of the administrator account, which most clients use.
 pub(crate) const ROOT: &str = "root";
 /// The password of every user.
 pub(crate) const PASSWORD: &str = "a simulated password";
@@ -27,17 +28,17 @@ pub(super) const COLLEAGUE: &str = "colleague";
 /// The users who are removed during a run.
 const LEAVERS: [&str; 2] = ["leaver-1", "leaver-2"];
 
-/// The number of the client that removes users, in the history of the native protocol.
+/// The client number, in the native protocol's history, of the client that removes users.
 const REMOVER: u32 = 3_000;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates the administrator through the loopback address.
 pub(super) async fn create_root(clients: &Clients) {
     let local = clients.shared.client_of(&[(Ipv4Addr::LOCALHOST, PORT).into()], REMOVER + 1).await;
-    add_user(&local.expect("it retries without a limit"), ROOT, Grant::everything()).await;
+    add_user(&local.expect("the client retries until it connects"), ROOT, Grant::everything()).await;
 }
 
-/// Creates the other users. Resolves when every node knows them.
+/// Creates the other users. Resolves when every node has their accounts.
 pub(super) async fn create(clients: &Clients, admin: &SimClient) {
     for name in LEAVERS.into_iter().chain([COLLEAGUE]) {
         add_user(admin, name, "write:log:*".parse().expect("a valid grant")).await;
@@ -54,12 +55,12 @@ async fn add_user(admin: &SimClient, name: &str, grant: Grant) {
     static VERIFIER: LazyLock<Verifier> = LazyLock::new(|| Verifier::new(PASSWORD, [7; 16]));
     let account = Account { grants: vec![grant], ..Account::new(name, AccountKind::User) };
     let change = ChangeAccount::Add(account, Some(Box::new(VERIFIER.clone())));
-    admin.change_account(change).await.expect("no fault strikes yet");
+    admin.change_account(change).await.expect("fault injection has not started yet");
 }
 
-/// Removes the leavers at random times.
+/// Removes the users in `LEAVERS` at random times.
 pub(super) async fn remove_users(clients: Rc<Clients>, mut rng: Rng) {
-    let admin = clients.shared.client(REMOVER).await.expect("it retries without a limit");
+    let admin = clients.shared.client(REMOVER).await.expect("the client retries until it connects");
     for user in LEAVERS {
         if !clients.pace(&mut rng, 2_000).await {
             return;
@@ -70,7 +71,7 @@ pub(super) async fn remove_users(clients: Rc<Clients>, mut rng: Rng) {
     }
 }
 
-/// Tries to log in as the leavers, and to work without a login, until the run finishes.
+/// Tries to log in as the users in `LEAVERS`, and to send commands without a login, until the run finishes.
 pub(super) async fn try_logins(clients: Rc<Clients>, mut rng: Rng) {
     while clients.pace(&mut rng, 150).await {
         let node = clients.any_node(&mut rng);

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use pyralog_runtime::sim::elapsed;
 
-/// The virtual time at which a request was sent, and that at which its response arrived.
+/// The virtual times at which a request was sent and its response arrived.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Span {
     pub(super) began: Duration,
     pub(super) ended: Duration,
 }
 
-/// The result of a write, as its client must interpret it.
+/// The outcome of a write, as its client must interpret it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Outcome<T = ()> {
     Acknowledged(T),
@@ -29,26 +29,26 @@ pub(super) enum Outcome<T = ()> {
 pub(super) struct Sequence {
     pub(super) appends: Vec<Append>,
     pub(super) scans: Vec<Scan>,
-    /// Linearizable observations of the length.
+    /// Linearizable observations of the sequence's length.
     pub(super) lengths: Vec<(Span, i64)>,
 }
 
 /// An append of one value.
 #[derive(Debug)]
 pub(super) struct Append {
-    /// Identifies the client. Its values ascend, and must stay in that order.
+    /// The id of the writing client. A writer's values increase, and must be stored in that order.
     pub(super) writer: i64,
     pub(super) value: i64,
-    /// Has the position, if the server reported it.
+    /// The outcome. An acknowledgement includes the value's position, if the server reported it.
     pub(super) outcome: Outcome<Option<i64>>,
 }
 
-/// A read of a sequence from its beginning.
+/// A read of a sequence from its start.
 #[derive(Debug)]
 pub(super) struct Scan {
     /// Positions and values.
     pub(super) records: Vec<(i64, i64)>,
-    /// Whether it began after the last write and reached the end.
+    /// Whether the scan began after the last write and reached the end of the sequence.
     pub(super) is_complete: bool,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Scan {
 #[derive(Debug, Default)]
 pub(super) struct Register {
     pub(super) writes: Vec<(Span, i64, Outcome)>,
-    /// `None` stands for no value.
+    /// The reads and their results. `None` means that the register had no value.
     pub(super) reads: Vec<(Span, Option<i64>)>,
 }
 
@@ -75,7 +75,7 @@ pub(super) struct Assignment {
     pub(super) partition: String,
     /// The request whose response assigned the partition.
     pub(super) received: Span,
-    /// The beginning of the last accepted commit that relied on this assignment.
+    /// The start time of the last accepted offset commit that relied on this assignment.
     pub(super) last_commit: Option<Duration>,
 }
 
@@ -94,19 +94,19 @@ pub(super) struct ProtocolHistory {
     pub(super) sequences: BTreeMap<String, Sequence>,
     pub(super) registers: BTreeMap<String, Register>,
     pub(super) transactions: Vec<Transaction>,
-    /// The offset that transactions have committed in the end.
+    /// The offset that the transactions have committed by the end of the run.
     pub(super) final_input: Option<i64>,
     pub(super) assignments: Vec<Assignment>,
     pub(super) logins: Vec<LoginAttempt>,
     /// The time of the first request to remove each user.
     pub(super) removals: BTreeMap<&'static str, Duration>,
-    /// Responses that are wrong whatever else has happened.
+    /// The responses that are invalid regardless of the rest of the history.
     pub(super) wrong_responses: Vec<crate::oracle::Violation>,
 }
 
 /// Returns the virtual time, which is the same on all nodes.
 pub(super) fn now() -> Duration {
-    elapsed().expect("clients run in a simulation")
+    elapsed().expect("clients only run inside a simulation")
 }
 
 impl Span {

@@ -34,7 +34,7 @@ pub(super) struct TopicPartition {
     pub(super) index: i32,
 }
 
-/// The role of the broker that a request is for.
+/// The broker that a request must be sent to, identified by its role.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Route {
     AnyBroker,
@@ -43,7 +43,7 @@ enum Route {
     TransactionCoordinator(&'static str),
 }
 
-/// A connection to one broker. After a method has returned `None` it is unusable.
+/// A connection to one broker. It is unusable after any method has returned `None`.
 pub(super) struct Connection {
     stream: Stream,
     timeout: Duration,
@@ -55,7 +55,7 @@ struct KafkaClient {
     rng: Rng,
     user: &'static str,
     timeout: Duration,
-    /// Whether it sometimes ignores metadata, as a client with stale metadata does.
+    /// Whether the client sometimes ignores metadata, to imitate a client whose metadata is stale.
     strays: bool,
     connections: BTreeMap<Route, Connection>,
 }
@@ -153,7 +153,7 @@ impl KafkaClient {
         }
     }
 
-    /// Sends a request once. Returns `None`, after a backoff, if there is no response or one with a retriable error.
+    /// Sends a request once. Returns `None` after a backoff if no response arrives or the error is retriable.
     async fn attempt<R: Request>(
         &mut self,
         route: &Route,
@@ -177,7 +177,8 @@ impl KafkaClient {
         None
     }
 
-    /// Returns the connection for a route. Unless the caller puts it back, the next call looks the broker up again.
+    /// Takes the cached connection for a route, or opens one. Unless the caller puts it back, the next call looks up
+    /// the broker again.
     async fn take_connection(&mut self, route: &Route) -> Option<Connection> {
         if let Some(connection) = self.connections.remove(route) {
             return Some(connection);
@@ -204,7 +205,7 @@ impl KafkaClient {
         Some(connection)
     }
 
-    /// Records an error that ends a real client, although none of the faults justifies it.
+    /// Records a violation for an error that is fatal to a real client and that no injected fault justifies.
     fn fail(&self, request: &str, error: ResponseError) {
         let what = format!("{request} fails with {error:?}, which is fatal to a client");
         self.clients.history.borrow_mut().wrong_response("kafka_errors", what);
@@ -233,7 +234,7 @@ async fn find_coordinator(
     found.error_code.ok().map(|()| (found.host, found.port))
 }
 
-/// Returns whether clients repeat a request after this error. The table is Kafka's own.
+/// Returns whether clients retry a request after this error, according to Kafka's own table.
 fn is_retriable(error: ResponseError) -> bool {
     error.is_retriable() || error == ResponseError::ConcurrentTransactions
 }
@@ -242,7 +243,7 @@ fn api<R: Request>() -> ApiKey {
     ApiKey::try_from(R::KEY).expect("a known request")
 }
 
-/// Returns the version in which a request is sent: the last one that names topics instead of their ids, and has one key per request.
+/// Returns the API version to send: the latest one that identifies topics by name and has one key per request.
 fn version<R: Request>() -> i16 {
     match api::<R>() {
         ApiKey::SaslHandshake | ApiKey::ConsumerGroupHeartbeat => 1,

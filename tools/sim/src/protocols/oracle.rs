@@ -1,4 +1,4 @@
-//! The properties that the observations of Kafka and Redis clients must have.
+//! The properties that the observations of Kafka and Redis clients must satisfy.
 //!
 //! Each property is a function from the history to descriptions of its violations.
 

@@ -1,6 +1,7 @@
 //! Redis clients of a durable key-value space.
 //!
-//! Each hash tag has a string that is overwritten, and a list with a counter that one transaction or script updates together.
+//! Each hash tag has a string that clients overwrite, and a list and a counter that a transaction or script updates
+//! together.
 
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -18,13 +19,14 @@ use super::history::{Append, Outcome, Scan, Span, now};
 use super::{BACKOFF, Clients, PASSWORD, REDIS_PORT, ROOT, Workload, connect, draw_timeout};
 use crate::client::SimClient;
 
-/// These fall into different partitions of a space with two.
+/// Hash tags that map to different partitions of a key-value space with two partitions.
 const TAGS: [&str; 2] = ["{a}", "{b}"];
 const SCRIPT: &str = "return {redis.call('incr', KEYS[1]), redis.call('rpush', KEYS[2], ARGV[1])}";
-/// An error reply with these words leaves the outcome of a write open. Any other one rejects it.
+/// An error reply that contains this text means that a write's outcome is unknown. Any other error means that it was
+/// rejected.
 const UNCERTAIN: &str = "may have";
 
-/// A connection to one node. After a method has returned `None` it is unusable.
+/// A connection to one node. It is unusable after any method has returned `None`.
 pub(super) struct Connection {
     stream: Stream,
     timeout: Duration,
@@ -141,7 +143,7 @@ impl RedisClient {
         });
     }
 
-    /// Reads the counter and the list in one transaction. Returns positions and values.
+    /// Reads the counter and the list in one transaction. Returns the list's positions and values.
     async fn scan(&mut self, tag: &str) -> Option<Vec<(i64, i64)>> {
         let (counter, list, began) = (counter(tag), list(tag), now());
         let commands: [&[&str]; 4] =
@@ -162,7 +164,8 @@ impl RedisClient {
         history.sequence(&list(tag)).lengths.push((span, length));
         if count != length {
             let what = format!(
-                "half of a transaction on {tag}: the counter is {count}, the length {length}"
+                "a transaction on {tag} was partly applied: the counter is {count}, but the list \
+                 length is {length}"
             );
             history.wrong_response("spaces", what);
         }
@@ -221,7 +224,7 @@ impl Connection {
         }
     }
 
-    /// Returns the reply to the last command.
+    /// Sends the commands in one pipeline, and returns the reply to the last one.
     async fn call(&mut self, commands: &[&[&str]]) -> Option<Reply> {
         let mut bytes = Vec::new();
         for command in commands {
@@ -257,7 +260,7 @@ fn counter(tag: &str) -> String {
 }
 
 fn pair(reply: Reply) -> [Reply; 2] {
-    let Reply::List(replies) = reply else { panic!("{reply:?} is no list") };
+    let Reply::List(replies) = reply else { panic!("expected a list, but got {reply:?}") };
     replies.try_into().expect("a reply for each of two commands")
 }
 
@@ -266,6 +269,6 @@ fn number(reply: &Reply) -> Option<i64> {
         Reply::Null => None,
         Reply::Integer(number) => Some(*number),
         Reply::Bytes(digits) => Some(integer(digits).expect("the value that was written")),
-        other => panic!("{other:?} is no number"),
+        other => panic!("expected a number, but got {other:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! What must be true of the replicas.
+//! The reference model that checks the invariants of the replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,25 +7,26 @@ use pyralog_log::ids::{Epoch, Offset};
 use super::REPLICAS;
 use crate::oracle::Violation;
 
-/// What was seen of the replicas so far.
+/// The observations of the replicas so far.
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) violations: Vec<Violation>,
-    /// Leaders that there were, how many of them came to serve, and how often a replica cut records.
+    /// The number of epochs that had a leader. `served` counts the leaders that began to serve, and `cuts` counts
+    /// truncations.
     pub(super) epochs: u64,
     pub(super) served: u64,
     pub(super) cuts: u64,
-    /// Sealed batches that were final once, by offset.
+    /// The sealed batches that have ever been seen as committed, by offset.
     finals: BTreeMap<Offset, Vec<u8>>,
-    /// Values of acknowledged records, by offset.
+    /// The values of acknowledged records, by offset.
     pub(super) acked: BTreeMap<Offset, Vec<u8>>,
-    /// Values that a leader took and has not answered for.
+    /// The values that were submitted to a leader and have no response yet.
     pub(super) pending: BTreeMap<u64, Vec<u8>>,
-    /// What each replica has cut and was not sent again.
+    /// The batches that each replica has truncated and has not received again.
     pub(super) cut: [BTreeSet<Vec<u8>>; REPLICAS],
     /// The last epoch that each replica has sealed.
     pub(super) sealed: [Epoch; REPLICAS],
-    /// The highest commit point that the leader of each epoch showed to clients.
+    /// The highest commit point that the leader of each epoch has exposed to clients.
     shown: BTreeMap<Epoch, Offset>,
 }
 
@@ -34,48 +35,48 @@ impl Model {
         self.violations.push(Violation::now("replicas", what));
     }
 
-    /// A reader was given batches as final.
+    /// Records committed batches that a reader received, and checks them against earlier reads.
     pub(super) fn read(&mut self, replica: usize, batches: BTreeMap<Offset, Vec<u8>>) {
         for (offset, batch) in batches {
             if *self.finals.entry(offset).or_insert_with(|| batch.clone()) != batch {
-                self.complain(format!("replica {replica} has another final batch at {offset}"));
+                self.complain(format!("replica {replica} has a different committed batch at {offset}"));
             }
         }
     }
 
-    /// A leader that serves clients shows this commit point.
+    /// Records the commit point that a serving leader exposes, and checks that no earlier epoch exposed a higher one.
     pub(super) fn shows(&mut self, epoch: Epoch, high: Offset) {
         let before = self.shown.range(..epoch).map(|(_, high)| *high).max();
         if before.is_some_and(|before| high < before) {
-            self.complain(format!("epoch {epoch} shows less than was seen before: {high}"));
+            self.complain(format!("the commit point fell to {high} in epoch {epoch}"));
         }
         let shown = self.shown.entry(epoch).or_default();
         *shown = high.max(*shown);
     }
 
-    /// A replica took records of a leader.
+    /// Records that a replica accepted batches from a leader, and checks that it had not sealed the epoch.
     pub(super) fn takes(&mut self, replica: usize, epoch: Epoch, batches: Vec<(Offset, Vec<u8>)>) {
         for (_, batch) in batches {
             self.cut[replica].remove(&batch);
         }
         if epoch <= self.sealed[replica] {
-            self.complain(format!("replica {replica} takes records of the sealed epoch {epoch}"));
+            self.complain(format!("replica {replica} accepted records of the sealed epoch {epoch}"));
         }
     }
 
-    /// A replica has this log, final or not.
+    /// Checks that a replica's log, including uncommitted records, contains no batch that the replica had truncated.
     pub(super) fn has(&mut self, replica: usize, log: &BTreeMap<Offset, Vec<u8>>) {
         let again = log.iter().find(|(_, batch)| self.cut[replica].contains(*batch));
         if let Some((offset, _)) = again {
-            self.complain(format!("replica {replica} has again at {offset} what it had cut"));
+            self.complain(format!("a truncated batch reappeared on replica {replica} at {offset}"));
         }
     }
 
-    /// A replica has this log when all is over.
+    /// Checks that a replica's log at the end of the run contains all committed and acknowledged records.
     pub(super) fn ends_with(&mut self, replica: usize, log: &BTreeMap<Offset, Vec<u8>>) {
         let is_there = |(offset, batch): (&Offset, &Vec<u8>)| log.get(offset) == Some(batch);
         if let Some((offset, _)) = self.finals.iter().find(|entry| !is_there(*entry)) {
-            let what = format!("replica {replica} has lost the final batch at {offset}");
+            let what = format!("replica {replica} has lost the committed batch at {offset}");
             self.complain(what);
         }
         let holds = |(offset, value): (&Offset, &Vec<u8>)| {

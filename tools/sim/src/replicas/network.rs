@@ -1,4 +1,4 @@
-//! A replica as its leader on another node reaches it.
+//! The simulated connection from a leader to a follower on another node.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -16,15 +16,15 @@ use pyralog_runtime::time;
 use super::script::batches_of;
 use super::{Cluster, Process};
 
-/// How long a call to a node waits that is cut off.
+/// The time after which a call to or from a partitioned node fails.
 const LOSS_NOTICED: Duration = Duration::from_millis(20);
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T>>>;
 
-/// A replica, to the leader on another node.
+/// A leader's handle to a follower on another node.
 pub(super) struct Remote {
     pub(super) cluster: Rc<Cluster>,
-    /// Where the leader is.
+    /// The index of the leader's node.
     pub(super) from: usize,
     pub(super) at: usize,
 }
@@ -69,7 +69,8 @@ impl Follower for Remote {
         if self.cluster.mesh.below(4) == 0
             && let Some((_, first)) = batches_of(&bytes).first()
         {
-            // As if the leader sent short messages: what a replica has then ends anywhere, sometimes for long.
+            // Send only the first batch, as a leader with small messages would. A replica's log can then end at any
+            // batch, sometimes for a long time.
             is_last = bytes.len() > first.len() && self.cluster.mesh.below(4) == 0;
             bytes.truncate(first.len());
         }
@@ -84,7 +85,7 @@ impl Follower for Remote {
             async move { follower::reach(&partition, taken?, level).await }
         };
         if self.cluster.mesh.below(20) == 0 {
-            // It comes twice, and the second time late.
+            // Deliver the message a second time, after a delay.
             let (cluster, again) = (Rc::clone(&self.cluster), deliver.clone());
             let late = Duration::from_millis(self.cluster.mesh.below(100));
             pyralog_runtime::spawn(async move {

@@ -1,4 +1,4 @@
-//! What consensus and clients do: elections, appends, reads.
+//! The script that stands in for consensus and clients: it runs elections, appends and reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -21,32 +21,33 @@ use pyralog_runtime::time;
 use super::network::Remote;
 use super::{Cluster, PARTITION, Process, REPLICAS, before};
 
-/// How long the script waits for an answer.
+/// The time for which the script waits for a response.
 const ANSWER_WAIT: Duration = Duration::from_millis(300);
-/// How long a leader does.
+/// The time for which a leader's calls to a follower must fail before the follower counts as unresponsive.
 const SILENCE: Duration = Duration::from_millis(300);
-/// Bytes that are read at once.
+/// The number of bytes to request in one read.
 const READ_BYTES: usize = 64 << 10;
-/// Most quorums that an epoch has.
+/// The maximum number of quorum sets in an epoch.
 const QUORUMS_MAX: usize = 3;
 
-/// The node that has a replica.
+/// Returns the node id of the replica at index `at`.
 fn node(at: usize) -> NodeId {
     NodeId::new(at as u64)
 }
 
-/// Where the replica of a node is.
+/// Returns the index of a node's replica.
 fn place(node: NodeId) -> usize {
     usize::try_from(node.get()).expect("a handful")
 }
 
-/// All replicas of these quorums.
+/// Returns all replicas of these quorum sets.
 fn members(quorums: &[Quorum]) -> BTreeSet<NodeId> {
     quorums.iter().flat_map(|quorum| quorum.replicas.iter().copied()).collect()
 }
 
 impl Cluster {
-    /// Elects leader after leader, until one has everything everywhere and nothing is broken any more.
+    /// Elects one leader after another, until fault injection has stopped and a leader has replicated all records to
+    /// all replicas.
     pub(super) async fn script(self: Rc<Self>) {
         let (leader, quorums) = (node(0), vec![self.some_replicas()]);
         self.agree(Leadership {
@@ -66,7 +67,8 @@ impl Cluster {
                 }
             };
             if !self.mesh.is_calm() && self.mesh.below(4) == 0 {
-                // The group agrees on it when this coordinator has given up, and another one has maybe chosen a leader.
+                // Delay the result: the Raft group commits it after this coordinator has given up, and another
+                // coordinator may have chosen a leader by then.
                 late = chosen;
             } else if let Some(chosen) = chosen
                 && self.agree(chosen)
@@ -80,12 +82,12 @@ impl Cluster {
         self.finished.set(true);
     }
 
-    /// Who leads, as the group has agreed.
+    /// Returns the leadership that the simulated Raft group has agreed on.
     fn agreed(&self) -> Leadership {
-        self.epochs.borrow().get(PARTITION).expect("from the start").clone()
+        self.epochs.borrow().get(PARTITION).expect("the script sets a leader at the start").clone()
     }
 
-    /// Has the group agree on a leader. False if its epoch is not the next one.
+    /// Makes the simulated Raft group agree on a leader. Returns `false` if the leader's epoch is not the next one.
     fn agree(&self, leadership: Leadership) -> bool {
         let leaders = Leaders([(PARTITION, leadership)].into());
         self.changes(&Command::Begin { leaders })
@@ -93,10 +95,10 @@ impl Cluster {
 
     fn changes(&self, command: &Command) -> bool {
         let changed = self.epochs.borrow_mut().apply(&command.encode());
-        !changed.expect("a command of this release").leaders.is_empty()
+        !changed.expect("a command that this release encoded is valid").leaders.is_empty()
     }
 
-    /// Two of three replicas, mostly.
+    /// Returns a random quorum set, usually of three replicas with a write quorum of two.
     fn some_replicas(&self) -> Quorum {
         let left_out = self.mesh.below(REPLICAS as u64 + 1);
         let replicas = (0..REPLICAS as u64).filter(|at| *at != left_out).map(NodeId::new);
@@ -105,7 +107,7 @@ impl Cluster {
         Quorum { replicas, writes }
     }
 
-    /// As [`Mesh::ask`](crate::mesh::Mesh::ask), but not for ever.
+    /// Calls [`Mesh::ask`](crate::mesh::Mesh::ask) with a timeout.
     async fn ask_soon<T, F>(
         &self,
         at: usize,
@@ -118,7 +120,7 @@ impl Cluster {
         time::timeout(ANSWER_WAIT, self.mesh.ask(at, call)).await.ok()?
     }
 
-    /// Has replicas seal the epoch that counts, and chooses the one that knows most to lead the next.
+    /// Seals the current epoch on the replicas, and chooses the most up-to-date one to lead the next epoch.
     async fn elect(self: &Rc<Self>) -> Option<Leadership> {
         let Leadership { epoch: last, quorums, .. } = self.agreed();
         let mut sealed = BTreeMap::new();
@@ -148,11 +150,12 @@ impl Cluster {
             !self.mesh.is_calm() && quorums.len() < QUORUMS_MAX && self.mesh.below(4) == 0;
         let newest = if changes { self.some_replicas() } else { quorums.last()?.clone() };
         let epoch = last.next()?;
-        note(format!("{leader} may lead epoch {epoch} with {newest:?}, of {sealed:?}"));
+        note(format!("{leader} was chosen to lead epoch {epoch} with {newest:?}; sealed replicas: \
+             {sealed:?}"));
         Some(Leadership { epoch, leader, life: 0, quorums: vec![newest], low: Offset::ZERO })
     }
 
-    /// Has a node lead an epoch.
+    /// Makes a node start leading an epoch.
     async fn begin(self: &Rc<Self>, leadership: Leadership) -> Option<()> {
         let Leadership { epoch, leader: node, quorums, low, .. } = leadership;
         let cluster = Rc::clone(self);
@@ -172,12 +175,13 @@ impl Cluster {
         .await
     }
 
-    /// Clients append and read while a leader leads, and some ask another one. Says whether all replicas have all that it has, and
-    /// know that it is final.
+    /// Runs one epoch. Clients append and read, mostly on the leader and sometimes on another replica. Returns whether
+    /// all replicas have all of the leader's records and have marked them as committed.
     async fn reign(self: &Rc<Self>, leadership: Leadership) -> bool {
         let (epoch, leader) = (leadership.epoch, place(leadership.leader));
-        // Some leaders go on for clients while other replicas do not hear them: some from the start, so that no other replica knows of
-        // their epoch, some later. The one before may stay cut off.
+        // Some leaders keep serving clients while they are partitioned from the other replicas. This happens either
+        // later in the epoch, or from its start, so that no other replica learns of the epoch. The previous leader may
+        // stay partitioned.
         if self.mesh.below(4) == 0 {
             self.cut_off.set(Some(leader));
         } else if self.cut_off.get() == Some(leader) || self.mesh.below(2) == 0 {
@@ -231,7 +235,7 @@ impl Cluster {
         false
     }
 
-    /// Whether all replicas know that everything is final.
+    /// Returns whether all replicas have the same end offset and have committed everything up to it.
     async fn is_settled(&self) -> bool {
         let Leadership { leader, quorums, .. } = self.agreed();
         let mut ends = BTreeSet::new();
@@ -246,25 +250,25 @@ impl Cluster {
         ends.len() == 1
     }
 
-    /// A client appends a record.
+    /// Appends a record on the replica at index `at`, as a client would.
     async fn append(self: &Rc<Self>, at: usize) {
         let (number, len) = (self.mesh.below(u64::MAX), 16 + self.mesh.below(6_000));
         let mut value = vec![0; usize::try_from(len).expect("some thousands")];
         Rng::with_seed(number).fill(&mut value);
         let mut builder = RowsBuilder::new(BuilderConfig::default());
-        builder.push(&Record { value: Some(&value), ..Record::default() }).expect("it is small");
+        builder.push(&Record { value: Some(&value), ..Record::default() }).expect("the record fits in a batch");
         let batch = builder.finish(None).expect("a record");
         let cluster = Rc::clone(self);
         let taken = self.ask_soon(at, move |process| {
             cluster.model.borrow_mut().pending.insert(number, value);
-            // The answer comes by itself. A replica that does not lead refuses it.
+            // The result is delivered to the completion handler. A replica that is not the leader rejects the append.
             let _now = process.partition().append(&batch, Durability::Synced, Ticket(number, 0));
             async {}
         });
-        taken.await; // None: it may be there or not, as for any client.
+        taken.await; // `None` means that the outcome is unknown, as it can be for any client.
     }
 
-    /// A client reads the newest records.
+    /// Reads the newest records from the replica at index `at`, as a client would.
     async fn read(self: &Rc<Self>, at: usize) {
         let cluster = Rc::clone(self);
         let read = self.ask_soon(at, move |process| {
@@ -279,11 +283,12 @@ impl Cluster {
                 }
                 let mut next = before(high, cluster.mesh.below(12));
                 while next < high {
-                    // Err: it was closed meanwhile, to be cut.
+                    // An error means that the partition was closed for truncation in the meantime.
                     let Ok(read) = partition.read(next, READ_BYTES).await else { return };
                     let model = &mut *cluster.model.borrow_mut();
                     if read.next_offset == next {
-                        let what = format!("replica {at} shows {high}, gives nothing at {next}");
+                        let what = format!("replica {at} has committed up to {high}, but returns nothing at \
+                             {next}");
                         model.complain(what);
                         return;
                     }
@@ -292,10 +297,10 @@ impl Cluster {
                 }
             }
         });
-        read.await; // None: nothing was read.
+        read.await; // `None` means that nothing was read.
     }
 
-    /// A replica follows the leader of an epoch, and cuts what that one does not have.
+    /// Makes a replica follow the leader of an epoch, and truncate the records that the leader does not have.
     pub(super) async fn follow(
         &self,
         at: usize,
@@ -316,7 +321,7 @@ impl Cluster {
         Ok(position)
     }
 
-    /// Compares what the replicas have when all is over.
+    /// Checks the log of every replica at the end of the run. Returns `false` if a replica could not be read.
     async fn have_all(self: &Rc<Self>) -> bool {
         for at in members(&self.agreed().quorums).into_iter().map(place) {
             let cluster = Rc::clone(self);
@@ -335,13 +340,13 @@ impl Cluster {
         true
     }
 
-    /// The whole log of a replica, final or not.
+    /// Reads the whole log of a replica, including uncommitted records.
     async fn log(&self, at: usize, partition: &Partition) -> Option<BTreeMap<Offset, Vec<u8>>> {
         let (mut next, mut log) = (Offset::ZERO, BTreeMap::new());
         while next < partition.watermarks().end {
             let read = partition.read_appended(next, READ_BYTES).await.ok()?;
             if read.next_offset == next {
-                let what = format!("replica {at} gives nothing of what it has at {next}");
+                let what = format!("replica {at} returns nothing at {next}, below its end offset");
                 self.model.borrow_mut().complain(what);
                 return None;
             }
@@ -357,10 +362,10 @@ fn batches_read(read: &Read) -> BTreeMap<Offset, Vec<u8>> {
     read.slices.iter().flat_map(|slice| batches_of(slice)).collect()
 }
 
-/// Batches by offset, as they are stored.
+/// Splits `stream` into its stored batches, each with its base offset.
 pub(super) fn batches_of(stream: &[u8]) -> Vec<(Offset, Vec<u8>)> {
     let batches = Items::new(stream).batches().map(|batch| {
-        let batch = batch.expect("a read has whole batches").verify().expect("they are sound");
+        let batch = batch.expect("a read returns whole batches").verify().expect("the batches are valid");
         (batch.header().owner.base_offset, batch.bytes().to_vec())
     });
     batches.collect()

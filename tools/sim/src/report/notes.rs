@@ -1,4 +1,4 @@
-//! Log lines of the simulated processes as notes in the trace.
+//! Forwards the log lines of simulated processes to the trace as notes.
 
 use std::fmt::{Debug, Write};
 
@@ -9,15 +9,16 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::set_global_default;
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// Has everything that is logged from now on at INFO or above noted in the simulation of the thread that logs it.
+/// Installs a subscriber that adds every log line at INFO or above to the trace of the logging thread's simulation.
 ///
-/// Notes are part of the trace and so of its hash: runs that are to be compared have them both, or neither.
+/// Notes are part of the trace and affect its hash. To compare two runs, enable notes in both or in neither.
 pub(crate) fn notes_from_tracing() {
-    // Err: it is installed already.
+    // An error means that the subscriber is already installed.
     set_global_default(Notes).ok();
 }
 
-/// Turns events into notes. Spans are of no interest: a note knows its node and core, and there are no others.
+/// A subscriber that turns log events into notes. It ignores spans, because a note already has its node and core, and
+/// no other spans exist.
 struct Notes;
 
 impl Subscriber for Notes {
@@ -55,7 +56,7 @@ fn line(event: &Event<'_>) -> String {
     format!("{} {target}: {}{}", metadata.level(), words.message, words.fields)
 }
 
-/// The parts of a log line.
+/// The message and the fields of a log line.
 #[derive(Default)]
 struct Words {
     message: String,
@@ -68,7 +69,7 @@ impl Words {
             "message" => self.message.write_fmt(value),
             name => write!(self.fields, " {name}={value}"),
         };
-        written.expect("a string takes everything");
+        written.expect("writing to a string cannot fail");
     }
 }
 
@@ -92,7 +93,7 @@ mod tests {
         static HEARD: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
     }
 
-    /// Says what [`Notes`] would note; there is no simulation here to note it in.
+    /// A subscriber that captures the lines that [`Notes`] would record, because this test has no simulation.
     struct Ear;
 
     impl Subscriber for Ear {

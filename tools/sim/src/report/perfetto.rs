@@ -1,8 +1,8 @@
-//! A run in the JSON trace event format, which <https://ui.perfetto.dev> opens.
+//! Exports a run in the JSON trace event format, which <https://ui.perfetto.dev> can open.
 //!
-//! Nodes are processes and their cores threads. The life of a node, its calls on the disk and the requests of its clients
-//! are slices from begin to end. Messages are flows from the slice that sent them to the one that received them. All else,
-//! faults included, is a slice without length; violations are instants across all nodes.
+//! Nodes are shown as processes, and their cores as threads. Each run of a node's process, each disk call and each
+//! client request is a slice with a duration. Messages are flows from the sending slice to the receiving slice. All
+//! other events, including faults, are zero-length slices. Violations are instant events across all nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Write};
@@ -14,13 +14,13 @@ use serde_json::{Value, json};
 
 use super::{history_line, words};
 
-/// Numbers of threads that each process has. The viewer wants them unique among all.
+/// The count of thread ids reserved for each process. The viewer requires thread ids to be globally unique.
 const THREADS: usize = 1_000;
 
-/// Bytes on their way from one node to another over a connection: the number of each message, and what is left of it.
+/// The messages in flight for each connection and direction: each message's id and its remaining bytes.
 type UnderWay = BTreeMap<(u64, NodeId, NodeId), VecDeque<(u64, usize)>>;
 
-/// Writes a run.
+/// Writes a run as a trace file.
 pub(super) fn write(out: &mut impl Write, outcome: &Outcome) -> io::Result<()> {
     out.write_all(b"{\"displayTimeUnit\":\"ns\",\"traceEvents\":[\n")?;
     let (threads, under_way) = (BTreeSet::new(), UnderWay::new());
@@ -46,28 +46,29 @@ pub(super) fn write(out: &mut impl Write, outcome: &Outcome) -> io::Result<()> {
     file.end(&outcome.nodes)
 }
 
-/// The thread of a core, or of its node; the first process is the world.
+/// Returns the thread id of a core, or of the node itself if `core` is `None`. The first process represents the
+/// simulator.
 fn thread(node: Option<NodeId>, core: Option<usize>) -> usize {
     node.map_or(1, |node| node.0 + 2) * THREADS + core.map_or(0, |core| core + 1)
 }
 
-/// The name of a variant in its `{:?}`.
+/// Extracts the name of an enum variant from its `{:?}` output.
 fn variant(text: &str) -> &str {
     text.split(|c: char| !c.is_alphanumeric()).next().unwrap_or(text)
 }
 
 struct TraceFile<'a, W> {
     out: &'a mut W,
-    /// The threads that something happened on.
+    /// The threads that have at least one event.
     threads: BTreeSet<usize>,
-    /// Numbers that were given to slices and messages.
+    /// The count of ids assigned to slices and messages so far.
     numbers: u64,
     under_way: UnderWay,
 }
 
 impl<W: Write> TraceFile<'_, W> {
     /// Writes an event with its time and thread.
-    #[expect(clippy::cast_precision_loss, reason = "the format has microseconds with fractions")]
+    #[expect(clippy::cast_precision_loss, reason = "the format uses fractional microseconds")]
     fn put(&mut self, thread: usize, at: u64, mut event: Value) -> io::Result<()> {
         self.threads.insert(thread);
         event["ts"] = json!(at as f64 / 1e3);
@@ -91,7 +92,7 @@ impl<W: Write> TraceFile<'_, W> {
             _ => variant(&what).to_owned(),
         };
         if let TraceKind::Write { took, .. } | TraceKind::Sync { took, .. } = kind {
-            // Calls of one core overlap, which slices of a thread must not.
+            // The disk calls of one core overlap, but a thread's slices must not, so use async events.
             let id = self.number();
             let begin =
                 json!({"ph": "b", "cat": "disk", "name": name, "id": id, "args": {"what": what}});
@@ -121,7 +122,7 @@ impl<W: Write> TraceFile<'_, W> {
         }
     }
 
-    /// Ends the flows of the messages of which the last byte has come.
+    /// Ends the flows of the messages whose last byte has arrived.
     fn received(
         &mut self,
         thread: usize,
@@ -161,7 +162,7 @@ impl<W: Write> TraceFile<'_, W> {
         self.put(thread, event.at, edge)
     }
 
-    /// Names everything that something happened on.
+    /// Writes the names of all processes and threads that have events, and ends the file.
     fn end(&mut self, nodes: &[String]) -> io::Result<()> {
         for thread in std::mem::take(&mut self.threads) {
             let (pid, core) = (thread / THREADS, thread % THREADS);
@@ -172,7 +173,7 @@ impl<W: Write> TraceFile<'_, W> {
                 self.put(thread, 0, json!({"ph": "M", "name": what, "args": args}))?;
             }
         }
-        // No comma may follow the last one.
+        // JSON does not allow a comma after the last event.
         self.out.write_all(b"{\"ph\":\"M\",\"name\":\"end\",\"pid\":1}]}\n")
     }
 }
@@ -186,7 +187,8 @@ mod tests {
 
     use super::*;
 
-    /// What the format asks of a file, on one with everything in it: <https://perfetto.dev/docs/getting-started/other-formats>.
+    /// Checks a trace with all event types against the rules of the format:
+    /// <https://perfetto.dev/docs/getting-started/other-formats>.
     #[test]
     fn a_run_is_a_sound_trace_file() {
         let mut scenario = Scenario::draw(42);

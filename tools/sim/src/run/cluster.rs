@@ -1,8 +1,8 @@
-//! A run of a cluster: several nodes that keep one database.
+//! Runs a cluster, in which several nodes serve one database.
 //!
-//! To its clients a cluster is one server that never fails. So the history that is judged has what the clients saw and nothing of the
-//! ends of nodes: no loss, no repetition and no step back is excused, and the oracles of single servers do. Each node has a
-//! history of its own, for what befell it.
+//! To its clients, a cluster looks like one server that never fails. The checked history therefore contains the
+//! clients' observations, but no node exits. The single-server oracles apply unchanged, and allow no loss, duplicate or
+//! regression. Each node records its faults in a separate history.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -26,55 +26,55 @@ use crate::scenario::{Fault, below};
 use crate::server::{DATA, Server, record};
 use crate::workload::Shared;
 
-/// Virtual time within which nodes have caught up and given each other their votes.
+/// The virtual time that nodes are given to catch up and become voters.
 const SETTLE_WAIT: Duration = Duration::from_secs(2);
-/// How long until an administrator tries again what did not work.
+/// The backoff before the administrator retries a failed request.
 const TRY_AGAIN: Duration = Duration::from_millis(100);
-/// Virtual time after which replicas count as different, and as damaged for good: a node asks another one for what is damaged here once a
-/// minute.
+/// The virtual times after which replicas count as diverged and as permanently corrupt, respectively. A node requests
+/// its corrupt ranges from another node once a minute.
 const EQUAL_WAIT: Duration = Duration::from_secs(30);
 const HEAL_WAIT: Duration = Duration::from_mins(2);
-/// Number of the administrator in the history.
+/// The administrator's client number in the history.
 const ADMINISTRATOR: u32 = 2_000;
 
-/// The fewest nodes that have to agree before one may be lost.
+/// The minimum number of voters that the cluster needs before a node may be lost.
 const VOTERS_MIN: usize = 3;
 
-/// How a new node takes the place of one that was lost with its disk.
+/// The progress of replacing a node that was lost with its disk.
 #[derive(Default)]
 pub(super) struct Replacement {
-    /// The new node, until the cluster has taken it.
+    /// The new node's join state, until the cluster has accepted the node.
     joining: RefCell<Option<Joining>>,
-    /// The node that was lost and the new one, until the administrator sees to them.
+    /// The id of the lost node and the description of the new one, until the administrator picks them up.
     wanted: RefCell<Option<(u64, ClusterNode)>>,
-    /// What the cluster has told the new node.
+    /// The cluster's response to the new node's join request.
     joined: RefCell<Option<ClusterJoined>>,
 }
 
 impl Run {
-    /// Makes the servers the nodes of a cluster, one after the other.
+    /// Forms a cluster by joining the servers one at a time.
     pub(super) fn form(&mut self) {
         let founded = self.sim.on_node(self.servers[0].id(), || membership::found(Path::new(DATA)));
-        let token = founded.expect("nothing is broken yet").token;
+        let token = founded.expect("fault injection has not started yet").token;
         if let Some(clients) = self.protocols.clone() {
             self.servers[0].boot_with(self.scenario.shards, clients.create_administrator());
         }
         self.serve(0);
         let is_ready = self
             .pass(BOOT_WAIT, |run| run.protocols.as_ref().is_none_or(|it| it.has_administrator()));
-        assert!(is_ready, "the first account is created while nothing is broken");
+        assert!(is_ready, "the first account must be created before fault injection starts");
         let lag = PAUSE_MAX + 3 * self.scenario.silence;
-        let ns = u64::try_from(lag.as_nanos()).expect("some seconds");
+        let ns = u64::try_from(lag.as_nanos()).expect("a lag of a few seconds fits in a u64");
         record(&self.shared[0].history, Kind::MayLag { ns });
         let logs = self.scenario.logs.clone();
         let may_lose = self.scenario.has(Fault::Wipe) || self.scenario.has(Fault::BitRot);
-        // The first node has these alone for a while.
+        // In some runs, the logs are created before the other nodes join, and exist only on the first node for a while.
         let has_logs = self.rng.below(2) == 0 && !may_lose;
         if has_logs {
             let logs = logs.clone();
             self.administer(|client| async move {
                 for log in logs {
-                    // Err: the clients create it.
+                    // On error, the clients create the log later.
                     client.create_log(&log.name, log.config).await.ok();
                 }
             });
@@ -90,19 +90,19 @@ impl Run {
                     time::sleep(TRY_AGAIN).await;
                 }
             });
-            self.administered("three nodes vote");
+            self.administered("three nodes become voters");
         }
         if let Some(clients) = self.protocols.clone() {
             self.administer(|client| clients.prepare(client));
-            self.administered("topics, the space and accounts are created");
+            self.administered("the topics, the key-value space and the accounts are created");
         }
         let moves = self.scenario.has(Fault::Moves).then(|| Rng::with_seed(self.rng.next_u64()));
         let (shared, replacement) = (Rc::clone(&self.shared[0]), Rc::clone(&self.replacement));
-        // While clients write and faults strike.
+        // This task runs while clients write and faults are injected.
         self.administer(move |client| async move {
             for log in logs.iter().filter(|_| has_logs) {
                 while let Err(error) = client.set_replicas(&log.name, 3, 0).await {
-                    note(format!("{} has no replicas yet: {error}", log.name));
+                    note(format!("cannot set the replicas of {} yet: {error}", log.name));
                     time::sleep(TRY_AGAIN).await;
                 }
             }
@@ -111,12 +111,12 @@ impl Run {
             if let Some(rng) = moves {
                 move_about(&shared, &client, rng).await;
             }
-            // Err: it panicked, which the world has noted.
+            // An error means that the task panicked, which the simulation has recorded.
             replacing.await.ok();
         });
     }
 
-    /// Has a new node join in the place of one that was lost with its disk.
+    /// Advances the replacement of a node that was lost with its disk, if any.
     pub(super) fn replace_lost(&mut self) {
         let Some((at, lost)) =
             self.servers.iter().enumerate().find_map(|(at, server)| Some((at, server.lost()?)))
@@ -126,14 +126,14 @@ impl Run {
         let (replacement, node) = (Rc::clone(&self.replacement), self.servers[at].id());
         let Some(joining) = replacement.joining.take() else {
             let joining = self.sim.on_node(node, || Joining::begin(Path::new(DATA)));
-            let joining = joining.expect("the disk is new");
+            let joining = joining.expect("a new disk has no faults");
             replacement.wanted.replace(Some((lost, node_info(at, &joining))));
             replacement.joining.replace(Some(joining));
             return;
         };
         if let Some(joined) = replacement.joined.take() {
             let finished = self.sim.on_node(node, || joining.finish(&joined));
-            finished.expect("the disk is new");
+            finished.expect("a new disk has no faults");
             self.servers[at].take_place();
         } else {
             replacement.joining.replace(Some(joining));
@@ -143,7 +143,7 @@ impl Run {
     fn join(&mut self, at: usize, token: &str) {
         let node = self.servers[at].id();
         let joining = self.sim.on_node(node, || Joining::begin(Path::new(DATA)));
-        let joining = joining.expect("nothing is broken yet");
+        let joining = joining.expect("fault injection has not started yet");
         let info = node_info(at, &joining);
         let answer = Rc::new(RefCell::new(None::<ClusterJoined>));
         let (answered, token) = (Rc::clone(&answer), token.to_owned());
@@ -151,12 +151,12 @@ impl Run {
             answered.replace(Some(take_node(&client, &token, &info).await));
         });
         self.administered("a node joins the cluster");
-        let joined = answer.take().expect("the cluster takes the node while nothing is broken");
+        let joined = answer.take().expect("the cluster accepts the node before fault injection starts");
         let finished = self.sim.on_node(node, || joining.finish(&joined));
-        finished.expect("nothing is broken yet");
+        finished.expect("fault injection has not started yet");
     }
 
-    /// Has an administrator do something, on the node of the checker.
+    /// Starts `work` with an administrator's client on the checker's node.
     pub(super) fn administer<F: Future<Output = ()> + 'static>(
         &self,
         work: impl FnOnce(SimClient) -> F + 'static,
@@ -166,12 +166,12 @@ impl Run {
             let (shared, work) = (Rc::clone(&self.shared[0]), work.take().expect("one core"));
             async move {
                 let client = shared.client(ADMINISTRATOR).await;
-                work(client.expect("it tries for as long as it takes")).await;
+                work(client.expect("the client retries until it connects")).await;
             }
         });
     }
 
-    /// Waits until the administrator has done it.
+    /// Waits until the administrator's task has finished, and records the result as the probe `what`.
     pub(super) fn administered(&mut self, what: &str) {
         let is_done = self.pass(CHECK_WAIT, |run| !run.sim.is_running(run.checker));
         self.probe(0, what, is_done);
@@ -180,7 +180,7 @@ impl Run {
         }
     }
 
-    /// Has all nodes serve. One alone may wait for the others.
+    /// Starts all nodes before waiting for them to serve, because a single node may need the others.
     pub(super) fn serve_together(&mut self) {
         self.pass(BOOT_WAIT, |run| !run.servers.iter().any(Server::is_stopping));
         for node in &mut self.servers {
@@ -189,15 +189,16 @@ impl Run {
         (0..self.servers.len()).for_each(|at| self.serve(at));
     }
 
-    /// What the cluster promised must outlast one more end of all its nodes, and the absence of one after the other. At last all
-    /// replicas are the same.
+    /// Checks that the cluster's guaranteed data survives one more exit of all nodes, and then the absence of one node
+    /// after another. Finally checks that all replicas are equal.
     pub(super) fn outlast_together(&mut self) {
-        self.administered("logs get replicas, and no node is drained any more");
+        self.administered("the logs get their replicas, and all nodes are undrained");
         let end = self.rng.below(4);
         for at in 0..self.servers.len() {
             match end {
                 0 => {}
-                // What no other fault does to all nodes at once may be too much for the level of some log.
+                // Crash all nodes only in a way that the scenario includes. A log's durability level may not cover
+                // other crashes.
                 1 if self.scenario.has(Fault::PowerLoss) => self.servers[at].lose_power(),
                 2 if self.scenario.has(Fault::Kill) => self.servers[at].kill(),
                 _ => self.stop_in_order(at),
@@ -214,12 +215,13 @@ impl Run {
             self.serve(away);
         }
         self.compare();
-        // What their disks have then is the same.
+        // Stopping the nodes records their disk contents, which must now be equal.
         (0..self.servers.len()).for_each(|at| self.stop_in_order(at));
         self.look_at_shared_store();
     }
 
-    /// Lets what no node names grow old, has the leaders sweep, and compares the object store with the disks.
+    /// Ages the orphaned objects past the grace period, lets the leaders sweep, and compares the object store with the
+    /// disks.
     fn look_at_shared_store(&mut self) {
         let Some(store) = self.servers[0].store().cloned() else { return };
         let grown = store.now();
@@ -232,7 +234,7 @@ impl Run {
         let compared = loop {
             self.pass(SWEEP_GLANCE, |_| false);
             let of_nodes = self.servers.iter().map(|server| server.compare(Some(grown)));
-            let compared = of_nodes.reduce(of_both).expect("a cluster has nodes");
+            let compared = of_nodes.reduce(of_both).expect("a cluster has at least one node");
             if self.sim.now() >= end || is_clean(&compared) {
                 break compared;
             }
@@ -241,7 +243,7 @@ impl Run {
         (0..self.servers.len()).for_each(|at| self.stop_in_order(at));
     }
 
-    /// Looks whether all replicas have the same records.
+    /// Checks that all replicas have the same records.
     fn compare(&mut self) {
         let history = Rc::clone(&self.shared[0].history);
         let patience = if self.scenario.has(Fault::BitRot) { HEAL_WAIT } else { EQUAL_WAIT };
@@ -249,7 +251,7 @@ impl Run {
             let logs = loop {
                 match client.list_logs("").await {
                     Ok(logs) => break logs,
-                    Err(error) => note(format!("no list of logs yet: {error}")),
+                    Err(error) => note(format!("cannot list the logs yet: {error}")),
                 }
                 time::sleep(TRY_AGAIN).await;
             };
@@ -269,21 +271,22 @@ impl Run {
     }
 }
 
-/// What an object store lacks that either disk names, and has that neither does.
+/// Merges two comparisons of the object store. An object is missing if either node misses it, and orphaned if neither
+/// lists it.
 fn of_both(one: Kind, other: Kind) -> Kind {
     let (
         Kind::StoreCompared { mut missing, mut orphans },
         Kind::StoreCompared { missing: others, orphans: of_other },
     ) = (one, other)
     else {
-        unreachable!("stores are compared")
+        unreachable!("both events must be `StoreCompared`")
     };
     missing.extend(others);
     orphans.retain(|orphan| of_other.contains(orphan));
     Kind::StoreCompared { missing, orphans }
 }
 
-/// What a new node says of itself.
+/// Returns the description that a new node sends when it joins.
 fn node_info(at: usize, joining: &Joining) -> ClusterNode {
     ClusterNode {
         node: joining.node(),
@@ -296,7 +299,7 @@ fn node_info(at: usize, joining: &Joining) -> ClusterNode {
     }
 }
 
-/// Has the cluster take a node.
+/// Requests that the cluster accept a new node, and retries until it does.
 async fn take_node(client: &SimClient, token: &str, info: &ClusterNode) -> ClusterJoined {
     loop {
         match client.join_cluster(token, info.clone()).await {
@@ -307,13 +310,14 @@ async fn take_node(client: &SimClient, token: &str, info: &ClusterNode) -> Clust
     }
 }
 
-/// How many nodes vote in the cluster.
+/// Returns the number of voters in the cluster.
 async fn voters(client: &SimClient) -> usize {
     let members = client.describe_cluster().await.map_or_else(|_| Vec::new(), |it| it.members);
     members.iter().filter(|member| member.is_voter).count()
 }
 
-/// Sees to a new node in the place of one that was lost, as soon as one was, until everything is to finish.
+/// Waits until a node is lost, then joins its replacement and removes the lost node. Returns early if the run finishes
+/// first.
 async fn replace(
     shared: Rc<Shared>,
     client: SimClient,
@@ -332,21 +336,21 @@ async fn replace(
     change_member(&client, lost, MemberChange::Remove).await;
 }
 
-/// Has the cluster treat a node in another way, unless it is no member any more: an answer may have been lost.
+/// Retries a membership change until it succeeds or the node is no longer a member, since a response may have been
+/// lost.
 async fn change_member(client: &SimClient, node: u64, change: MemberChange) {
     while let Err(error) = client.change_member(node, change).await {
-        note(format!("no {change:?} of node {node} yet: {error}"));
+        note(format!("cannot apply {change:?} to node {node} yet: {error}"));
         time::sleep(TRY_AGAIN).await;
         let members = client.describe_cluster().await.map_or_else(|_| Vec::new(), |it| it.members);
-        // A node that has just started has yet to hear of any.
+        // A node that has just started may not have learned of any members yet.
         if !members.is_empty() && members.iter().all(|member| member.node.node != node) {
             return;
         }
     }
 }
 
-/// Has other nodes lead partitions, drains nodes, and gives logs more replicas, until everything is to finish. Then no node is
-/// drained.
+/// Moves partition leaders, drains nodes and adds replicas until the run finishes. Then undrains all nodes.
 async fn move_about(shared: &Shared, client: &SimClient, mut rng: Rng) {
     let mut drained = BTreeSet::new();
     while !shared.is_finishing() {
@@ -355,10 +359,11 @@ async fn move_about(shared: &Shared, client: &SimClient, mut rng: Rng) {
         let Ok(cluster) = client.describe_cluster().await else { continue };
         let nodes: Vec<u64> = cluster.members.iter().map(|member| member.node.node).collect();
         if nodes.is_empty() {
-            continue; // It was asked of a node that has yet to hear of the others.
+            continue; // The responding node has not learned of the other members yet.
         }
         let node = nodes[below(&mut rng, nodes.len())];
-        // Errors: it is refused, or no node can do it now. The next attempt comes anyway.
+        // Errors are ignored: a request may be rejected, or no node may be able to execute it now. The loop continues
+        // anyway.
         match rng.below(10) {
             0 if nodes.len() > 3 => drop(client.set_replicas(&plan.name, 5, 0).await),
             1 | 2 => {
@@ -383,25 +388,25 @@ async fn move_about(shared: &Shared, client: &SimClient, mut rng: Rng) {
     }
 }
 
-/// Whether each partition of a log has a leader, and whole replicas that end where readers see its end.
+/// Checks that each partition of a log has a leader, and intact replicas that all end at the high watermark.
 async fn differences(client: &SimClient, log: &str) -> Result<(), String> {
     let listed = client.list_replicas(log).await.map_err(|error| error.to_string())?;
     let config = client.metadata(log).await.map_err(|error| error.to_string())?.config;
     for partition in &listed.partitions {
-        // Where it is not known how far replicas are, the list has zeros.
+        // The list shows zeros for replicas whose progress is unknown, so get the high watermark separately.
         let latest = client.find_offset(log, partition.partition, StartFrom::Latest).await;
         let high = latest.map_err(|error| error.to_string())?.high;
         let is_same = |replica: &ReplicaStatus| (replica.end, replica.reached) == (high, high);
         if partition.replicas.len() < 3 || !partition.replicas.iter().all(is_same) {
-            return Err(format!("{partition:?} ends at {high}"));
+            return Err(format!("the replicas of {partition:?} are too few or do not end at {high}"));
         }
         let described = client.describe_partition(log, partition.partition).await;
         let described = described.map_err(|error| error.to_string())?;
-        // What compaction has gone through does not heal.
+        // Corruption in compacted segments cannot be repaired.
         if !config.compaction.is_on
             && described.replicas.iter().any(|replica| replica.damaged_ranges > 0)
         {
-            return Err(format!("{described:?} is damaged"));
+            return Err(format!("{described:?} has corrupt ranges"));
         }
     }
     Ok(())

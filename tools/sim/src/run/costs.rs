@@ -1,4 +1,4 @@
-//! What an append costs three replicas: counted, so that it cannot grow unseen.
+//! Counts the messages, bytes and syncs that an append costs with three replicas, so that regressions are noticed.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,25 +13,25 @@ use crate::record;
 
 const ROUNDS: usize = 50;
 const VALUE_BYTES: usize = 1000;
-/// By then followers know what is final.
+/// The time within which followers learn the commit point.
 const SETTLED: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 struct Costs {
-    /// Between nodes.
+    /// The number of messages between nodes.
     messages: usize,
     bytes: usize,
-    /// Of records to disks.
+    /// The number of disk syncs of log files.
     syncs: usize,
 }
 
-/// Counts what happens between the notes `begin` and `end`, for each round. A heartbeat and a checkpoint in all of them do not
-/// count.
+/// Returns the average cost per round between the notes `begin` and `end`. Integer division discards an occasional
+/// heartbeat or recovery checkpoint.
 fn costs(trace: &[TraceEvent], servers: Range<usize>) -> Costs {
     let at = |wanted: &str| {
         let is_it =
             |event: &TraceEvent| matches!(&event.kind, TraceKind::Note(note) if note == wanted);
-        trace.iter().position(is_it).expect("it was noted")
+        trace.iter().position(is_it).expect("the trace contains the note")
     };
     let mut costs = Costs::default();
     for event in &trace[at("begin")..at("end")] {
@@ -56,7 +56,7 @@ fn costs(trace: &[TraceEvent], servers: Range<usize>) -> Costs {
     }
 }
 
-/// Has a program append records to three replicas, so many at a time.
+/// Measures the cost of appending to three replicas in rounds of `at_once` records.
 fn append(at_once: usize) -> Costs {
     let sim = Rc::new(Simulation::new(1));
     let scenario = Scenario {
@@ -68,7 +68,7 @@ fn append(at_once: usize) -> Costs {
         logs: Vec::new(),
         counters: Vec::new(),
         faults: BTreeSet::new(),
-        // Signs of life are too rare to be counted.
+        // Make heartbeats too rare to affect the counts.
         silence: Duration::from_mins(1),
         housekeeping: Duration::from_mins(10),
         ..Scenario::of_servers(1, 3)
@@ -76,20 +76,20 @@ fn append(at_once: usize) -> Costs {
     let mut run = Run::new(&sim, &scenario);
     run.form();
     run.shared[0].finishing.set(true);
-    run.administered("three nodes");
+    run.administered("three nodes form a cluster");
     run.pass(BOOT_WAIT, |_| false);
     sim.keep_trace();
     run.administer(move |client| async move {
-        client.create_log("a", LogConfig::default()).await.expect("nothing is broken");
+        client.create_log("a", LogConfig::default()).await.expect("no faults are injected");
         let config = ProducerConfig { linger: Duration::ZERO, ..ProducerConfig::default() };
-        let mut producer = client.producer("a", config).await.expect("nothing is broken");
+        let mut producer = client.producer("a", config).await.expect("no faults are injected");
         for number in 0..=ROUNDS {
             for place in 0..at_once {
                 let sequence = (number * at_once + place) as u64;
                 let value = record::encode_to(RecordId { client: 0, sequence }, VALUE_BYTES);
-                producer.send_detached(Record::new(&value)).await.expect("as well");
+                producer.send_detached(Record::new(&value)).await.expect("no faults are injected");
             }
-            producer.flush().await.expect("as well");
+            producer.flush().await.expect("no faults are injected");
             if number == 0 {
                 time::sleep(SETTLED).await;
                 note("begin");
@@ -105,7 +105,7 @@ fn append(at_once: usize) -> Costs {
 #[test]
 fn an_append_alone_costs_three_replicas_a_question_to_each_other_one_and_a_sync_each() {
     let costs = append(1);
-    assert_eq!((costs.messages, costs.syncs), (4, 3), "with the answers");
+    assert_eq!((costs.messages, costs.syncs), (4, 3), "the message count includes responses");
     assert!(costs.bytes < 2 * VALUE_BYTES + 1100, "{} bytes", costs.bytes);
 }
 

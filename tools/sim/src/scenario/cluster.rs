@@ -1,4 +1,4 @@
-//! What a seed means to a cluster.
+//! Derives cluster scenarios from a seed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use super::{CounterPlan, Fault, LogPlan, Scenario, World, below, draw_counter};
 use crate::protocols::{ProtocolPlan, Workload};
 use crate::record::{Lengths, Recipe};
 
-/// The faults that may strike a cluster, besides [`Fault::BitRot`] on one node: none of them loses what more than one disk has synced, so
-/// nothing that was promised may be lost.
+/// The faults that may be injected into a cluster, besides [`Fault::BitRot`] on one node. None of them destroys data
+/// that is synced on more than one disk, so no guaranteed record may be lost.
 const FAULTS: [Fault; 21] = [
     Fault::Kill,
     Fault::PowerLoss,
@@ -41,7 +41,7 @@ const FAULTS: [Fault; 21] = [
     Fault::Wipe,
 ];
 
-/// Those after which only what is synced is left.
+/// The faults that only synced data survives.
 const POWER_LOSSES: [Fault; 4] = [
     Fault::PowerLoss,
     Fault::PowerLossBetweenCalls,
@@ -50,21 +50,21 @@ const POWER_LOSSES: [Fault; 4] = [
 ];
 
 impl Scenario {
-    /// What `seed` means to a cluster.
+    /// Returns the scenario for `seed` with a cluster.
     #[must_use]
     pub fn of_cluster(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed ^ 0x636c_7573_7465_7273);
         let servers = if rng.below(4) == 0 { 5 } else { 3 };
-        // One in eight is quiet, as with single servers.
+        // One run in eight has no faults, as with single servers.
         let chance = if rng.below(8) == 0 { 0 } else { 1 + rng.below(2) };
         let mut faults: BTreeSet<_> =
             FAULTS.into_iter().filter(|_| rng.below(4) < chance).collect();
         if faults.contains(&Fault::Wipe) {
-            // An administrator makes a new directory on a disk that works.
+            // The administrator needs a working disk to create the new data directory.
             faults.retain(|fault| !matches!(fault, Fault::WriteError | Fault::NoSpace));
         }
         let mut rare = Rng::with_seed(seed ^ 0x7261_7265);
-        // The disk that rots and the one that is lost may be two of three.
+        // Never combine bit rot with a lost disk: together they could destroy two of three replicas.
         if chance > 0 && rare.below(4) == 0 && !faults.contains(&Fault::Wipe) {
             faults.insert(Fault::BitRot);
         }
@@ -85,9 +85,9 @@ impl Scenario {
             shards: 1 + below(&mut rng, 2),
             logs: (0..=rng.below(2)).map(|at| draw_log(&mut rng, at, least, store)).collect(),
             faults,
-            // Forming the cluster and looking at it in the end takes as long.
+            // Forming the cluster and running the final checks take about as long as this phase.
             safety: Duration::from_millis(2_000 + rng.below(8_000)),
-            // A short one makes more elections.
+            // A short timeout causes more elections.
             silence: if rng.below(2) == 0 { SILENCE } else { SILENCE / 4 },
             ..Self::of_servers(seed, servers)
         }
@@ -98,7 +98,7 @@ impl Scenario {
     pub fn of_protocols(seed: u64) -> Self {
         let mut cluster = Self::of_cluster(seed);
         let mut rng = Rng::with_seed(seed ^ 0x006b_6166_6b61);
-        // These clients cannot tell a corrupt record, which a replica may report, from a lost one.
+        // These clients cannot distinguish a corrupt record, which a replica may report, from a lost one.
         cluster.faults.retain(|fault| FAULTS.contains(fault));
         for log in &mut cluster.logs {
             log.config =
@@ -118,7 +118,8 @@ impl Scenario {
     }
 }
 
-/// Counters that remember, whichever node issues their numbers: that is not in the history of the clients.
+/// Returns random counters with strict modes only, because the clients' history does not show when another node takes
+/// over a counter.
 fn draw_counters(seed: u64) -> Vec<CounterPlan> {
     let mut rng = Rng::with_seed(seed ^ 0x636f_756e_7465_7273);
     let mut counters: Vec<_> =
@@ -132,10 +133,10 @@ fn draw_counters(seed: u64) -> Vec<CounterPlan> {
     counters
 }
 
-/// The lowest level that keeps records even if the faults strike all nodes at once.
+/// Returns the lowest durability level that preserves records even if the faults hit all nodes at once.
 fn least_level(faults: &BTreeSet<Fault>) -> Durability {
     let has = |any: &[Fault]| any.iter().any(|fault| faults.contains(fault));
-    // Nobody vouches for the stored bytes of what is not synced.
+    // Corruption of unsynced data cannot be detected, so bit rot also requires `synced`.
     if has(&POWER_LOSSES) || has(&[Fault::BitRot]) {
         Durability::Synced
     } else if has(&[Fault::Kill, Fault::KillBetweenCalls, Fault::WriteError, Fault::NoSpace]) {
@@ -145,7 +146,7 @@ fn least_level(faults: &BTreeSet<Fault>) -> Durability {
     }
 }
 
-/// A log that can have replicas, whose records are acknowledged at `least` or better.
+/// Returns a random log that supports replication and has a durability level of at least `least`.
 fn draw_log(rng: &mut Rng, number: u64, least: Durability, has_store: bool) -> LogPlan {
     let durability = match rng.below(3) {
         0 => Durability::Memory,

@@ -1,4 +1,4 @@
-//! The settings of a simulated server: small limits and short intervals, so that much happens in a run.
+//! The configuration of a simulated server. Limits are small and intervals are short, so that a run covers many events.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -13,9 +13,9 @@ use super::{DATA, PORT, Server};
 
 /// A server outside a cluster must not listen for nodes on another address.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// The shared port for nodes of the same cluster.
+/// The shared port for connections between the nodes of a cluster.
 const NODES_PORT: u16 = 7500;
-/// Bytes of records that a memory-only server may hold.
+/// The maximum bytes of records that a memory-only server may hold.
 const MAX_MEMORY: u64 = 256 << 20;
 
 impl Server {

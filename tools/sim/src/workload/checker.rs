@@ -1,4 +1,4 @@
-//! The checker: when nothing is broken any more, reads everything and tries everything.
+//! The checker, which reads all data and probes all operations after fault injection has stopped.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -14,10 +14,10 @@ use crate::history::{Kind, Outcome};
 use crate::record::Recipe;
 use crate::server::record;
 
-/// How often something is tried, a second apart, before it counts as not working.
+/// The number of attempts, one second apart, before an operation counts as failed.
 const TRIES: usize = 5;
 
-/// Takes ids and numbers, reads every partition of every log, then appends to each.
+/// Requests ids and counter numbers, reads every partition of every log, and then appends to each partition.
 pub(super) async fn check(shared: &Shared, client: SimClient) {
     check_sequences(shared, &client).await;
     let listed = tried(|| client.list_logs("")).await;
@@ -29,7 +29,7 @@ pub(super) async fn check(shared: &Shared, client: SimClient) {
         }
     };
     for plan in &shared.logs {
-        // A log that was never acknowledged need not be there; then its creation must work now.
+        // A log whose creation was never acknowledged may not exist. In that case, creating it must succeed now.
         if !logs.iter().any(|log| log.name == plan.name) {
             let created = tried(|| client.create_log(&plan.name, plan.config)).await;
             note(shared, format!("create {}", plan.name), created.map(drop));
@@ -49,7 +49,7 @@ pub(super) async fn check(shared: &Shared, client: SimClient) {
         for partition in (0..log.config.partitions).map(PartitionId::new) {
             let mut believed = Believed::default();
             let seen = client.follow_checkpoints(&log.name, partition, &mut believed).await;
-            seen.ok(); // Err: the tree may be damaged, and be made again.
+            seen.ok(); // Errors are allowed, because the Merkle tree may be corrupt and being rebuilt.
         }
     }
     for log in &logs {
@@ -72,8 +72,8 @@ pub(super) async fn check(shared: &Shared, client: SimClient) {
     }
 }
 
-/// Asks every shard for ids, and every counter for numbers. Both have to be dealt, but for what an operator has to answer for
-/// first: counters, which it does, and the clock, which says so as long as it cannot be believed.
+/// Requests ids from every shard and numbers from every counter. All requests must succeed, except where an operator is
+/// needed. This function repairs counters itself, and accepts `ClockAstray` for a clock that cannot be trusted.
 async fn check_sequences(shared: &Shared, client: &SimClient) {
     for shard in 0..4 {
         let dealt = tried(|| async {
@@ -92,7 +92,7 @@ async fn check_sequences(shared: &Shared, client: &SimClient) {
                 Err(error) if error.code() == Some(ErrorCode::CounterBehind) => {
                     sequences::answer_for(shared, client, plan).await
                 }
-                // Raised when nobody could tell how it worked: `counter_states` says whether that may be.
+                // The counter was raised while its mode was unknown. `counter_states` checks whether that is allowed.
                 Err(error) if error.code() == Some(ErrorCode::CounterExists) => Ok(()),
                 created => created.map(drop),
             };
@@ -100,11 +100,11 @@ async fn check_sequences(shared: &Shared, client: &SimClient) {
             client.take_numbers(None, &plan.name, 2).await.map_err(|code| format!("{code:?}"))
         });
         let taken = taken.await;
-        note(shared, format!("take from {}", plan.name), taken);
+        note(shared, format!("take numbers from {}", plan.name), taken);
     }
 }
 
-/// Tries something a few times.
+/// Retries an operation up to `TRIES` times, and returns the last error if all attempts fail.
 async fn tried<T, E: Display, F: Future<Output = Result<T, E>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T, String> {

@@ -1,4 +1,4 @@
-//! Administration: looking at logs, and creating, changing and deleting some.
+//! The administrative workload, which inspects, creates, alters and deletes logs.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::client::{RawAppend, SimClient};
 use crate::record::Recipe;
 use crate::scenario::{LogPlan, below, draw_life, draw_tiered_life};
 
-/// Looks and changes until it is to finish.
+/// Inspects and changes logs until the run finishes.
 pub(super) async fn run(shared: Rc<Shared>, client: SimClient, number: u32, mut rng: Rng) {
     let mut created = 0;
     while !shared.is_finishing() {
@@ -25,7 +25,7 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, number: u32, mut 
             truncate(&client, plan, &mut rng).await;
             continue;
         }
-        // Errors: the journal has noted what was asked and answered, and the next look comes anyway.
+        // Errors are ignored: the journal has recorded the request and the response, and the loop continues anyway.
         match rng.below(if shared.churn { 8 } else { 4 }) {
             0 => drop(client.describe_log(&plan.name).await),
             1 => drop(client.list_logs("").await),
@@ -37,7 +37,7 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, number: u32, mut 
             }
             _ => {
                 created += 1;
-                // Names come again, so that a new log of an old name is among what is tried.
+                // Reuse names, so that the run also tests creating a new log with an old name.
                 let name = format!("churn-{number}-{}", created % 3);
                 passing_log(&shared, &client, &name, &mut rng).await;
             }
@@ -45,7 +45,7 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, number: u32, mut 
     }
 }
 
-/// Lets some of the beginning of a log go: mostly a little, sometimes all, rarely more than there is.
+/// Truncates the oldest records of a partition: usually a few, sometimes all, and rarely more than exist.
 async fn truncate(client: &SimClient, plan: &LogPlan, rng: &mut Rng) {
     let Ok(described) = client.describe_log(&plan.name).await else { return };
     let partition = &described.partitions[below(rng, described.partitions.len())];
@@ -57,11 +57,11 @@ async fn truncate(client: &SimClient, plan: &LogPlan, rng: &mut Rng) {
         2 => low + rng.below(there + 1),
         _ => low + rng.below(there / 4 + 1),
     };
-    // Errors: it is refused, or nobody knows, which the journal has noted.
+    // Errors are ignored: the journal has recorded the rejection or the unknown outcome.
     drop(client.truncate_before(&plan.name, partition.partition, before).await);
 }
 
-/// Another level, or another life of the records.
+/// Returns a random change to a log's durability level or lifecycle settings.
 fn changes(shared: &Shared, plan: &LogPlan, rng: &mut Rng) -> LogChanges {
     let in_memory = plan_in_memory(plan);
     if in_memory || rng.below(2) == 0 {
@@ -88,12 +88,13 @@ fn changes(shared: &Shared, plan: &LogPlan, rng: &mut Rng) -> LogChanges {
     }
 }
 
-/// How long records live, by what the server has.
+/// Returns random lifecycle settings that suit the server's configuration.
 fn life(shared: &Shared, rng: &mut Rng) -> LogConfig {
     let life = if shared.store { draw_tiered_life(rng) } else { draw_life(rng) };
     let is_cluster = shared.addresses.len() > 1;
     if is_cluster && life.is_tiered {
-        // With either it would have one replica, and be away with that.
+        // With compaction or proofs, a tiered log would have only one replica, and be unavailable whenever that replica
+        // is.
         return LogConfig { compaction: Compaction::default(), integrity: Integrity::None, ..life };
     }
     life
@@ -103,7 +104,7 @@ fn plan_in_memory(plan: &LogPlan) -> bool {
     plan.config.storage == LogStorage::Memory
 }
 
-/// A log that comes, holds something, and goes, or stays until the next of its name.
+/// Creates a temporary log, appends to it, and usually deletes it. Otherwise the log remains until its name is reused.
 async fn passing_log(shared: &Shared, client: &SimClient, name: &str, rng: &mut Rng) {
     let config = LogConfig {
         partitions: u32::try_from(1 + rng.below(3)).expect("at most 3"),

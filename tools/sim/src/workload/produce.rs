@@ -1,4 +1,4 @@
-//! Appending: with a producer, and by hand.
+//! The append workloads, which use either a producer or raw requests.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use super::{GLANCE, Shared, create_log};
 use crate::client::{Producer, RawAppend, SimClient};
 use crate::scenario::below;
 
-/// Virtual time from the first record of a batch to its outcome.
+/// The virtual time limit from the first record of a batch to the batch's outcome.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Appends with producers, one after the other, until it is to finish; then waits for all outcomes.
+/// Appends with one producer after another until the run finishes, and then waits for all outcomes.
 pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut rng: Rng) {
     while !shared.is_finishing() {
         let config = config(&mut rng, &shared, log);
         let name = &shared.logs[log].name;
-        // One whose process dies with it, whatever was under way.
+        // Some producers simulate a client crash: dropping them abandons all requests in flight.
         let is_mortal = rng.below(4) == 0;
         let producer = if is_mortal {
             Producer::open_mortal(&client, name, config).await
@@ -31,12 +31,12 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut r
         if let Ok(mut producer) = producer {
             produce(&shared, &client, &mut producer, log, &mut rng).await;
             if !is_mortal || shared.is_finishing() {
-                // Err: its core is ending.
+                // An error means that the producer's core is shutting down.
                 producer.flush().await.ok();
             }
         } else {
             time::sleep(GLANCE).await;
-            // A wiped server has forgotten it.
+            // The log no longer exists if the server's disk was wiped.
             create_log(&shared, &client, log).await;
         }
     }
@@ -59,7 +59,7 @@ fn config(rng: &mut Rng, shared: &Shared, log: usize) -> ProducerConfig {
     }
 }
 
-/// The life of one producer.
+/// Runs one producer for a random number of appends.
 async fn produce(
     shared: &Shared,
     client: &SimClient,
@@ -68,7 +68,7 @@ async fn produce(
     rng: &mut Rng,
 ) {
     let (partitions, recipe) = (producer.partitions().into(), shared.logs[log].recipe);
-    // Some live long, some are gone after a few batches.
+    // Some producers are long-lived, and others stop after a few batches.
     let most = if rng.below(2) == 0 { 20 } else { 2_000 };
     let mut left = 1 + rng.below(most);
     while left > 0 && !shared.is_finishing() {
@@ -88,7 +88,7 @@ async fn produce(
     }
 }
 
-/// Whether a name still stands for this log, as far as is known.
+/// Returns whether `name` still refers to the log with this id, as far as the client can determine.
 async fn is_there(client: &SimClient, name: &str, log: LogId) -> bool {
     match client.metadata(name).await {
         Ok(route) => route.id == log,
@@ -96,13 +96,13 @@ async fn is_there(client: &SimClient, name: &str, log: LogId) -> bool {
     }
 }
 
-/// Mostly a moment, sometimes so long that everything is idle.
+/// Sleeps for a random time: usually briefly, but sometimes long enough for everything to become idle.
 async fn rest(rng: &mut Rng) {
     let most = if rng.below(20) == 0 { 1_000_000 } else { 40_000 };
     time::sleep(Duration::from_micros(rng.below(most))).await;
 }
 
-/// Appends without sessions, one request after the other, until it is to finish.
+/// Appends without a producer session, one request at a time, until the run finishes.
 pub(super) async fn run_raw(shared: Rc<Shared>, client: SimClient, log: usize, mut rng: Rng) {
     let plan = &shared.logs[log];
     while !shared.is_finishing() {
@@ -124,7 +124,7 @@ pub(super) async fn run_raw(shared: Rc<Shared>, client: SimClient, log: usize, m
             let append = RawAppend {
                 log: route.id,
                 partition: PartitionId::new(partition.expect("a partition")),
-                // Any shard may be asked: it forwards.
+                // Any shard accepts the request and forwards it to the partition's owner.
                 shard: None,
                 level,
                 batches: (0..=rng.below(3)).map(|_| 1 + below(&mut rng, 8)).collect(),

@@ -1,4 +1,4 @@
-//! Reading and tailing, fast and slow.
+//! The read workload, with fast and slow readers that read and tail partitions.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::{GLANCE, Shared};
 use crate::client::{ReadStep, Reader, SimClient};
 use crate::scenario::below;
 
-/// Reads partitions of a log, one reader after the other, until it is dropped.
+/// Reads partitions of a log with one reader after another, until the task is dropped.
 pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut rng: Rng) {
     let plan = &shared.logs[log];
     loop {
@@ -35,22 +35,22 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut r
     }
 }
 
-/// Where a reader begins.
+/// Returns a random start position for a reader.
 fn start(rng: &mut Rng) -> StartFrom {
     match rng.below(6) {
         0 | 1 => StartFrom::Latest,
-        // By the clock of the client, which may be wrong.
+        // The time comes from the client's clock, which may be wrong.
         2 => StartFrom::Time(Timestamp::new(time::unix_us() - ago(rng))),
         _ => StartFrom::Earliest,
     }
 }
 
-/// Microseconds, up to two seconds.
+/// Returns a random duration of up to two seconds, in microseconds.
 fn ago(rng: &mut Rng) -> i64 {
     i64::try_from(rng.below(2_000_000)).expect("a few seconds")
 }
 
-/// The life of one reader.
+/// Runs one reader for a random number of steps.
 async fn follow(mut reader: Reader, rng: &mut Rng) {
     let slow = rng.below(4) == 0;
     for _ in 0..=rng.below(300) {
@@ -67,7 +67,7 @@ async fn follow(mut reader: Reader, rng: &mut Rng) {
     }
 }
 
-/// Asks for the ends of partitions as a quorum confirms them, until it is to finish.
+/// Requests the end offsets of partitions with linearizable reads, until the run finishes.
 pub(super) async fn confirm(shared: Rc<Shared>, client: SimClient, mut rng: Rng) {
     let client = client.with_read_level(ReadLevel::Linearizable);
     while !shared.is_finishing() {
@@ -75,7 +75,7 @@ pub(super) async fn confirm(shared: Rc<Shared>, client: SimClient, mut rng: Rng)
         let plan = &shared.logs[below(&mut rng, shared.logs.len())];
         let partition = u32::try_from(rng.below(plan.config.partitions.into()));
         let partition = partition.expect("a partition");
-        // Err: there is no such leader now.
+        // An error means that no leader can be confirmed by a quorum at the moment.
         client.find_offset(&plan.name, partition, StartFrom::Latest).await.ok();
     }
 }

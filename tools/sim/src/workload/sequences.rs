@@ -1,4 +1,4 @@
-//! Taking ids and numbers of counters, with many at once, over any shard.
+//! The sequencer workloads, which request ids and counter numbers, many at a time and through any shard.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use super::{GLANCE, Shared};
 use crate::client::SimClient;
 use crate::scenario::{CounterPlan, below};
 
-/// Asks for ids until it is to finish.
+/// Requests ids until the run finishes.
 pub(super) async fn ids(shared: Rc<Shared>, client: SimClient, mut rng: Rng) {
     while !shared.is_finishing() {
-        // Errors: the journal has noted what was asked and answered, and the next question comes anyway.
+        // Errors are ignored: the journal has recorded the request and the response, and the loop continues anyway.
         client.deal_ids(shard(&mut rng), count(&mut rng, IDS_PER_REQUEST_MAX)).await.ok();
         rest(&mut rng).await;
     }
 }
 
-/// Takes from counters, looks at them and raises them, until it is to finish.
+/// Requests numbers from counters, and describes and raises them, until the run finishes.
 pub(super) async fn counters(shared: Rc<Shared>, client: SimClient, mut rng: Rng) {
     for plan in &shared.counters {
         create(&shared, &client, plan).await;
@@ -42,10 +42,10 @@ pub(super) async fn counters(shared: Rc<Shared>, client: SimClient, mut rng: Rng
             }
         };
         match refusal {
-            // A wiped server has forgotten it.
+            // The counter no longer exists if the server's disk was wiped.
             Some(ErrorCode::UnknownCounter) => create(&shared, &client, plan).await,
             Some(ErrorCode::CounterBehind) => {
-                // An operator needs some time to notice.
+                // Simulate the time that an operator needs to notice the problem.
                 time::sleep(Duration::from_millis(rng.below(500))).await;
                 drop(answer_for(&shared, &client, plan).await);
             }
@@ -55,24 +55,24 @@ pub(super) async fn counters(shared: Rc<Shared>, client: SimClient, mut rng: Rng
     }
 }
 
-/// What the server refused, if it did.
+/// Returns the server's error code, if the server rejected the request.
 fn code<T>(outcome: Result<T, ClientError>) -> Option<ErrorCode> {
     outcome.err().and_then(|error| error.code())
 }
 
-/// Sees to it that a counter is there.
+/// Ensures that a counter exists.
 async fn create(shared: &Shared, client: &SimClient, plan: &CounterPlan) {
     while !shared.is_finishing() {
         match client.create_counter(&plan.name, plan.config).await {
             Ok(_) => return,
-            // Whoever takes from it raises it.
+            // The next client that requests numbers from the counter will raise it.
             Err(error) if error.code() == Some(ErrorCode::CounterBehind) => return,
             Err(_) => time::sleep(GLANCE).await,
         }
     }
 }
 
-/// What an operator does whose counter came back shorter: it goes on above every number that anybody knows of.
+/// Repairs a rolled-back counter as an operator would, by raising it above every number that any client may have seen.
 pub(super) async fn answer_for(
     shared: &Shared,
     client: &SimClient,
@@ -82,7 +82,8 @@ pub(super) async fn answer_for(
     client.raise_counter(&plan.name, highest).await.map(drop)
 }
 
-/// Raises a counter a little, perhaps to where it has been long since if nobody has to answer for it.
+/// Raises a counter by a small amount. If counter files cannot be corrupted, the target may be a value that the counter
+/// has already passed.
 async fn raise(
     shared: &Shared,
     client: &SimClient,
@@ -95,28 +96,28 @@ async fn raise(
     client.raise_counter(&plan.name, value).await.map(drop)
 }
 
-/// Raises a counter to shortly before its file ends, so that the next numbers come from a new one.
+/// Raises a counter to just before the end of its file, so that the next numbers come from a new file.
 async fn roll(client: &SimClient, plan: &CounterPlan, rng: &mut Rng) -> Result<(), ClientError> {
     let info = client.describe_counter(&plan.name).await?;
     if info.stride == 0 || info.last >> 62 > 0 {
-        return Ok(()); // In memory, or nearly at its end.
+        return Ok(()); // The counter is in memory or close to its maximum.
     }
     let before = rng.below(plan.config.block.min(1_000) * 2);
     let value = (info.last / info.stride + 1) * info.stride - before;
     client.raise_counter(&plan.name, value).await.map(drop)
 }
 
-/// The configuration of another counter.
+/// Returns a configuration that differs from `config`.
 fn other(config: CounterConfig) -> CounterConfig {
     CounterConfig { block: config.block + 1, interval_ms: config.interval_ms + 1, ..config }
 }
 
-/// The shard that is connected to; mostly any.
+/// Returns a random shard to connect to, or `None` for any shard.
 fn shard(rng: &mut Rng) -> Option<u16> {
     u16::try_from(rng.below(8)).ok().filter(|shard| *shard < 4)
 }
 
-/// Mostly a few, sometimes as many as one request may ask for.
+/// Returns a random count: usually small, but sometimes up to the limit for one request.
 fn count(rng: &mut Rng, most: u32) -> u32 {
     let bound = match rng.below(20) {
         0 => u64::from(most),
@@ -124,10 +125,10 @@ fn count(rng: &mut Rng, most: u32) -> u32 {
         3..8 => 100,
         _ => 3,
     };
-    u32::try_from(1 + rng.below(bound)).expect("at most a request's")
+    u32::try_from(1 + rng.below(bound)).expect("the count is within the limit for one request")
 }
 
-/// Mostly a moment, sometimes so long that everything is idle.
+/// Sleeps for a random time: usually briefly, but sometimes long enough for everything to become idle.
 async fn rest(rng: &mut Rng) {
     let most = match rng.below(60) {
         0 => 15_000_000,

@@ -1,4 +1,4 @@
-//! A simulated cluster that a test can break at chosen moments, and clients for it.
+//! A simulated cluster into which a test can inject faults at chosen moments, and clients for that cluster.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -17,18 +17,18 @@ use pyralog_sim::client::{Identity, SimClient};
 const DATA: &str = "/data";
 /// The `request_timeout` of clients.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(8);
-/// Virtual time after which a wait fails its test.
+/// The virtual time after which a wait fails the test.
 const DEADLINE: Duration = Duration::from_mins(1);
 
 type Job = Pin<Box<dyn Future<Output = ()>>>;
-/// The clients that are to run on the machine of a node.
+/// The queue of client tasks to run on a node's host.
 type Jobs = Rc<RefCell<Vec<Job>>>;
 
 pub(crate) struct Cluster {
     pub(crate) sim: Simulation,
-    /// The machines of the nodes. Node `n` is called `n{n}`.
+    /// The simulated hosts of the nodes. Node `n` is named `n{n}`.
     pub(crate) machines: Vec<NodeId>,
-    /// The ids of the nodes as members.
+    /// The nodes' member ids in the cluster.
     pub(crate) ids: Vec<u64>,
     nodes: Vec<Option<(Node, Jobs)>>,
     token: String,
@@ -47,7 +47,7 @@ impl Cluster {
         cluster
     }
 
-    /// Adds nodes, and waits until they have their votes.
+    /// Adds nodes until the cluster has `count`, and waits until they are voters.
     pub(crate) fn grow_to(&mut self, count: usize) {
         for at in self.machines.len()..count {
             let machine = self.sim.add_node(&format!("n{at}"));
@@ -94,7 +94,7 @@ impl Cluster {
                 let _clients = spawn(async move {
                     loop {
                         jobs.take().into_iter().for_each(|job| spawn(job).detach());
-                        // Virtual time: the test adds jobs from outside the simulation.
+                        // Poll in virtual time, because the test adds jobs from outside the simulation.
                         time::sleep(Duration::from_millis(100)).await;
                     }
                 });
@@ -111,7 +111,7 @@ impl Cluster {
         self.nodes[at] = None;
     }
 
-    /// Breaks the link between two nodes.
+    /// Partitions two nodes from each other in both directions.
     pub(crate) fn sever(&self, one: usize, other: usize) {
         self.sim.cut(self.machines[one], self.machines[other]);
         self.sim.cut(self.machines[other], self.machines[one]);
@@ -122,7 +122,8 @@ impl Cluster {
         assert_eq!(self.sim.panics(), []);
     }
 
-    /// Runs a client on the machine of a node, where it may create the first account. It reaches the nodes that this one does.
+    /// Runs a client on a node's own host, where it may create the first account. The client can reach the same nodes
+    /// as that host.
     pub(crate) fn ask_locally<T: 'static>(
         &self,
         at: usize,
@@ -132,7 +133,7 @@ impl Cluster {
         self.run(([127, 0, 0, 1], 7400).into(), work, |job| jobs.borrow_mut().push(job))
     }
 
-    /// Runs a client that is given the address of one node.
+    /// Runs a client that bootstraps from the address of node `at`.
     pub(crate) fn ask<T: 'static>(
         &self,
         at: usize,
@@ -141,7 +142,7 @@ impl Cluster {
         self.run(self.address(at), work, |job| self.start_client(&[], job))
     }
 
-    /// Runs a client that can reach no other node than this one.
+    /// Runs a client that can reach only node `at`.
     pub(crate) fn ask_only<T: 'static>(
         &self,
         at: usize,
@@ -201,7 +202,7 @@ impl Cluster {
         problems.into_iter().filter(|it| !is_exposure(it)).collect::<Vec<_>>().join("\n")
     }
 
-    /// Returns the leader of each Raft group as a node knows it.
+    /// Returns the leader of each Raft group, as node `at` reports it.
     pub(crate) fn group_leaders(&self, at: usize) -> Vec<Option<u64>> {
         let cluster = self.ask(at, async |client| client.describe_cluster().await).unwrap();
         cluster.groups.iter().map(|group| group.leader).collect()

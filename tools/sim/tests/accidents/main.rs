@@ -1,4 +1,4 @@
-//! Ordinary accidents that a cluster must survive, each at a chosen moment of a simulation.
+//! Tests of common operational failures that a cluster must survive, each injected at a chosen moment of a simulation.
 #![expect(clippy::unwrap_used, reason = "a test binary")]
 
 mod cluster;
@@ -31,7 +31,8 @@ fn counter() -> CounterConfig {
     CounterConfig { mode: CounterMode::Always, ..CounterConfig::default() }
 }
 
-/// Three nodes with the log `a`, the space `s` and the counter `c`. Node 0 leads both groups and some partitions.
+/// Starts three nodes with the log `a`, the key-value space `s` and the counter `c`. Node 0 leads both Raft groups and
+/// some partitions.
 fn serving(seed: u64) -> Cluster {
     let cluster = Cluster::start(seed, 3);
     let created = cluster.ask(0, async |client| {
@@ -61,7 +62,7 @@ async fn write(client: SimClient) -> Result<(), ClientError> {
     client.counter_take("c", 1).await.map(drop)
 }
 
-/// Makes one change of each kind.
+/// Makes one administrative change of each kind.
 async fn administer(client: SimClient) -> Result<(), ClientError> {
     client.create_log("b", log(1)).await?;
     assert_eq!(client.add_partitions("b", 3).await?.partitions.len(), 3);
@@ -141,7 +142,7 @@ fn a_consumer_joins_its_group_on_a_full_disk() {
     cluster.ask(0, join("first".into())).unwrap();
     let disk = cluster.machines[0];
     cluster.sim.set_disk_capacity(disk, Some(cluster.sim.used_space(disk)));
-    // Uses up the space that the log of positions has preallocated.
+    // Use up the disk space that the log of committed offsets has preallocated.
     let filling = cluster.ask(0, async |client| {
         let config = ProducerConfig { delivery_timeout: TIMEOUT / 8, ..ProducerConfig::default() };
         let mut producer = client.producer("_positions", config).await?;

@@ -1,4 +1,4 @@
-//! Logs that come and go as they may, and as they must not.
+//! Tests of the catalog oracle, with valid and invalid histories of log creation and deletion.
 
 use crate::files::WIDE_ROT;
 use crate::history::{
@@ -51,12 +51,12 @@ fn a_log_that_is_gone_is_a_violation() {
     gone(|story| story.seen_logs(Some(&["log"]), &[])).assert_guilty("catalog", "is gone");
     gone(|story| story.ask(delete("log"), refused(300))).assert_guilty("catalog", "is gone");
     gone(|story| story.read_refused(None, Refusal { code: 300, a: 0, b: 0 }))
-        .assert_guilty("catalog", "log 7 is said not to exist");
+        .assert_guilty("catalog", "log 7 was reported as unknown");
     gone(|story| {
         let append = story.append(1);
         story.refused(append, 300);
     })
-    .assert_guilty("catalog", "log 7 is said not to exist");
+    .assert_guilty("catalog", "log 7 was reported as unknown");
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_log_that_was_only_seen_stays_as_well() {
     story.ask(create("other"), CatalogAnswer::Unknown);
     story.seen_logs(None, &[("log", 7)]);
     story.seen_logs(None, &[("log", 7), ("other", 8)]);
-    // A core that has not heard of it yet.
+    // This response comes from a core that has not learned of the new log yet.
     story.seen_logs(None, &[("log", 7)]);
     story.assert_clean();
     story.end(End::Power);
@@ -93,11 +93,11 @@ fn a_deleted_log_that_is_there_is_a_violation() {
         story
     };
     back(|story| story.seen_logs(None, &[("log", 7)])).assert_guilty("catalog", "but was deleted");
-    back(|story| story.read(&[])).assert_guilty("catalog", "7/0 answers, but was deleted");
+    back(|story| story.read(&[])).assert_guilty("catalog", "7/0 served a request, but was deleted");
     back(|story| {
         story.wrote(1, 0);
     })
-    .assert_guilty("catalog", "7/0 answers, but was deleted");
+    .assert_guilty("catalog", "7/0 served a request, but was deleted");
     back(|story| story.ask(delete("log"), done(7))).assert_guilty("catalog", "was changed, but");
     back(|story| story.ask(create("log"), refused(302)))
         .assert_guilty("catalog", "refused as taken");
@@ -117,7 +117,7 @@ fn an_answer_on_its_way_while_a_log_is_deleted_is_none() {
 fn a_log_that_nobody_asked_for_is_a_violation() {
     let mut story = Story::new();
     story.seen_logs(None, &[("log", 7), ("ghost", 8)]);
-    story.assert_guilty("catalog", "log ghost (id 8) is there, but nobody asked for it");
+    story.assert_guilty("catalog", "log ghost (id 8) exists, but no client requested its creation");
 }
 
 #[test]
@@ -125,16 +125,16 @@ fn a_log_that_is_asked_for_later_or_only_changed_is_not_there() {
     let mut story = Story::new();
     story.seen_logs(None, &[("log", 7), ("early", 8)]);
     story.ask(create("early"), CatalogAnswer::Unknown);
-    story.assert_guilty("catalog", "log early (id 8) is there, but nobody asked for it");
+    story.assert_guilty("catalog", "log early (id 8) exists, but no client requested its creation");
     let mut story = Story::new();
     story.ask(delete("ghost"), CatalogAnswer::Unknown);
     story.seen_logs(None, &[("log", 7), ("ghost", 8)]);
-    story.assert_guilty("catalog", "log ghost (id 8) is there, but nobody asked for it");
+    story.assert_guilty("catalog", "log ghost (id 8) exists, but no client requested its creation");
     let mut story = Story::new();
     story.ask(create("other"), done(8));
     story.seen_logs(None, &[("log", 7), ("other", 8)]);
     story.seen_logs(Some(&["other"]), &[("other", 9)]);
-    story.assert_guilty("catalog", "log other (id 9) is there, but nobody asked for it");
+    story.assert_guilty("catalog", "log other (id 9) exists, but no client requested its creation");
     story.assert_guilty("catalog", "log other (id 8) is gone");
 }
 
@@ -153,7 +153,7 @@ fn an_id_that_is_dealt_again_is_a_violation() {
     let mut story = Story::new();
     story.ask(delete("log"), done(7));
     story.ask(create("other"), done(7));
-    story.assert_guilty("catalog", "id 7 was dealt twice");
+    story.assert_guilty("catalog", "id 7 was allocated twice");
     story.assert_guilty("catalog", "log 7 is called other, and was called log");
 }
 
@@ -161,7 +161,7 @@ fn an_id_that_is_dealt_again_is_a_violation() {
 fn ids_out_of_order_are_a_violation() {
     let mut story = Story::new();
     story.ask(create("other"), done(6));
-    story.assert_guilty("catalog", "id 6 was dealt after id 7");
+    story.assert_guilty("catalog", "id 6 was allocated after id 7");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn a_partition_that_is_said_not_to_exist_is_a_violation() {
     });
     story.assert_clean();
     story.read_refused(None, unknown);
-    story.assert_guilty("catalog", "7/0 is said not to exist, of 3 partitions");
+    story.assert_guilty("catalog", "7/0 was reported as unknown, but its log has 3 partitions");
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn nothing_is_said_after_damage_to_the_catalog() {
     story.seen_logs(None, &[]);
     story.ask(create("log"), done(7));
     story.assert_clean();
-    // Ids may be dealt again then, so what is told later says nothing of what was before.
+    // Log ids may be reused after catalog corruption, so later responses prove nothing about earlier logs.
     let mut story = Story::new();
     story.create_as("other", 8);
     story.seen_logs(Some(&["other"]), &[("other", 8)]);

@@ -1,4 +1,4 @@
-//! Histories of compacted logs: lawful ones, and one for each way of being wrong.
+//! Tests of the compaction oracle: valid histories, and one history for each kind of violation.
 
 use crate::history::{End, Level, Life, LogChanges, LogSettings};
 use crate::oracle::story::{Story, durable};
@@ -9,7 +9,7 @@ fn with(life: Life) -> Story {
     Story::with(LogSettings { life, ..durable(Level::Synced) })
 }
 
-/// A story of a log that is compacted at once.
+/// Returns a test history whose log is compacted without a lag.
 fn compacted() -> Story {
     with(Life { is_compacted: true, ..Life::default() })
 }
@@ -86,15 +86,15 @@ fn what_nobody_wrote_replaces_nothing() {
     let one = story.wrote_keys(0, &[Some(1), Some(2)]);
     story.read_of(&[one], &[1]);
     story.assert_guilty("compaction", "nothing newer of its key 1 was sent");
-    // Somebody may have, and a part of the log is all that was read.
+    // An unacknowledged append may have replaced the value, and the read covers only part of the log.
     let mut story = compacted();
     let one = story.wrote_keys(0, &[Some(1), Some(2)]);
     story.sent_keys(&[Some(1)]);
     story.read_of(&[one], &[1]);
     story.assert_clean();
-    // The whole of it has no newer one.
+    // A full read shows that no newer record exists.
     story.final_read_of(&[one], &[1]);
-    story.assert_guilty("compaction", "nothing newer of its key 1 is there");
+    story.assert_guilty("compaction", "nothing newer of its key 1 is in the log");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_value_that_was_replaced_by_what_a_loss_of_power_took_is_a_violation() {
     story.final_read_of(&[one], &[0, 1]);
     story.assert_clean();
     story.final_read_of(&[one], &[1]);
-    story.assert_guilty("compaction", "nothing newer of its key 1 is there");
+    story.assert_guilty("compaction", "nothing newer of its key 1 is in the log");
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn a_value_that_outlives_its_tombstone_is_a_violation() {
     story.read_of(&[one], &[2]);
     story.end(End::Process);
     story.read_of(&[one], &[0, 2]);
-    story.assert_guilty("compaction", "the value at 0 of 7/0 is there, although");
+    story.assert_guilty("compaction", "the value at offset 0 of 7/0 is readable, although");
 }
 
 #[test]

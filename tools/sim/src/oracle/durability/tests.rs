@@ -1,4 +1,4 @@
-//! Losses that may be, and losses that must not.
+//! Tests of the durability oracle, with allowed and forbidden losses.
 
 use crate::files::WIDE_ROT;
 use crate::history::{
@@ -10,7 +10,8 @@ use crate::oracle::story::Story;
 const ENDS: [End; 3] = [End::Stopped, End::Process, End::Power];
 const LEVELS: [Level; 3] = [Level::Memory, Level::Written, Level::Synced];
 
-/// The table of the module: whether what is acknowledged at a level survives an end.
+/// Returns whether a record acknowledged at `level` survives `end`, according to the table in the oracle's
+/// documentation.
 fn survives(level: Level, end: End) -> bool {
     match end {
         End::Stopped => true,
@@ -138,7 +139,7 @@ fn the_attempt_that_was_answered_counts() {
 
 #[test]
 fn a_recovery_that_makes_a_hole_is_a_violation() {
-    // What is behind it was promised.
+    // A later append was guaranteed to survive.
     let mut story = Story::of(Level::Memory);
     story.wrote(2, 0);
     let synced = story.leveled(Level::Synced, 2);
@@ -149,7 +150,7 @@ fn a_recovery_that_makes_a_hole_is_a_violation() {
     let mut hole = story.clone();
     hole.wrote(1, 1);
     hole.assert_guilty("durability", "gave way to");
-    // What is behind it stayed, though nobody promised.
+    // A later append survived, although it was not guaranteed to.
     let mut story = Story::of(Level::Memory);
     let (one, next) = (story.append(2), story.append(2));
     story.acked(one, 0);
@@ -206,7 +207,7 @@ fn a_stop_loses_memory_only_if_calls_failed() {
     story.end(End::Stopped);
     story.final_read(&[]);
     story.assert_clean();
-    // Those of an earlier process are no excuse.
+    // Failed file operations of an earlier process do not justify a loss.
     let mut story = Story::of(Level::Memory);
     story.call_failed();
     story.end(End::Stopped);
@@ -290,7 +291,7 @@ fn what_is_reported_is_not_dealt_again() {
         story.wrote(2, 0);
         story.assert_guilty("durability", "gave way to");
     }
-    // A read that is refused promises nothing of the offsets.
+    // A rejected read does not guarantee that its offsets are never reused.
     let mut story = Story::new();
     story.wrote(2, 0);
     story.strike(WIDE_ROT);
@@ -298,7 +299,7 @@ fn what_is_reported_is_not_dealt_again() {
     story.end(End::Power);
     story.wrote(2, 0);
     story.assert_clean();
-    // What was reported later had been cut before, as far as anybody could tell.
+    // As far as the history shows, the records were truncated before the corruption was reported.
     let mut story = Story::new();
     story.wrote(2, 0);
     story.strike(WIDE_ROT);
@@ -325,7 +326,7 @@ fn damage_at_the_end_may_go_unnoticed_for_as_many_writes_as_were_hit() {
     story(&["lost write"], 2).assert_guilty("durability", "is lost");
     story(&["lost write", "bit rot"], 2).assert_clean();
     story(&["lost write", "bit rot"], 1).assert_guilty("durability", "is lost");
-    // One that went elsewhere may have hit any number of others.
+    // A misdirected write may have overwritten any number of other writes.
     story(&["misdirected write"], 0).assert_clean();
     story(&[WIDE_ROT], 0).assert_clean();
 }

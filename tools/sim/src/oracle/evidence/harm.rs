@@ -1,10 +1,10 @@
-//! What was done to files, and what was said about it.
+//! Collects the disk faults, corruption reports and truncations of a history.
 
 use super::{DATA_DAMAGED, Evidence, Window};
 use crate::history::{Event, FinalRead, Kind, ReadRefused, Target, Truncated};
 
 impl Evidence<'_> {
-    /// Notes what was done to files, and what was said about it.
+    /// Records the disk faults, corruption reports and truncations of each partition.
     pub(super) fn gather_harm(&mut self) {
         for (event, Event { kind, .. }) in self.numbered() {
             let since = match kind {
@@ -19,7 +19,7 @@ impl Evidence<'_> {
                 }
                 Kind::ReplicaStruck { place } => self.partition(life, *place).strike_replica(event),
                 Kind::Struck { target: Target::Catalog, fault } => {
-                    // Its last words may be gone, and a log be there again without what it held.
+                    // The catalog's last entries may be lost, so a deleted log may reappear without its records.
                     let logs = &self.logs;
                     let of_deleted = self
                         .partitions
@@ -31,7 +31,7 @@ impl Evidence<'_> {
                     self.partition(life, *place).failed.push(event);
                 }
                 Kind::TruncateAsked { place, before, .. } => {
-                    // It may arrive late, and another log may have its id then.
+                    // The request may arrive after a disk replacement, when another log may have the same id.
                     for life in life..self.lives.len() {
                         self.partition(life, *place).truncations.push((event, *before));
                     }

@@ -1,7 +1,8 @@
-//! The logs of a history: which there were, and which settings each may have had when.
+//! Tracks the logs of a history, and the settings that each may have had at any time.
 //!
-//! A change is in force at some moment between its question and its answer, and one without an answer at any moment after
-//! the question or never. So what is asked here is always a set: the settings that are possible in a window.
+//! A change takes effect at some moment between its request and its response. A change without a response takes effect
+//! at any time after its request, or never. Every lookup therefore considers the set of settings that are possible
+//! within a window.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use crate::history::{
     CatalogAnswer, CatalogAsk, Kind, Level, Life, LogChanges, LogSettings, Storage,
 };
 
-/// A question to the catalog, and its answer.
+/// A catalog request with its response, if any.
 #[derive(Clone, Debug)]
 pub(in crate::oracle) struct Ask<'h> {
     pub(in crate::oracle) asked: usize,
@@ -19,12 +20,12 @@ pub(in crate::oracle) struct Ask<'h> {
 }
 
 impl Ask<'_> {
-    /// Whether it was certainly not carried out.
+    /// Returns whether the request was rejected, and so was not executed.
     pub(in crate::oracle) const fn is_refused(&self) -> bool {
         matches!(self.answer, Some((_, CatalogAnswer::Refused(_))))
     }
 
-    /// The log that it was carried out on, and the event that said so.
+    /// Returns the acknowledging event and the id of the affected log, if the request succeeded.
     pub(in crate::oracle) const fn done(&self) -> Option<(usize, u64)> {
         match self.answer {
             Some((event, CatalogAnswer::Done { log })) => Some((event, log)),
@@ -32,7 +33,8 @@ impl Ask<'_> {
         }
     }
 
-    /// When it may have been carried out; to the end of the history if nobody knows.
+    /// Returns the window in which the request may have been executed. If the outcome is unknown, the window extends to
+    /// the end of the history.
     pub(in crate::oracle) fn window(&self, evidence: &Evidence<'_>) -> Window {
         let answered = self.answer.filter(|(_, answer)| *answer != CatalogAnswer::Unknown);
         let until = answered.map_or(evidence.events().len(), |(event, _)| event);
@@ -40,16 +42,16 @@ impl Ask<'_> {
     }
 }
 
-/// A change of one setting.
+/// A change to one setting.
 #[derive(Clone, Copy, Debug)]
 struct Change<T> {
     asked: usize,
-    /// From this event on it is certainly in force, or was.
+    /// The event that acknowledged the change. The change has certainly taken effect by then.
     done: Option<usize>,
     value: T,
 }
 
-/// A setting over time.
+/// The initial value of a setting and all changes to it.
 #[derive(Clone, Debug)]
 struct Setting<T> {
     first: T,
@@ -65,11 +67,11 @@ impl<T: Copy + Ord> Setting<T> {
         self.changes.extend(value.map(|value| Change { asked, done, value }));
     }
 
-    /// Every value that it may have within a window, at least one.
+    /// Returns every value that the setting may have within `window`. The result is never empty.
     fn values(&self, window: Window) -> impl Iterator<Item = T> {
         let settled = |change: &&Change<T>| change.done.is_some_and(|done| done < window.since);
-        // Of the changes before the window the one that was made last is in force. A change that was asked for after
-        // the answer to another came after it.
+        // Among the changes before the window, the one executed last is in effect. A change that was requested after
+        // another was acknowledged was executed after it.
         let newest = self.changes.iter().filter(settled).map(|change| change.asked).max();
         let first = newest.is_none().then_some(self.first);
         let rest = self.changes.iter().filter(move |change| {
@@ -96,26 +98,26 @@ struct Known<'h> {
     tombstone_ms: Setting<u64>,
 }
 
-/// The shortest life that the records of a log may have within a window.
+/// The most aggressive retention and compaction settings that a log may have within a window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::oracle) struct Bounds {
-    /// The shortest time after which segments go, if there is one.
+    /// The shortest retention time in milliseconds, if any is set.
     pub(in crate::oracle) retention_ms: Option<u64>,
-    /// The fewest bytes beyond which segments go, if there is such a bound.
+    /// The smallest retention size in bytes, if any is set.
     pub(in crate::oracle) retention_bytes: Option<u64>,
-    /// Whether it may be compacted.
+    /// Whether compaction may be enabled.
     pub(in crate::oracle) is_compacted: bool,
-    /// The shortest time in which compaction leaves a record alone.
+    /// The shortest compaction lag in milliseconds.
     pub(in crate::oracle) lag_ms: u64,
-    /// The shortest time for which a tombstone stays.
+    /// The shortest tombstone retention in milliseconds.
     pub(in crate::oracle) tombstone_ms: u64,
 }
 
-/// See the module. Logs are named by life and id.
+/// The catalog requests and the logs of a history. A log is identified by its disk lifetime and its id.
 #[derive(Debug, Default)]
 pub(in crate::oracle) struct Logs<'h> {
     pub(in crate::oracle) asks: Vec<Ask<'h>>,
-    /// The places of the questions among them.
+    /// The index in `asks` of each request number.
     numbers: BTreeMap<u64, usize>,
     known: BTreeMap<(usize, u64), Known<'h>>,
 }
@@ -130,27 +132,27 @@ impl<'h> Logs<'h> {
         logs
     }
 
-    /// Where the records of a log are, if it is known.
+    /// Returns the storage type of a log, if it is known.
     pub(in crate::oracle) fn storage(&self, log: (usize, u64)) -> Option<Storage> {
         Some(self.settings(log)?.storage)
     }
 
-    /// What a log was created with, if it is known.
+    /// Returns the settings with which a log was created, if they are known.
     pub(in crate::oracle) fn settings(&self, log: (usize, u64)) -> Option<LogSettings> {
         self.known.get(&log)?.settings
     }
 
-    /// The name of a log, if it is known.
+    /// Returns the name of a log, if it is known.
     pub(in crate::oracle) fn name(&self, log: (usize, u64)) -> Option<&'h str> {
         Some(self.known.get(&log)?.name)
     }
 
-    /// The question of this number.
+    /// Returns the catalog request with this number.
     pub(in crate::oracle) fn ask(&self, request: u64) -> Option<&Ask<'h>> {
         self.asks.get(*self.numbers.get(&request)?)
     }
 
-    /// Whether somebody was told that this log is deleted.
+    /// Returns whether a deletion of this log was acknowledged.
     pub(super) fn is_deleted(&self, log: u64) -> bool {
         self.asks.iter().any(|ask| {
             matches!(ask.what, CatalogAsk::Delete { .. })
@@ -158,12 +160,12 @@ impl<'h> Logs<'h> {
         })
     }
 
-    /// Every log that is known: life, id and name.
+    /// Returns the disk lifetime, id and name of every known log.
     pub(in crate::oracle) fn all(&self) -> impl Iterator<Item = ((usize, u64), &'h str)> {
         self.known.iter().map(|(log, known)| (*log, known.name))
     }
 
-    /// The weakest and the strongest level that a log may have within a window.
+    /// Returns the weakest and the strongest durability level that a log may have within `window`.
     pub(in crate::oracle) fn levels(&self, log: (usize, u64), window: Window) -> (Level, Level) {
         let known = self.known.get(&log).filter(|known| known.settings.is_some());
         let Some(known) = known else { return (Level::Memory, Level::Synced) };
@@ -172,7 +174,7 @@ impl<'h> Logs<'h> {
         (weakest, strongest)
     }
 
-    /// The smallest and the largest budget that a partition of a log may have within a window, if it is known.
+    /// Returns the smallest and the largest per-partition memory budget that a log may have within `window`, if known.
     pub(in crate::oracle) fn budgets(
         &self,
         log: (usize, u64),
@@ -183,13 +185,14 @@ impl<'h> Logs<'h> {
         budgets().min().zip(budgets().max())
     }
 
-    /// The shortest time to live that a log may have within a window; `None` if it is not known or there is none.
+    /// Returns the shortest time to live that a log may have within `window`, or `None` if it is unknown or unset.
     pub(in crate::oracle) fn shortest_ttl(&self, log: (usize, u64), window: Window) -> Option<u64> {
         let known = self.known.get(&log).filter(|known| known.settings.is_some())?;
         known.ttl_ms.values(window).filter(|ttl| *ttl > 0).min()
     }
 
-    /// What a log may be told about the life of its records within a window; `None` if it is not known.
+    /// Returns the most aggressive lifecycle settings that a log may have within `window`, or `None` if they are
+    /// unknown.
     pub(in crate::oracle) fn life(&self, log: (usize, u64), window: Window) -> Option<Bounds> {
         let known = self.known.get(&log).filter(|known| known.settings.is_some())?;
         let shortest =
@@ -213,13 +216,13 @@ impl<'h> Logs<'h> {
             if let Some(life) = evidence.life_of(ask.window(evidence)) {
                 let new = || Known::new(name, Some(*settings));
                 let known = self.known.entry((life, log)).or_insert_with(new);
-                // Dealt twice, as after damage to the catalog: nobody knows which of them is meant.
+                // If the id was allocated twice, as after catalog corruption, the history may refer to either log.
                 known.settings = known.settings.filter(|known| known == settings);
             }
         }
     }
 
-    /// A log that was created without an answer is known by its name in a list.
+    /// Adds the logs whose creation has no response but that appear by name in a listing.
     fn learn_from_lists(&mut self, evidence: &Evidence<'h>) {
         for (event, entry) in evidence.numbered() {
             let Kind::CatalogSeen { begun, present, .. } = &entry.kind else { continue };
@@ -234,7 +237,7 @@ impl<'h> Logs<'h> {
         }
     }
 
-    /// The settings of the creations of this name that have no answer, if they agree.
+    /// Returns the settings of the unacknowledged requests to create the log `wanted`, if they all agree.
     fn settings_of(
         &self,
         wanted: &str,
@@ -320,7 +323,7 @@ impl<'h> Known<'h> {
     }
 }
 
-/// The questions of a history with their answers, and where each is by its number.
+/// Returns the catalog requests of a history with their responses, and a map from request number to index.
 fn asks<'h>(evidence: &Evidence<'h>) -> (Vec<Ask<'h>>, BTreeMap<u64, usize>) {
     let (mut asks, mut numbers) = (Vec::new(), BTreeMap::new());
     for (event, entry) in evidence.numbered() {

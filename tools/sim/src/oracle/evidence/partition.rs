@@ -1,25 +1,26 @@
-//! A partition over one life of its disk: where appends were seen, and what the ends of the process may have cut.
+//! Tracks a partition over one disk lifetime: the offsets at which appends were seen, and what each recovery may have
+//! truncated.
 //!
-//! Between two ends of the process a partition only grows at its end. What a recovery may do is to cut: everything at
-//! and behind some offset goes, everything before it stays, and offsets from there on are dealt again. Where it cut is
-//! not seen. But there is a lowest offset at which it may have: no append may be cut
+//! Between two process exits, a partition grows only at its end. Recovery may truncate it: the records at and after
+//! some offset are removed, the earlier ones remain, and the removed offsets are reused. The truncation point is not
+//! observable, but it has a lower bound, because recovery must keep every append
 //!
-//! - that was promised to survive this kind of end and was certainly there before (the *promise*), or
-//! - that was acknowledged before the end and is seen at its place after it (the *evidence*): nobody sends it again, so
-//!   it was never away.
+//! - that was guaranteed to survive this kind of exit and was known to exist before it (the *promise*), or
+//! - that was acknowledged before the exit and is seen at the same offset after it (the *evidence*). No client resends
+//!   an acknowledged append, so it cannot have been removed in between.
 //!
-//! That bound is [`Cut::keeps`]. A loss is lawful if and only if some end of the process lies between the last moment at
-//! which the append was there and the moment at which it was not, whose kind the promise does not cover and which keeps
-//! nothing behind the append. Taking the lowest possible cut at every end satisfies all such demands at once, so they can
-//! be judged one by one.
+//! That bound is [`Cut::keeps`]. A loss is valid if and only if a process exit occurred between the last time that the
+//! append existed and the time that it was missing, the append's guarantee does not cover that kind of exit, and the
+//! exit keeps nothing after the append. Assuming the lowest possible truncation point at every exit satisfies all such
+//! conditions at once, so each can be checked separately.
 //!
-//! **Silent damage** may take away what was promised without a trace in one case only: if it hits the end of the log, where
-//! nothing that was written later vouches for it. Each group that reaches the disk vouches for all groups that were synced
-//! before it was sent. So of synced appends that followed each other, each sent after the one before was acknowledged, a
-//! recovery may cut as many as writes were damaged, and no more: for the next one the evidence is still there, and the
-//! loss has to be reported. A misdirected write damages what it hits besides, and a rotten page what it holds, which may
-//! be any number of groups. What was
-//! written but not yet synced has no such witness: behind a damaged write all of it may go.
+//! **Silent corruption** may destroy guaranteed records undetected in only one case: when it hits the end of the
+//! log, which no later write confirms. Each write group that reaches the disk confirms all write groups that were
+//! synced before it was submitted. Consider a chain of synced appends, each sent after the previous one was
+//! acknowledged. Recovery may truncate at most as many of them as there were corrupted writes. The evidence for the
+//! next append still exists, so its loss must be reported. A misdirected write also corrupts the data that it
+//! overwrites, and a rotten page corrupts all that it holds, which may be any number of write groups. Nothing confirms
+//! data that was written but not synced, so all such data after a corrupted write may be lost.
 
 use std::collections::BTreeMap;
 
@@ -27,46 +28,46 @@ use super::{Append, Window};
 use crate::files::ROT;
 use crate::history::{End, Level, Place, Storage};
 
-/// An append was at these offsets, at some moment of a window.
+/// An observation that an append was stored at these offsets at some moment of a window.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::oracle) struct Fact {
     pub(in crate::oracle) append: usize,
     pub(in crate::oracle) base: u64,
-    /// The offset after its last record.
+    /// The offset after the append's last record.
     pub(in crate::oracle) end: u64,
     pub(in crate::oracle) window: Window,
-    /// What it was promised to survive.
+    /// The durability level that the append was guaranteed to have.
     pub(in crate::oracle) level: Level,
-    /// Readers could see it.
+    /// Whether the append was visible to readers.
     pub(in crate::oracle) visible: bool,
 }
 
 impl Fact {
-    /// The event that tells it.
+    /// Returns the event that reported the fact.
     pub(in crate::oracle) const fn event(&self) -> usize {
         self.window.until
     }
 
-    /// Append and place.
+    /// Returns the append and its base offset.
     pub(in crate::oracle) const fn pair(&self) -> Pair {
         (self.append, self.base)
     }
 }
 
-/// An append at a place.
+/// The index of an append and its base offset.
 pub(in crate::oracle) type Pair = (usize, u64);
 
-/// Watermarks at some moment of a window.
+/// A partition's watermarks at some moment of a window.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::oracle) struct Range {
     pub(in crate::oracle) window: Window,
     pub(in crate::oracle) low: u64,
     pub(in crate::oracle) high: u64,
-    /// What everything below `high` was promised to survive.
+    /// The durability level that all records below `high` were guaranteed to have.
     pub(in crate::oracle) level: Level,
 }
 
-/// An end of the process, and the event by which the recovery after it is over.
+/// A process exit, and the event at which the following recovery had finished.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recovery {
     pub(super) event: usize,
@@ -74,49 +75,50 @@ pub(super) struct Recovery {
     pub(super) over: usize,
 }
 
-/// An end of the process, and what a recovery after it may have cut.
+/// A process exit, with the limits on what the following recovery may have truncated.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::oracle) struct Cut {
     pub(in crate::oracle) event: usize,
-    /// Everything below stays.
+    /// The offset below which all records must survive.
     pub(in crate::oracle) keeps: u64,
-    /// Whether silent damage came before the recovery was over.
+    /// Whether silent corruption occurred before the recovery finished.
     struck: bool,
     survives: [bool; 3],
 }
 
 impl Cut {
-    /// Whether everything that was promised this level, and was there before, is there after.
+    /// Returns whether every existing record with this durability level must survive the exit.
     const fn spares(&self, level: Level) -> bool {
         !self.struck && self.survives[level as usize]
     }
 
-    /// Whether it may take an append with this promise at this offset.
+    /// Returns whether the recovery may remove an append with this durability level and base offset.
     pub(in crate::oracle) const fn takes(&self, level: Level, base: u64) -> bool {
         (self.struck || !self.survives[level as usize]) && self.keeps <= base
     }
 }
 
-/// A bound that rises with what is seen and falls only at the ends of the process: by event, the bound from then on.
+/// A lower bound that rises with observations and falls only at process exits. Each step holds an event and the bound
+/// from that event on.
 #[derive(Clone, Debug, Default)]
 pub(in crate::oracle) struct Bound {
     steps: Vec<(usize, u64)>,
 }
 
 impl Bound {
-    /// From an event on it is at least this.
+    /// Raises the bound to at least `to`, starting at `event`.
     pub(in crate::oracle) fn raise(&mut self, event: usize, to: u64) {
         if self.steps.last().is_none_or(|(_, now)| *now < to) {
             self.steps.push((event, to));
         }
     }
 
-    /// From an event on it is this.
+    /// Sets the bound to `to`, starting at `event`.
     pub(in crate::oracle) fn set(&mut self, event: usize, to: u64) {
         self.steps.push((event, to));
     }
 
-    /// The lowest it may have been at the moment of a window: it cannot fall but at an end of the process.
+    /// Returns the lowest value that the bound may have had within `window`. It can fall only at a process exit.
     pub(in crate::oracle) fn least(&self, window: Window, cuts: &[Cut]) -> u64 {
         let after = self.steps.partition_point(|step| step.0 < window.since);
         let before = after.checked_sub(1).map_or(0, |at| self.steps[at].1);
@@ -125,40 +127,40 @@ impl Bound {
     }
 }
 
-/// The ends of the process within a window.
+/// Returns the process exits within `window`.
 fn cuts_in(cuts: &[Cut], window: Window) -> &[Cut] {
     let from = cuts.partition_point(|cut| cut.event < window.since);
     let to = cuts.partition_point(|cut| cut.event < window.until);
     &cuts[from..to.max(from)]
 }
 
-/// See the module.
+/// The observations of one partition within one disk lifetime.
 #[derive(Debug)]
 pub(in crate::oracle) struct Partition {
     pub(in crate::oracle) life: usize,
     pub(in crate::oracle) place: Place,
     pub(in crate::oracle) storage: Option<Storage>,
-    /// By the event that tells them.
+    /// The observed appends, in the order of the events that reported them.
     pub(in crate::oracle) facts: Vec<Fact>,
-    /// By the event that tells them.
+    /// The observed watermarks, in the order of the events that reported them.
     pub(in crate::oracle) ranges: Vec<Range>,
-    /// Final reads, by event.
+    /// The events of the final reads.
     pub(in crate::oracle) finals: Vec<usize>,
-    /// Offsets that were reported as damaged, and the events that did.
+    /// The corruption reports: the event and the reported offsets.
     pub(in crate::oracle) reports: Vec<(usize, std::ops::Range<u64>)>,
-    /// Truncations that were asked for: the event, and the first offset that was to stay.
+    /// The requested truncations: the event and the first offset to keep.
     pub(in crate::oracle) truncations: Vec<(usize, u64)>,
-    /// Truncations that were acknowledged: the event, and the low watermark.
+    /// The acknowledged truncations: the event and the resulting low watermark.
     pub(in crate::oracle) truncated: Vec<(usize, u64)>,
-    /// Calls on its files that failed.
+    /// The events at which an operation on the partition's files failed.
     pub(in crate::oracle) failed: Vec<usize>,
-    /// Silent damage, and how many writes it damaged.
+    /// The silent corruptions: the event and the number of corrupted writes.
     strikes: Vec<(usize, usize)>,
-    /// Ends of the process, in order.
+    /// The process exits, in order.
     pub(in crate::oracle) cuts: Vec<Cut>,
-    /// Below it everything is certainly there, or was and has been evicted.
+    /// The offset below which every record is known to exist, or to have existed until it was evicted.
     pub(in crate::oracle) certain: Bound,
-    /// Below it everything was certainly visible to readers.
+    /// The offset below which every record is known to have been visible to readers.
     pub(in crate::oracle) visible: Bound,
 }
 
@@ -187,33 +189,34 @@ impl Partition {
         self.strikes.push((event, if bounded { 1 } else { usize::MAX }));
     }
 
-    /// Readers may be told, but nothing may be lost.
+    /// Records the corruption of one replica. The server may report it to readers, but must not lose any record.
     pub(super) fn strike_replica(&mut self, event: usize) {
         self.strikes.push((event, 0));
     }
 
-    /// Whether silent damage was done to it before an event.
+    /// Returns whether the partition was silently corrupted before `event`.
     pub(in crate::oracle) fn struck_before(&self, event: usize) -> bool {
         self.strikes.first().is_some_and(|(at, _)| *at < event)
     }
 
-    /// The ends of the process within a window.
+    /// Returns the process exits within `window`.
     pub(in crate::oracle) fn cuts_in(&self, window: Window) -> &[Cut] {
         cuts_in(&self.cuts, window)
     }
 
-    /// Whether what `fact` tells may have come to an end before the moment of `later`.
+    /// Returns whether a recovery may have removed the append of `fact` before the moment of `later`.
     pub(in crate::oracle) fn may_be_lost(&self, fact: &Fact, later: Window) -> bool {
         let between = Window { since: fact.window.since, until: later.until };
         self.cuts_in(between).iter().any(|cut| cut.takes(fact.level, fact.base))
     }
 
-    /// Whether both may be true, at their own moments, of one partition: in some order the first gave way to the second.
+    /// Returns whether two conflicting facts can both be true, because a recovery may have removed one append before
+    /// the other replaced it.
     pub(in crate::oracle) fn may_follow_in_some_order(&self, one: &Fact, other: &Fact) -> bool {
         self.may_be_lost(one, other.window) || self.may_be_lost(other, one.window)
     }
 
-    /// Whether the process ended at all between two facts.
+    /// Returns whether the process may have exited between two facts.
     pub(in crate::oracle) fn ended_between(&self, one: &Fact, other: &Fact) -> bool {
         let (one, other) = (one.window, other.window);
         let between =
@@ -221,9 +224,9 @@ impl Partition {
         !self.cuts_in(between).is_empty()
     }
 
-    /// Facts of different appends at the same offset, where one was told next after the other.
+    /// Returns the pairs of successive facts that place different appends at the same offset.
     pub(in crate::oracle) fn conflicts(&self) -> Vec<(Fact, Fact)> {
-        // Who holds which offsets, by the first of them, as told last. They never overlap.
+        // The most recently reported append for each offset range, by base offset. The ranges never overlap.
         let mut holders: BTreeMap<u64, Fact> = BTreeMap::new();
         let mut conflicts = Vec::new();
         for fact in &self.facts {
@@ -241,7 +244,7 @@ impl Partition {
         conflicts
     }
 
-    /// Finds out what each end of the process keeps, once all facts are there.
+    /// Computes which records must survive each process exit. Call this after all facts have been added.
     pub(super) fn settle(&mut self, appends: &[Append<'_>], ends: impl Iterator<Item = Recovery>) {
         self.facts.sort_by_key(|fact| (fact.event(), fact.base));
         self.ranges.sort_by_key(|range| range.window.until);
@@ -253,14 +256,14 @@ impl Partition {
             while let Some(told) = told.next_if(|told| told.window.until < event) {
                 self.take_in(&mut sweep, told);
             }
-            // A recovery meets what was done to the files until it is over, by its own reads as well.
+            // Recovery is affected by all corruption until it finishes, including corruption during its own reads.
             let strikes = self.strikes.iter().filter(|(at, _)| *at < over);
             let strikes = strikes.fold(0_usize, |sum, (_, count)| sum.saturating_add(*count));
             let failed = self.failed.iter().any(|at| before <= *at && *at < event);
             let survives = survives(self.storage, end, failed);
             let keeps = sweep.promised(survives, strikes).max(seen_after);
             self.cuts.push(Cut { event, keeps, struck: strikes > 0, survives });
-            // Who stops in order syncs everything first.
+            // A clean shutdown syncs everything first.
             sweep.cut(keeps, end == End::Stopped && survives[Level::Memory as usize]);
             self.certain.set(event, keeps);
             self.visible.set(event, keeps);
@@ -271,7 +274,7 @@ impl Partition {
         }
     }
 
-    /// All that is told, by event.
+    /// Returns all facts and watermarks as observations, in event order.
     fn told(&self, appends: &[Append<'_>]) -> Vec<Told> {
         let facts = self.facts.iter().map(|fact| Told {
             window: fact.window,
@@ -293,7 +296,7 @@ impl Partition {
     }
 
     fn take_in(&mut self, sweep: &mut Sweep, told: &Told) {
-        // Told after an end of the process that may have taken it: it may be gone already.
+        // The response arrived after a process exit that may have removed the records, so they may already be lost.
         if self.cuts_in(told.window).iter().any(|cut| !cut.spares(told.level)) {
             return;
         }
@@ -304,8 +307,8 @@ impl Partition {
         }
     }
 
-    /// For each end of the process, the offset after the last append that is seen at its place before and after, with
-    /// nobody to send it again in between.
+    /// Returns, for each process exit, the end offset of the last append that was seen at the same offset before and
+    /// after the exit, and that no client can have resent in between.
     fn seen_after(&self, appends: &[Append<'_>], ends: &[Recovery]) -> Vec<u64> {
         let mut spans: BTreeMap<Pair, (usize, usize, u64)> = BTreeMap::new();
         for fact in &self.facts {
@@ -326,35 +329,35 @@ impl Partition {
     }
 }
 
-/// Whether each level survives an end of the process.
+/// Returns, for each durability level, whether its records survive a process exit.
 const fn survives(storage: Option<Storage>, end: End, failed: bool) -> [bool; 3] {
     match (storage, end) {
         (None | Some(Storage::Memory), _) => [false; 3],
-        // What cannot be written or synced cannot be brought to safety either.
+        // After a failed write or sync, even a clean shutdown may be unable to persist `memory` records.
         (Some(Storage::Durable), End::Stopped) => [!failed, true, true],
         (Some(Storage::Durable), End::Process) => [false, true, true],
         (Some(Storage::Durable), End::Power) => [false, false, true],
     }
 }
 
-/// Something that was there at some moment of a window.
+/// An observation that records existed at some moment of a window.
 #[derive(Clone, Copy, Debug)]
 struct Told {
     window: Window,
-    /// Everything below.
+    /// The offset below which all records existed.
     end: u64,
     level: Level,
     visible: bool,
-    /// Before this event it was not there, if it is known.
+    /// The event at which the records were first sent, if it is known.
     sent: Option<usize>,
 }
 
-/// What stands at a moment, while a partition is gone through in order of time.
+/// The guarantees in effect at one point of a chronological pass over a partition's observations.
 #[derive(Debug, Default)]
 struct Sweep {
-    /// For each level, the offset below which everything is promised to survive what it says.
+    /// For each durability level, the offset below which all records are guaranteed to have that level.
     promises: [u64; 3],
-    /// Synced appends by the offset after their last record: when each was first sent, and first known to be synced.
+    /// The synced appends by end offset, with the events at which each was first sent and first known to be synced.
     synced: BTreeMap<u64, (usize, usize)>,
 }
 
@@ -367,7 +370,8 @@ impl Sweep {
         }
     }
 
-    /// The offset below which nothing may be cut at an end that `survives` says, after so many damaged writes.
+    /// Returns the offset below which recovery must not truncate, given the surviving durability levels and the number
+    /// of corrupted writes.
     fn promised(&self, survives: [bool; 3], strikes: usize) -> u64 {
         if strikes > 0 {
             return if survives[Level::Synced as usize] { self.vouched_for(strikes) } else { 0 };
@@ -376,8 +380,8 @@ impl Sweep {
         promises.map(|(promise, _)| *promise).max().unwrap_or(0)
     }
 
-    /// The lowest cut by which no more than `strikes` synced appends go that followed each other: from the end back, the
-    /// longest chain of appends that were each known to be synced before the next was sent.
+    /// Returns the lowest truncation point that removes at most `strikes` successive synced appends. Walks backward
+    /// along the longest chain in which each append was known to be synced before the next was sent.
     fn vouched_for(&self, strikes: usize) -> u64 {
         let (mut chain, mut last, mut last_but_one) = (0_usize, usize::MAX, usize::MAX);
         for (end, (sent, known)) in self.synced.iter().rev() {
@@ -388,19 +392,19 @@ impl Sweep {
                 }
                 (last, last_but_one) = (*sent, last);
             } else if *known < last_but_one && *sent > last {
-                last = *sent; // As good as the one before, and leaves more room.
+                last = *sent; // This append is an equally valid link, and leaves more room for earlier ones.
             }
         }
         0
     }
 
-    /// The process ended: what lies behind `keeps` may be gone.
+    /// Applies a process exit, after which the records at and after `keeps` may be lost.
     fn cut(&mut self, keeps: u64, synced: bool) {
         self.promises = self.promises.map(|promise| promise.min(keeps));
         if synced {
             self.promises[Level::Synced as usize] = keeps;
         }
-        // What ends behind `keeps` may be gone.
+        // Appends that end after `keeps` may be lost.
         self.synced.split_off(&keeps.saturating_add(1));
     }
 }

@@ -1,4 +1,4 @@
-//! What histories prove: rules of recording, records and their appends, settings over time.
+//! Tests of the history analysis: the recording rules, the mapping of records to appends, and settings over time.
 
 use crate::history::{
     CatalogAnswer, CatalogAsk, Content, End, History, Kind, Level, LogChanges, Outcome, Place,
@@ -72,7 +72,7 @@ fn a_history_that_breaks_its_rules_is_told() {
     assert_eq!(apart, Vec::<String>::new());
 }
 
-/// A history in which an append has records of anywhere.
+/// Returns a history with one append whose record identities are not consecutive.
 fn scattered(found: &[RecordId]) -> History {
     let mut story = Story::new();
     let records = vec![id(5, 1), id(5, 2), id(4, 3), id(5, 9), id(4, 4), id(4, 0)];
@@ -194,13 +194,13 @@ fn a_log_that_was_created_without_an_answer_is_known_by_its_name() {
     story.ask(create(Level::Written), CatalogAnswer::Unknown);
     story.seen_logs(None, &[("log", 7), ("other", 8)]);
     assert_eq!(levels(&story, 8), (Level::Written, Level::Written));
-    // Of two that do not agree nobody knows which it was.
+    // If two unacknowledged creations have different settings, either may have taken effect.
     let mut story = Story::of(Level::Synced);
     story.ask(create(Level::Written), CatalogAnswer::Unknown);
     story.ask(create(Level::Memory), CatalogAnswer::Unknown);
     story.seen_logs(None, &[("log", 7), ("other", 8)]);
     assert_eq!(levels(&story, 8), (Level::Memory, Level::Synced));
-    // One that has its answer was another.
+    // An acknowledged creation belongs to a different log, so its settings are ignored.
     let mut story = Story::of(Level::Synced);
     story.ask(create(Level::Memory), CatalogAnswer::Done { log: 8 });
     let delete = CatalogAsk::Delete { name: "other".to_owned() };

@@ -1,4 +1,4 @@
-//! A consumer that reads a partition from its beginning with `read_committed`.
+//! A consumer that reads a partition from its start with `read_committed` isolation.
 
 use std::rc::Rc;
 
@@ -46,7 +46,8 @@ pub(in crate::protocols) async fn read_all(clients: &Rc<Clients>, rng: Rng) {
     }
 }
 
-/// Reads up to a new record, so a transaction that stays open for ever cannot pass for the end of the partition.
+/// Appends a sentinel record and reads up to it, so that a transaction that never closes is not mistaken for the end of
+/// the partition.
 async fn read_to_end(
     client: &mut KafkaClient,
     partition: &TopicPartition,
@@ -81,7 +82,7 @@ impl Cursor {
         let data = response.responses.remove(0).partitions.remove(0);
         let mut batches = data.records.unwrap_or_default();
         while !batches.is_empty() {
-            // A batch may have no records. Its header still gives consumers the next offset.
+            // A batch may have no records, but its header still gives consumers the next offset.
             let field = |at: usize, len: usize| {
                 batches[at..at + len].iter().fold(0, |n, b| n << 8 | i64::from(*b))
             };

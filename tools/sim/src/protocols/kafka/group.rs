@@ -1,6 +1,6 @@
 //! Members of a consumer group that commit offsets, and clients that read those offsets.
 //!
-//! Members sometimes stall beyond their timeouts, and sometimes commit for a partition that they have lost.
+//! Members sometimes stall beyond their timeouts, and sometimes commit offsets for a partition that they no longer own.
 
 use std::rc::Rc;
 
@@ -20,7 +20,7 @@ use crate::protocols::Clients;
 use crate::protocols::history::{Assignment, Outcome, Span, now};
 use crate::scenario::below;
 
-/// A partition that a member was assigned, and the credentials with which it commits for it.
+/// A partition that was assigned to a member, with the member id and generation to use in offset commits.
 struct Ownership {
     partition: TopicPartition,
     member: String,
@@ -95,7 +95,7 @@ fn record_assignment(clients: &Clients, member: &Member, received: Span) -> Vec<
     member.partitions.iter().map(record).collect()
 }
 
-/// Commits a new value once. It is not retried, so that each value is written at most once.
+/// Commits a new value as the offset. The commit is not retried, so each value is written at most once.
 async fn commit(client: &mut KafkaClient, ownership: &Ownership) {
     let (of, value, began) = (&ownership.partition, client.clients.new_value(), now());
     let partition = OffsetCommitRequestPartition::default()
@@ -132,7 +132,7 @@ async fn commit(client: &mut KafkaClient, ownership: &Ownership) {
     }
 }
 
-/// Returns `None` if the read must be retried.
+/// Reads and records the committed offset of a partition. Returns `None` if the read must be retried.
 async fn read_offset(client: &mut KafkaClient, of: &TopicPartition) -> Option<()> {
     let began = now();
     match client.fetch_offset(GROUP, of).await? {

@@ -1,4 +1,5 @@
-//! Membership in the consumer group, by the classic protocol or by that of KIP-848. The group reads the first topic.
+//! Consumer group membership, using the classic protocol or the KIP-848 protocol. The consumer group reads the first
+//! topic.
 
 use std::time::Duration;
 
@@ -20,19 +21,19 @@ use crate::protocols::{Clients, SESSION_TIMEOUT};
 
 pub(super) const GROUP: &str = "readers";
 const COORDINATOR: Route = Route::GroupCoordinator(GROUP);
-/// A member that has not rejoined, or has not given up a partition, after this time is removed. No member is removed sooner.
+/// The time after which a member that has not rejoined or released a partition is removed. No member is removed sooner.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A member's view of its membership.
 pub(super) struct Member {
     pub(super) id: String,
-    /// The generation, or the member epoch. Zero while it must join.
+    /// The generation or the member epoch. It is zero until the member has joined.
     pub(super) generation: i32,
     pub(super) partitions: Vec<TopicPartition>,
     topic: String,
-    /// The assignment as KIP-848 acknowledges it.
+    /// The assignment in the form that a KIP-848 heartbeat acknowledges.
     assigned: Vec<TopicPartitions>,
-    /// The beginning of the last request that showed the member to be in a stable group.
+    /// The start time of the last request that confirmed the member to be in a stable consumer group.
     confirmed: Option<Duration>,
 }
 
@@ -52,7 +53,8 @@ impl Member {
         }
     }
 
-    /// Joins or sends a heartbeat. Returns whether the member has received an assignment or a new generation.
+    /// Joins the consumer group or sends a heartbeat. Returns whether the member received an assignment or a new
+    /// generation.
     pub(super) async fn poll(&mut self, client: &mut KafkaClient) -> Result<bool, ResponseError> {
         let began = now();
         let result = if client.clients.plan.has_server_assignment {
@@ -82,9 +84,9 @@ impl Member {
     }
 
     fn evicted(&mut self, clients: &Clients) {
-        // The margin covers heartbeats that a deposed coordinator has served.
+        // The margin allows for heartbeats that a deposed coordinator has served.
         if self.confirmed.take().is_some_and(|at| now() < at + REBALANCE_TIMEOUT / 2) {
-            let what = format!("the coordinator has forgotten the live member {}", self.id);
+            let what = format!("the coordinator removed the live member {}", self.id);
             clients.history.borrow_mut().wrong_response("membership", what);
         }
         *self = Self::new(clients);
@@ -111,7 +113,7 @@ impl Member {
             .with_rebalance_timeout_ms(millis(REBALANCE_TIMEOUT))
             .with_protocol_type(text("consumer"))
             .with_protocols(vec![protocol]);
-        // `MEMBER_ID_REQUIRED` comes with the id to use.
+        // A `MEMBER_ID_REQUIRED` response contains the member id to use.
         let required = ResponseError::MemberIdRequired;
         let code = |it: &JoinGroupResponse| {
             if it.error_code == required.code() { 0 } else { it.error_code }
@@ -140,7 +142,8 @@ impl Member {
         }))
     }
 
-    /// Distributes the partitions round-robin, starting elsewhere in each generation. Only the leader gets the members.
+    /// Assigns the partitions round-robin, with a different rotation in each generation. Only the group leader receives
+    /// the member list.
     fn assign(
         &self,
         client: &KafkaClient,

@@ -1,8 +1,9 @@
 //! An idempotent producer with several requests in flight.
 //!
-//! Like Java's client and librdkafka, it resends a batch after a retriable error. After `OUT_OF_ORDER_SEQUENCE_NUMBER` or
-//! `UNKNOWN_PRODUCER_ID` it takes a new producer id and resends every unacknowledged batch, as librdkafka does. A server that uses
-//! these codes after an uncertain failure therefore gets duplicates.
+//! Like the Java client and librdkafka, it resends a batch after a retriable error. After
+//! `OUT_OF_ORDER_SEQUENCE_NUMBER` or `UNKNOWN_PRODUCER_ID` it obtains a new producer id and resends every
+//! unacknowledged batch, as librdkafka does. A server that returns these codes after a failure with an unknown outcome
+//! therefore causes duplicates.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -29,7 +30,7 @@ use crate::scenario::below;
 
 /// Kafka's limit of requests in flight for an idempotent producer.
 const IN_FLIGHT_MAX: usize = 5;
-/// Long enough to outlast most faults, and short enough that some transactions time out.
+/// The transaction timeout. It outlasts most faults, but is short enough that some transactions time out.
 const TRANSACTION_TIMEOUT_MS: i32 = 4_000;
 
 /// The identity under which a producer numbers its records.
@@ -40,7 +41,7 @@ pub(super) struct ProducerEpoch {
     pub(super) transactional_id: Option<&'static str>,
 }
 
-/// Values for one partition, and the sequence number of the first.
+/// The values of one batch for a partition, and the sequence number of the first value.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) sequence: i32,
@@ -111,7 +112,8 @@ impl Producer {
         }
     }
 
-    /// Sends other records with the numbers of the next batch, under another account. That must not displace the batch.
+    /// Sends different records with the next batch's producer id and sequence numbers, from another account. They must
+    /// not displace the real batch.
     async fn impersonate(&mut self) {
         let (clients, next) = (Rc::clone(&self.client.clients), &self.unacknowledged[0]);
         let rng = Rng::with_seed(self.client.rng.next_u64());
@@ -122,7 +124,7 @@ impl Producer {
         impostor.attempt(&Route::Leader(self.partition.clone()), &request, error_code).await;
     }
 
-    /// Sends all unacknowledged batches at once. Returns `None` if some must be sent again.
+    /// Sends all unacknowledged batches in a pipeline. Returns `None` if some must be resent.
     async fn send_all(&mut self) -> Option<Result<(), ResponseError>> {
         let route = Route::Leader(self.partition.clone());
         let mut connection = self.client.take_connection(&route).await?;
@@ -177,7 +179,8 @@ impl Producer {
 }
 
 impl KafkaClient {
-    /// Obtains a producer id, and fences earlier users of the transactional id. Returns `None` after a fatal error.
+    /// Obtains a producer id and fences earlier producers with the same transactional id. Returns `None` after a fatal
+    /// error.
     pub(super) async fn init_producer(
         &mut self,
         transactional_id: Option<&'static str>,
@@ -197,7 +200,8 @@ impl KafkaClient {
 }
 
 impl Batch {
-    /// Returns a batch of one to three new values. Equal sizes are common, because they make two batches look like duplicates.
+    /// Returns a batch of one to three new values. Sizes often repeat on purpose, so that different batches look like
+    /// duplicates.
     pub(super) fn draw(client: &mut KafkaClient, sequence: i32) -> Self {
         Self {
             sequence,

@@ -38,7 +38,7 @@ struct Instance<'a> {
 /// Runs transactions until the run finishes, with a new epoch after each error.
 pub(in crate::protocols) async fn run(clients: Rc<Clients>, rng: Rng) {
     let mut client = KafkaClient::new(&clients, rng);
-    // The pause lets another instance work before this one fences it.
+    // The delay lets another instance make progress before this one fences it.
     while clients.pace(&mut client.rng, 1_500).await {
         let Some(epoch) = client.init_producer(Some(NAME)).await else { return };
         let mut instance = Instance { client: &mut client, epoch, next_sequences: BTreeMap::new() };
@@ -124,7 +124,7 @@ impl Instance<'_> {
         self.client.retry(&COORDINATOR, &request, code).await.map(drop)
     }
 
-    /// Produces one batch. Returns `false` if it was abandoned, after which the transaction must be aborted.
+    /// Produces one batch. Returns `false` if the request was abandoned, in which case the transaction must be aborted.
     async fn produce(
         &mut self,
         partition: &TopicPartition,

@@ -1,4 +1,5 @@
-//! A group member cannot commit for a partition once another member has been assigned it.
+//! Checks that a consumer group member cannot commit an offset for a partition that has been reassigned to another
+//! member.
 
 use crate::protocols::history::{Assignment, ProtocolHistory};
 

@@ -1,13 +1,14 @@
-//! A user can log in until the removal, and a node that has enforced the removal never accepts the user again.
+//! Checks that a user can log in until the account is removed, and that a node that has enforced the removal never
+//! accepts the user again.
 //!
-//! A node that is cut off may not know of a removal yet, so nodes are not compared with each other.
+//! A partitioned node may not have learned of a removal yet, so nodes are not compared with each other.
 
 use crate::protocols::history::{LoginAttempt, ProtocolHistory};
 
 pub(super) fn check(history: &ProtocolHistory) -> Vec<String> {
     let violation = |rejected: &LoginAttempt| {
         if history.removals.get(rejected.user).is_none_or(|began| rejected.span.ended < *began) {
-            return Some(format!("{rejected:?} precedes the removal of the user"));
+            return Some(format!("the rejected login {rejected:?} precedes the removal of the user"));
         }
         let accepted = history.logins.iter().find(|it| {
             it.is_accepted

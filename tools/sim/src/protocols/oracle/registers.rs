@@ -1,15 +1,15 @@
-//! Committed offsets and Redis strings are linearizable.
+//! Checks that committed offsets and Redis strings are linearizable.
 //!
-//! With unique values this can be decided without a search (Gibbons and Korach, "Testing Shared Memories", 1997). Take a write together
-//! with the reads that return its value. In any valid order they are adjacent, so two such clusters must not each contain an
-//! operation that precedes one of the other.
+//! Because values are unique, this can be decided without a search (Gibbons and Korach, "Testing Shared Memories",
+//! 1997). A write and the reads that return its value form a cluster, whose operations are adjacent in any valid order.
+//! It is therefore a violation if each of two clusters has an operation that precedes an operation of the other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::protocols::history::{Outcome, ProtocolHistory, Register};
 
-/// A write and the reads of its value.
+/// The time bounds of a write and of the reads that return its value.
 #[derive(Clone, Copy, Debug)]
 struct Cluster {
     write_began: Duration,

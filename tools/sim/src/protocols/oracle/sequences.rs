@@ -1,4 +1,5 @@
-//! A Kafka partition or a Redis list stores each acknowledged append exactly once, in order, and never changes its past.
+//! Checks that a Kafka partition or a Redis list stores each acknowledged append exactly once and in order, and never
+//! changes stored values.
 
 use std::collections::BTreeMap;
 
@@ -27,10 +28,10 @@ fn content(sequence: &Sequence, scan: &Scan) -> Result<(), String> {
         let value = append.value;
         match (append.outcome, positions.get(&value).copied()) {
             (Outcome::Acknowledged(_), None) => {
-                return Err(format!("the acknowledged {value} is lost"));
+                return Err(format!("the acknowledged value {value} is lost"));
             }
             (Outcome::Acknowledged(Some(told)), Some(found)) if told != found => {
-                return Err(format!("{value} was acknowledged at {told}, and is at {found}"));
+                return Err(format!("{value} was acknowledged at position {told}, but is at {found}"));
             }
             (Outcome::Acknowledged(_), Some(found)) => {
                 writers.entry(append.writer).or_default().insert(value, found);
@@ -45,13 +46,13 @@ fn content(sequence: &Sequence, scan: &Scan) -> Result<(), String> {
     }
 }
 
-/// Every scan must be a prefix of the longest one.
+/// Checks that every scan is a prefix of the longest scan.
 fn divergence(sequence: &Sequence) -> Option<String> {
     let longest = sequence.scans.iter().max_by_key(|scan| scan.records.len())?;
     let mut pairs =
         sequence.scans.iter().flat_map(|scan| scan.records.iter().zip(&longest.records));
     let (one, other) = pairs.find(|(one, other)| one != other)?;
-    Some(format!("one reader continues with {one:?} and another with {other:?}"))
+    Some(format!("scans diverge: one reader continues with {one:?} and another with {other:?}"))
 }
 
 fn stale_length(sequence: &Sequence) -> Option<String> {

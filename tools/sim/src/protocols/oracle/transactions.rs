@@ -20,14 +20,14 @@ pub(super) fn check(history: &ProtocolHistory) -> Vec<String> {
             Outcome::Unknown => is_whole || is_absent,
         };
         if !is_valid {
-            violations.push(format!("{visible} records are visible of {transaction:?}"));
+            violations.push(format!("{visible} records of {transaction:?} are visible"));
         }
         inputs.extend((!is_absent).then_some(transaction.input));
     }
     inputs.sort_unstable();
     if !inputs.iter().copied().eq(0..final_input) {
         violations.push(format!(
-            "the committed offset is {final_input}, and the inputs {inputs:?} were processed"
+            "the committed offset is {final_input}, but the processed inputs are {inputs:?}"
         ));
     }
     violations
