@@ -105,7 +105,11 @@ impl Hold {
     /// Never panics, because a budget's count includes the bytes of all its reservations.
     pub fn resize(&mut self, bytes: u64) {
         let held = self.budget.inner.held.get();
-        assert!(held >= self.bytes, "the budget counts {held} reserved bytes, but this reservation alone has {}", self.bytes);
+        assert!(
+            held >= self.bytes,
+            "the budget counts {held} reserved bytes, but this reservation alone has {}",
+            self.bytes
+        );
         self.budget.inner.held.set(held - self.bytes + bytes);
         self.bytes = bytes;
     }
@@ -189,7 +193,11 @@ mod tests {
     fn a_share_of_the_machine_is_split_over_its_cores_and_has_bounds() {
         assert_eq!(unwritten_share(16 << 30, 2), 1 << 30);
         assert_eq!(unwritten_share(1 << 40, 4), 2 << 30, "a stop has to write it");
-        assert_eq!(unwritten_share(64 << 20, 16), 4 << 20, "a core gets at least the minimum of one partition");
+        assert_eq!(
+            unwritten_share(64 << 20, 16),
+            4 << 20,
+            "a core gets at least the minimum of one partition"
+        );
     }
 
     /// Lets the users take turns reserving one more byte until all are rejected. Returns the bytes that each holds.

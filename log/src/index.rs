@@ -80,8 +80,16 @@ impl Index {
     /// Panics if the batch starts before the end of the previous batch, which indicates a bug in the caller.
     pub fn observe(&mut self, header: &BatchHeader, position: FilePosition) {
         let offset = header.covered_from();
-        assert!(offset >= self.end_offset, "the batch at offset {offset} starts before the indexed end offset {}", self.end_offset);
-        assert!(position >= self.end_position, "the batch at position {position} starts before the indexed end position {}", self.end_position);
+        assert!(
+            offset >= self.end_offset,
+            "the batch at offset {offset} starts before the indexed end offset {}",
+            self.end_offset
+        );
+        assert!(
+            position >= self.end_position,
+            "the batch at position {position} starts before the indexed end position {}",
+            self.end_position
+        );
         let due = self
             .entries
             .last()

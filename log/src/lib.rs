@@ -36,6 +36,6 @@ pub use pyralog_formats::{batch, durability, ids, layout, mark, proof, segment};
 
 use std::pin::Pin;
 
-/// A future without its type. The body of an `async fn` is compiled in every package that awaits it; what returns this is
-/// compiled here, once. Not for what runs for each append or read.
+/// A type-erased future. The body of an `async fn` is compiled in every package that awaits it, whereas a function that
+/// returns this type is compiled only once, here. Do not use it for code that runs on every append or read.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;

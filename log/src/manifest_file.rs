@@ -57,7 +57,9 @@ pub(crate) async fn change(
         match file::write_over(path, position, state).await {
             Ok(()) => return Ok(()),
             // The contents of the file are now unknown, so replace the whole file.
-            Err(error) => tracing::warn!(%error, "could not update the manifest in place; replacing the file"),
+            Err(error) => {
+                tracing::warn!(%error, "could not update the manifest in place; replacing the file")
+            }
         }
     }
     file::write_small_atomic(path, next.encode()).await

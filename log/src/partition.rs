@@ -270,7 +270,12 @@ impl Machine {
     /// Creates a partition that resumes at the end offset that recovery found.
     pub(crate) fn new(settings: Settings, recovered: Recovered) -> Self {
         let Recovered { head, generation, key, end, carry, closed, damages, .. } = recovered;
-        assert_eq!(carry.len(), head.position.in_block(), "the carry must be the partial block before position {}", head.position);
+        assert_eq!(
+            carry.len(),
+            head.position.in_block(),
+            "the carry must be the partial block before position {}",
+            head.position
+        );
         Self {
             settings,
             phase: Phase::Open,
@@ -452,8 +457,16 @@ impl Machine {
         let first = self.closed.partition_point(|found| found.base < closed.base);
         let end = self.closed.partition_point(|found| found.base < closed.end);
         let gone: Vec<Closed> = self.closed.splice(first..end, [closed]).collect();
-        assert_eq!(gone.first().map(|gone| gone.base), Some(closed.base), "the replaced segments must start where the new segment starts");
-        assert_eq!(gone.last().map(|gone| gone.end), Some(closed.end), "the replaced segments must end where the new segment ends");
+        assert_eq!(
+            gone.first().map(|gone| gone.base),
+            Some(closed.base),
+            "the replaced segments must start where the new segment starts"
+        );
+        assert_eq!(
+            gone.last().map(|gone| gone.end),
+            Some(closed.end),
+            "the replaced segments must end where the new segment ends"
+        );
         self.tail.shrink(0, closed.end);
         self.transactions.forget(&(closed.base..closed.end));
     }

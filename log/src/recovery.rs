@@ -281,7 +281,7 @@ pub struct RecoveryReport {
     pub damaged_new: u64,
     /// The offset of the first record.
     pub low: Offset,
-    /// The next offset to be dealt.
+    /// The next offset to be assigned.
     pub end: Offset,
     /// The new incarnation.
     pub incarnation: Incarnation,

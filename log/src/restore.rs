@@ -48,8 +48,11 @@ impl fmt::Display for RestoreError {
             Self::Batch(error) => error.fmt(formatter),
             Self::Tree(error) => write!(formatter, "cannot restore the Merkle tree: {error}"),
             Self::Order { expected, found } => {
-                write!(formatter, "a batch starts at offset {found}, but the previous batch ends at offset \
-                     {expected}")
+                write!(
+                    formatter,
+                    "a batch starts at offset {found}, but the previous batch ends at offset \
+                     {expected}"
+                )
             }
         }
     }
@@ -88,9 +91,9 @@ impl From<BatchError> for RestoreError {
 /// The description of a partition to restore.
 #[derive(Clone, Debug)]
 pub struct RestoredPartition {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The directory to create. It must be missing or empty.
     pub dir: PathBuf,

@@ -30,7 +30,7 @@ pub struct Life {
 /// A closed segment, stored locally or in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// Offset after its last record.
+    /// The offset after the last record.
     pub end: Offset,
     /// The segment's length, in bytes.
     pub bytes: u64,

@@ -267,7 +267,8 @@ pub(crate) async fn name(
 
 /// Renames a prepared file to the segment name for the base offset in its header.
 async fn take_name(dir: &Path, prepared: SegmentFile) -> Result<SegmentFile, IoError> {
-    let base = prepared.header.base_offset.expect("a file that becomes a segment has a base offset");
+    let base =
+        prepared.header.base_offset.expect("a file that becomes a segment has a base offset");
     let path = dir.join(segment_name(base));
     file::rename(dir.join(NEXT_NAME), &path).await?;
     prepared.file.renamed(path);

@@ -29,9 +29,9 @@ use crate::segment_file::header_block;
 /// The parameters of a new segment.
 #[derive(Clone, Copy, Debug)]
 pub struct NewSegment {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition.
+    /// The partition id.
     pub partition: PartitionId,
     /// The epoch for the segment header. The batches keep their own epochs.
     pub epoch: Epoch,

@@ -42,17 +42,17 @@ pub enum SessionError {
     Unknown,
     /// A producer with a higher epoch has taken over the session.
     Fenced {
-        /// The epoch of the session now.
+        /// The current epoch of the session.
         epoch: u32,
     },
     /// Earlier batches of the session are missing.
     Gap {
-        /// The sequence number that comes next.
+        /// The next expected sequence number.
         expected: u64,
     },
     /// The batch is older than the deduplication window. It may be in the partition, but its offset is no longer known.
     TooOld {
-        /// The sequence number that comes next.
+        /// The next expected sequence number.
         expected: u64,
     },
 }
@@ -60,12 +60,19 @@ pub enum SessionError {
 impl fmt::Display for SessionError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unknown => formatter.write_str("unknown session: start a new session at sequence 0"),
+            Self::Unknown => {
+                formatter.write_str("unknown session: start a new session at sequence 0")
+            }
             Self::Fenced { epoch } => write!(formatter, "fenced: the session is at epoch {epoch}"),
-            Self::Gap { expected } => write!(formatter, "sequence gap: {expected} comes next"),
+            Self::Gap { expected } => {
+                write!(formatter, "sequence gap: the next expected sequence number is {expected}")
+            }
             Self::TooOld { expected } => {
-                write!(formatter, "duplicate older than the deduplication window: the next sequence is \
-                     {expected}")
+                write!(
+                    formatter,
+                    "duplicate older than the deduplication window: the next sequence is \
+                     {expected}"
+                )
             }
         }
     }

@@ -201,7 +201,11 @@ impl Tail {
         bytes_max: usize,
         slices: &mut Vec<Slice>,
     ) -> Option<(Offset, Offset)> {
-        assert!(from < limit && limit <= self.end, "read of {from}..{limit} from a tail that ends at {}", self.end);
+        assert!(
+            from < limit && limit <= self.end,
+            "read of {from}..{limit} from a tail that ends at {}",
+            self.end
+        );
         let first = self.group_of(from)?;
         let (mut start, mut next, mut room) = (None, from, bytes_max);
         for group in self.groups.iter().skip(first) {
@@ -287,7 +291,11 @@ impl Tail {
             self.end = group.base;
         }
         self.drop_chunks();
-        assert!(self.end <= end, "the tail ends at {}, but the rollback offset {end} is inside a group", self.end);
+        assert!(
+            self.end <= end,
+            "the tail ends at {}, but the rollback offset {end} is inside a group",
+            self.end
+        );
     }
 
     fn drop_chunks(&mut self) {

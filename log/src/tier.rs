@@ -42,7 +42,7 @@ pub struct TierStats {
     pub downloads: u64,
     /// The bytes downloaded.
     pub downloaded_bytes: u64,
-    /// Objects deleted.
+    /// The number of deleted objects.
     pub deleted: u64,
     /// The number of deleted objects that no manifest listed.
     pub orphans: u64,

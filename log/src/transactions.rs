@@ -299,7 +299,11 @@ fn decode_pieces(fields: &mut Fields<'_>) -> Result<Vec<Range<Offset>>, FormatEr
     let pieces: Vec<Range<Offset>> = (0..count).map(piece).collect::<Result<_, FormatError>>()?;
     let is_sound = pieces.windows(2).all(|pair| pair[0].end < pair[1].start);
     let is_sound = is_sound && pieces.iter().all(|piece| piece.start < piece.end);
-    if is_sound { Ok(pieces) } else { Err(FormatError::Field { field: "transaction offset range" }) }
+    if is_sound {
+        Ok(pieces)
+    } else {
+        Err(FormatError::Field { field: "transaction offset range" })
+    }
 }
 
 /// Inserts a range into the sorted `pieces`, merging it with the ranges that it overlaps or touches.

@@ -23,28 +23,28 @@ thread_local! {
     static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The system's allocator, counting per thread.
+/// The system allocator, with a per-thread count of allocations.
 struct Counting;
 
 #[global_allocator]
 static COUNTING: Counting = Counting;
 
-// SAFETY: every call goes to `System` unchanged; counting does not allocate.
+// SAFETY: every call is forwarded to `System` unchanged, and counting does not allocate.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: the caller's promise is the one that `System` asks for.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract, which is all that `System` requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: the caller's promise is the one that `System` asks for.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract, which is all that `System` requires.
         unsafe { System.realloc(pointer, layout, size) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise is the one that `System` asks for.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract, which is all that `System` requires.
         unsafe { System.dealloc(pointer, layout) }
     }
 }

@@ -376,7 +376,9 @@ pub(crate) fn cpu_list(flag: &str, text: &str, allowed: &[u32]) -> Result<Vec<u3
         let range = read(first)?..=read(last)?;
         let absent = range.clone().find(|cpu| !allowed.contains(cpu));
         if let Some(cpu) = absent.or_else(|| range.is_empty().then_some(*range.start())) {
-            return Err(wrong(format!("CPU {cpu} is not available to this process, which may use {allowed:?}")));
+            return Err(wrong(format!(
+                "CPU {cpu} is not available to this process, which may use {allowed:?}"
+            )));
         }
         cpus.extend(range);
     }

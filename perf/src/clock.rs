@@ -73,10 +73,14 @@ pub(crate) struct Timer(AsyncFd<OwnedFd>);
 
 impl Timer {
     /// Creates a timer. Must be called inside a Tokio runtime.
-    #[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd meets its requirements")]
+    #[expect(
+        deprecated,
+        reason = "the replacement is unsafe, and an OwnedFd meets its requirements"
+    )]
     pub(crate) fn new() -> anyhow::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
-        let timer = timerfd_create(TimerfdClockId::Monotonic, flags).context("cannot create a timer")?;
+        let timer =
+            timerfd_create(TimerfdClockId::Monotonic, flags).context("cannot create a timer")?;
         Ok(Self(AsyncFd::with_interest(timer, Interest::READABLE)?))
     }
 

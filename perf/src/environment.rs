@@ -49,8 +49,11 @@ pub fn file_system(directory: &Path) -> Option<String> {
 /// Returns the system limits and settings that affect the results.
 fn notes(info: &str, mount: Option<&Mount>) -> Vec<(String, String)> {
     let hypervisor = flags(info).any(|flag| flag == "hypervisor");
-    let virtualised =
-        if hypervisor { "yes (the CPU has the hypervisor flag)" } else { "not detected (no hypervisor flag)" };
+    let virtualised = if hypervisor {
+        "yes (the CPU has the hypervisor flag)"
+    } else {
+        "not detected (no hypervisor flag)"
+    };
     let usable = probe::cpus();
     let list = |cpus: &[usize]| cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(" ");
     let load = first_words("/proc/loadavg", 3);

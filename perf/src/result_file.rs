@@ -39,33 +39,33 @@ pub const STEPS_MAX: usize = 1000;
 pub enum ReadError {
     /// The file could not be read.
     Unreadable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,
     },
     /// The file exceeds the maximum size of a result.
     TooLarge {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
     },
     /// The file has a different format version.
     Format {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
         /// The file's format version, or empty if it has none.
         found: String,
     },
     /// The file cannot be parsed as a result.
     Malformed {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
         /// The parser's error, with its position.
         source: serde_json::Error,
     },
     /// The file was parsed, but its content is inconsistent.
     Inconsistent {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
         /// A description of the problem.
         problem: String,
@@ -226,7 +226,10 @@ fn latency_problem(latency: &Latency) -> Option<String> {
         return Some(format!("its buckets do not add up to {}", latency.count));
     }
     if latency.min > latency.max || !finite(latency.mean) {
-        return Some(format!("invalid summary values: min {}, max {}, mean {}", latency.min, latency.max, latency.mean));
+        return Some(format!(
+            "invalid summary values: min {}, max {}, mean {}",
+            latency.min, latency.max, latency.mean
+        ));
     }
     None
 }

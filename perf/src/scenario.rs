@@ -182,7 +182,8 @@ impl Scenario {
     /// Never panics, because every value of a scenario can be represented in TOML.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        toml::to_string(self).expect("numbers, strings and a list of strings can be serialized as TOML")
+        toml::to_string(self)
+            .expect("numbers, strings and a list of strings can be serialized as TOML")
     }
 
     /// Returns the number of client instances that carry load.

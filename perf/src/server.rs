@@ -191,8 +191,8 @@ fn ready(child: &mut Child, log: &Path) -> Result<String, Failure> {
         let status = child.wait()?;
         return Err(not_started(status, &std::fs::read_to_string(log).unwrap_or_default()));
     }
-    let ready: Ready =
-        serde_json::from_str(&line).with_context(|| format!("unexpected output from the server: {line:?}"))?;
+    let ready: Ready = serde_json::from_str(&line)
+        .with_context(|| format!("unexpected output from the server: {line:?}"))?;
     // No more output is expected, but drain the pipe so that it can never fill up.
     std::thread::spawn(move || output.read_to_end(&mut Vec::new()));
     Ok(ready.listen)

@@ -69,8 +69,8 @@ pub(crate) fn run(place: &PlaceArgs, form: Form) -> Result<(), Failure> {
 impl Short {
     /// Builds the short scenario. `first` is the suite's first run, which determines the open-loop rate.
     fn scenario(&self, first: Option<&Run>) -> Result<Scenario, Failure> {
-        let full =
-            built_in(self.name).ok_or_else(|| anyhow::anyhow!("no built-in scenario is named {}", self.name))??;
+        let full = built_in(self.name)
+            .ok_or_else(|| anyhow::anyhow!("no built-in scenario is named {}", self.name))??;
         let mut scenario = Scenario {
             warm_up: Duration::from_secs(self.warm_up),
             measure: Duration::from_secs(self.measure),

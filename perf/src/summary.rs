@@ -64,7 +64,8 @@ pub(crate) fn write(file: &ResultFile, place: &PlaceArgs, form: Form) -> Result<
 
 /// Writes the compact form of a result to `path`.
 fn keep(file: &ResultFile, path: &Path) -> anyhow::Result<()> {
-    let json = serde_json::to_string(&store::compact(file)).context("cannot serialize the compact result as JSON")?;
+    let json = serde_json::to_string(&store::compact(file))
+        .context("cannot serialize the compact result as JSON")?;
     std::fs::write(path, json + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -74,7 +75,8 @@ pub(crate) fn compare(args: &CompareArgs, form: Form) -> Result<(), Failure> {
     match form {
         Form::Text => print(comparison.to_string().trim_end()),
         Form::Json => print(
-            &serde_json::to_string(&comparison).context("cannot serialize the comparison as JSON")?,
+            &serde_json::to_string(&comparison)
+                .context("cannot serialize the comparison as JSON")?,
         ),
     }
 }
@@ -184,7 +186,8 @@ pub(crate) fn remarks(runs: &[Run]) -> Vec<String> {
         let retries: u64 = runs.iter().map(|run| run.totals.retries).sum();
         let waits: u64 = runs.iter().map(|run| run.totals.waits).sum();
         if retries > 0 || waits > 0 {
-            remarks.push(format!("{name}: {retries} batch retries, {waits} waits for a full buffer"));
+            remarks
+                .push(format!("{name}: {retries} batch retries, {waits} waits for a full buffer"));
         }
     }
     remarks

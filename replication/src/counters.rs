@@ -98,7 +98,9 @@ impl Encoded for Mode {
             }
             Self::UnsafeInterval { interval } => {
                 bytes.push(4);
-                u32::try_from(interval.as_millis()).expect("the interval is at most a minute").put(bytes);
+                u32::try_from(interval.as_millis())
+                    .expect("the interval is at most a minute")
+                    .put(bytes);
             }
             Self::Memory => bytes.push(5),
         }

@@ -256,7 +256,9 @@ impl Encoded for Leaders {
             terms.entry((*leader, *life, quorums)).or_default().insert(*key, *epoch);
             lows.extend((*low > Offset::ZERO).then_some((*key, *low)));
         }
-        u32::try_from(terms.len()).expect("there are no more distinct terms than partitions").put(bytes);
+        u32::try_from(terms.len())
+            .expect("there are no more distinct terms than partitions")
+            .put(bytes);
         for ((leader, life, quorums), epochs) in terms {
             leader.put(bytes);
             life.put(bytes);
@@ -291,7 +293,9 @@ impl Encoded for Leaders {
 impl Encoded for Quorum {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.replicas.put(bytes);
-        u32::try_from(self.writes).expect("the write quorum is at most the number of replicas").put(bytes);
+        u32::try_from(self.writes)
+            .expect("the write quorum is at most the number of replicas")
+            .put(bytes);
     }
 
     fn read(bytes: &mut &[u8]) -> Result<Self, Malformed> {

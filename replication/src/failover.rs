@@ -102,7 +102,7 @@ pub struct Sealed {
     pub rank: (Epoch, Offset),
     /// Whether the replica still has every record that it ever acknowledged to a leader.
     pub has_all: bool,
-    /// It has removed the records before.
+    /// The leader's low watermark.
     pub low: Offset,
 }
 

@@ -36,7 +36,7 @@ use crate::quorum::{CommitPoint, Progress, Quorum};
 /// The end offset and the durable offset of a replica's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// Offset after its last record.
+    /// The offset after the last record.
     pub end: Offset,
     /// Every record below this offset has reached the requested durability level.
     pub reached: Offset,
@@ -66,7 +66,9 @@ impl fmt::Display for FollowError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::WrongEpoch { current } => write!(formatter, "the follower is in epoch {current}"),
-            Self::OutOfTurn { expected } => write!(formatter, "the follower's log ends at offset {expected}"),
+            Self::OutOfTurn { expected } => {
+                write!(formatter, "the follower's log ends at offset {expected}")
+            }
             Self::Unreachable => formatter.write_str("the follower does not respond"),
             Self::Refused(reason) => formatter.write_str(reason),
         }
@@ -372,7 +374,9 @@ impl Leader {
             self.look();
             if let Some(low) = self.removable() {
                 if let Err(error) = self.partition.truncate_before(low).await {
-                    return self.resign(&format!("the leader cannot remove records: {error}")).await;
+                    return self
+                        .resign(&format!("the leader cannot remove records: {error}"))
+                        .await;
                 }
                 tracing::info!(partition = ?self.partition, %low, "removed the oldest records");
                 self.removed.notify_all();

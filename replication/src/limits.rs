@@ -1,4 +1,4 @@
-//! Every maximum of this crate, with its unit and derivation.
+//! All limits of this crate, each with its unit and derivation.
 
 use pyralog_log::limits::{SMALL_FILE_BYTES_MAX, VALUE_BYTES_MAX, declare_limits};
 
@@ -54,7 +54,7 @@ declare_limits! {
     pub const QUORUM_SETS_MAX: usize = 4, "sets";
 }
 
-/// All limits, in the order in which they are printed.
+/// Returns all limits, in the order in which they are printed.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     LISTED.to_vec()

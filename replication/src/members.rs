@@ -133,14 +133,14 @@ pub enum Command {
     },
     /// Sets the placement of a log's partitions.
     Place {
-        /// The log.
+        /// The id of the log.
         log: LogId,
         /// The new placement.
         place: Place,
     },
     /// Removes the placement of a deleted log.
     Forget {
-        /// The log.
+        /// The id of the log.
         log: LogId,
     },
     /// Sets the token that nodes need in order to join.
@@ -161,12 +161,12 @@ pub enum Command {
 pub enum Irreplaceable {
     /// The node has the only replica of one of a log's partitions.
     OnlyReplica {
-        /// The log.
+        /// The id of the log.
         log: LogId,
     },
     /// No other node is available to take over the node's replicas of a log.
     TooFewNodes {
-        /// The log.
+        /// The id of the log.
         log: LogId,
     },
 }
@@ -270,7 +270,7 @@ impl Encoded for MemberState {
 }
 
 impl Command {
-    /// What goes through group 0.
+    /// Encodes the command as a proposal for the global Raft group.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
@@ -538,16 +538,16 @@ impl Members {
         self.places.values()
     }
 
-    /// The whole state, for a snapshot.
+    /// Encodes the whole state for a snapshot.
     #[must_use]
     pub fn save(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// The state of a snapshot.
+    /// Decodes the state from a snapshot.
     ///
     /// # Errors
-    /// If the bytes are none that this release knows.
+    /// Fails if the bytes are not a snapshot that this release supports.
     pub fn restore(state: &[u8]) -> Result<Self, Malformed> {
         decode(state)
     }

@@ -82,7 +82,7 @@ const _: () = assert!(STRIDE_MIN >= 1 << 32, "a generation number must fit in a 
 const _: () = assert!(STRIDE_MAX < (1 << 44) - 4096, "a file must fit on ext4 with 4 KiB blocks");
 const _: () = assert!(BLOCK_DEFAULT <= BLOCK_MAX && BLOCK_MAX <= STRIDE_MAX / 1024);
 
-/// All limits, in the order in which they are printed.
+/// Returns all limits, in the order in which they are printed.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     LISTED.to_vec()

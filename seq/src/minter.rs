@@ -66,8 +66,11 @@ impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ahead { wait_ms } => {
-                write!(f, "the slots have already issued all ids for the next few seconds: wait \
-                     {wait_ms} ms")
+                write!(
+                    f,
+                    "the slots have already issued all ids for the next few seconds: wait \
+                     {wait_ms} ms"
+                )
             }
             Self::NotDurable => f.write_str("the high-water mark of ids is being written"),
             Self::Exhausted => f.write_str("the time range of ids is exhausted"),
@@ -159,7 +162,10 @@ impl Minter {
     /// Panics if `count` exceeds [`READY_COUNT_MAX`].
     #[inline]
     pub fn ready(&mut self, count: u64, now_ms: u64) -> Result<(), NotReady> {
-        assert!(count <= READY_COUNT_MAX, "requested {count} ids, but the limit is {READY_COUNT_MAX}");
+        assert!(
+            count <= READY_COUNT_MAX,
+            "requested {count} ids, but the limit is {READY_COUNT_MAX}"
+        );
         self.asked_ms = self.asked_ms.max(now_ms);
         self.promised.end = self.promised.start;
         if self.ahead_ms(now_ms) > TURN_MS {
@@ -211,10 +217,14 @@ impl Minter {
     /// Panics if `count` is zero or exceeds [`DEAL_COUNT_MAX`].
     #[inline]
     pub fn deal(&mut self, count: u32, now_ms: u64) -> Result<Block, NotReady> {
-        assert!(count <= DEAL_COUNT_MAX, "requested a block of {count} ids, but the limit is {DEAL_COUNT_MAX}");
+        assert!(
+            count <= DEAL_COUNT_MAX,
+            "requested a block of {count} ids, but the limit is {DEAL_COUNT_MAX}"
+        );
         self.ready(u64::from(count), now_ms)?;
         let first = self.take(count);
-        Ok(Block::new(first.slot(), first.tick(), count).expect("the block's ticks were just issued"))
+        Ok(Block::new(first.slot(), first.tick(), count)
+            .expect("the block's ticks were just issued"))
     }
 
     /// Returns the high-water mark to write now, if less than half of the reserve is left, ids were requested recently,

@@ -158,7 +158,10 @@ impl<W> Obelisk<W> {
     /// Panics if `count` exceeds [`TAKE_COUNT_MAX`]. `wire` rejects such a request earlier.
     #[inline]
     pub fn try_take(&mut self, count: NonZeroU64) -> Option<Range<u64>> {
-        assert!(count.get() <= TAKE_COUNT_MAX, "requested {count} numbers, but the limit is {TAKE_COUNT_MAX}");
+        assert!(
+            count.get() <= TAKE_COUNT_MAX,
+            "requested {count} numbers, but the limit is {TAKE_COUNT_MAX}"
+        );
         if self.line.is_empty() { self.deal(count) } else { None }
     }
 
@@ -189,7 +192,10 @@ impl<W> Obelisk<W> {
     /// # Panics
     /// Panics if `count` exceeds [`TAKE_COUNT_MAX`].
     pub fn wait(&mut self, count: NonZeroU64, waiter: W) -> Result<(), Unqueued<W>> {
-        assert!(count.get() <= TAKE_COUNT_MAX, "requested {count} numbers, but the limit is {TAKE_COUNT_MAX}");
+        assert!(
+            count.get() <= TAKE_COUNT_MAX,
+            "requested {count} numbers, but the limit is {TAKE_COUNT_MAX}"
+        );
         if self.line.len() == WAITING_MAX {
             return Err(Unqueued::Busy(waiter));
         }
@@ -208,7 +214,10 @@ impl<W> Obelisk<W> {
     /// # Panics
     /// Panics if `value` exceeds [`VALUE_MAX`].
     pub fn raise(&mut self, value: u64) {
-        assert!(value <= VALUE_MAX, "cannot raise the counter to {value}: the limit is {VALUE_MAX}");
+        assert!(
+            value <= VALUE_MAX,
+            "cannot raise the counter to {value}: the limit is {VALUE_MAX}"
+        );
         if value <= self.dealable {
             self.next = self.next.max(value);
         }
@@ -276,8 +285,15 @@ impl<W> Obelisk<W> {
     /// # Panics
     /// Panics if no extension was requested, or if `value` is less than requested.
     pub fn extended(&mut self, value: u64) {
-        assert!(self.requested > self.durable, "an extension to {value} completed, but none was requested");
-        assert!(value >= self.requested, "requested an extension to {}, but got {value}", self.requested);
+        assert!(
+            self.requested > self.durable,
+            "an extension to {value} completed, but none was requested"
+        );
+        assert!(
+            value >= self.requested,
+            "requested an extension to {}, but got {value}",
+            self.requested
+        );
         self.is_fresh = false;
         self.settle(value);
     }
@@ -308,7 +324,12 @@ impl<W> Obelisk<W> {
             self.next = self.next.max(self.floor);
         }
         self.calm_until = self.calm_level();
-        assert!(self.next <= self.dealable, "the next number {} exceeds the issuable limit {}", self.next, self.dealable);
+        assert!(
+            self.next <= self.dealable,
+            "the next number {} exceeds the issuable limit {}",
+            self.next,
+            self.dealable
+        );
     }
 
     /// Dequeues the first waiter together with its numbers, if they can be issued.

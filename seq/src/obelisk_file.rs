@@ -191,7 +191,11 @@ impl ObeliskFile {
     /// # Panics
     /// Panics if `value` is not above [`value`](Self::value), or if called outside a core.
     pub async fn extend_to(&mut self, value: u64) -> Result<(), ObeliskError> {
-        assert!(value > self.stat.value, "cannot extend the obelisk from {} to {value}", self.stat.value);
+        assert!(
+            value > self.stat.value,
+            "cannot extend the obelisk from {} to {value}",
+            self.stat.value
+        );
         let Some(mut store) = self.store.take() else { return Err(ObeliskError::Poisoned) };
         self.stat.is_poisoned = true;
         let extending = spawn_blocking(move || {
@@ -201,7 +205,11 @@ impl ObeliskFile {
         });
         let (store, stat, extended) = extending.await.map_err(ObeliskError::Broken)?;
         (self.store, self.stat) = (Some(store), stat);
-        assert!(extended.is_err() || stat.value >= value, "the obelisk is at {} after an extension to {value}", stat.value);
+        assert!(
+            extended.is_err() || stat.value >= value,
+            "the obelisk is at {} after an extension to {value}",
+            stat.value
+        );
         extended
     }
 

@@ -59,7 +59,7 @@ fn try_on_core<T: 'static, F: Future<Output = T> + 'static>(
         let value = main().await;
         *filled.borrow_mut() = Some(value);
     });
-    assert!(world.run_until(Duration::from_mins(20), || !world.is_running(node)), "it hangs");
+    assert!(world.run_until(Duration::from_mins(20), || !world.is_running(node)), "timed out");
     slot.take()
 }
 

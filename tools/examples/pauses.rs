@@ -8,7 +8,10 @@
 //! leader, and that leader seals the epoch and appoints the partition's next leader. The remaining time is the write of
 //! the first record.
 
-#![expect(clippy::disallowed_methods, reason = "a benchmark that uses real time and its own threads")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a benchmark that uses real time and its own threads"
+)]
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -76,10 +79,12 @@ impl Node {
         let log = process.stderr.take().ok_or("the server's stderr is not piped")?;
         thread::spawn(move || steps.follow(log));
         let mut line = String::new();
-        BufReader::new(process.stdout.take().ok_or("the server's stdout is not piped")?).read_line(&mut line)?;
+        BufReader::new(process.stdout.take().ok_or("the server's stdout is not piped")?)
+            .read_line(&mut line)?;
         let ready: Value = serde_json::from_str(&line)?;
         let id = ready["node"].as_u64().ok_or("the server reported no node id")?;
-        let clients = ready["listen"].as_str().ok_or("the server reported no listen address")?.to_owned();
+        let clients =
+            ready["listen"].as_str().ok_or("the server reported no listen address")?.to_owned();
         Ok(Self { program: program.to_owned(), data, id, addresses: [clients, nodes], process })
     }
 

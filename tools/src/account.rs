@@ -151,9 +151,8 @@ fn add_token(session: &Session, args: TokenAddArgs) -> Done {
     let client = connect(session, &args.client)?.client;
     let own = client.rights().map_err(|error| explain(&error))?.account;
     if own.is_empty() {
-        return Err(
-            Failure::failed("the server has no users").hint("create a user with `pyralog user add NAME`")
-        );
+        return Err(Failure::failed("the server has no users")
+            .hint("create a user with `pyralog user add NAME`"));
     }
     let user = args.user.unwrap_or_else(|| name::user_of(&own).to_owned());
     let (name, secret) = (format!("{user}+{}", args.label), credentials::draw_password());
@@ -232,9 +231,10 @@ fn recover(mut session: Session, args: RecoverArgs) -> Done {
     // The file is not private, because the server may run as another user. It contains no password.
     blocking::write_atomic(&path, format!("{MACHINE_FILE}.new"), &login.encode()).map_err(
         |error| {
-            Failure::failed(format!("cannot write {}: {error}", path.display()))
-                .hint("run this command as the server's user, and pass the server's data directory \
-                     with --data-dir")
+            Failure::failed(format!("cannot write {}: {error}", path.display())).hint(
+                "run this command as the server's user, and pass the server's data directory \
+                     with --data-dir",
+            )
         },
     )?;
     let connected = connect_as(&session, &args.client, Some(&machine));
@@ -268,8 +268,11 @@ fn find(client: &Client, name: &str) -> Result<Account, Failure> {
     let found =
         client.accounts().map_err(|error| explain(&error))?.into_iter().find(|it| it.name == name);
     found.ok_or_else(|| {
-        Failure::failed(format!("the account {} does not exist or is not visible to you", plain(name)))
-            .hint("`pyralog user list` shows the accounts that are visible to you")
+        Failure::failed(format!(
+            "the account {} does not exist or is not visible to you",
+            plain(name)
+        ))
+        .hint("`pyralog user list` shows the accounts that are visible to you")
     })
 }
 

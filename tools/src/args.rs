@@ -258,7 +258,7 @@ impl Command {
     }
 }
 
-/// Where to find a server.
+/// Options for connecting to a server.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ClientArgs {
     /// Server address as host:port; multiple addresses are tried in order [default: setting client.servers]

@@ -51,7 +51,8 @@ pub(crate) fn run(session: &Session, args: &AuditArgs) -> Result<(), Failure> {
         _lock: lock,
     };
     let state = args.state.display();
-    let next = format!("the audit's progress is saved in {state}: the next audit resumes from there");
+    let next =
+        format!("the audit's progress is saved in {state}: the next audit resumes from there");
     say_on_interrupt(session.output, next)?;
     let mut full = args.full;
     loop {
@@ -61,7 +62,9 @@ pub(crate) fn run(session: &Session, args: &AuditArgs) -> Result<(), Failure> {
             Ok(()) if !args.follow => return audit.finish(),
             Ok(()) => {}
             Err(failure) if args.follow => {
-                audit.output.note(&format!("the audit round failed and will be retried: {failure}"));
+                audit
+                    .output
+                    .note(&format!("the audit round failed and will be retried: {failure}"));
             }
             // An unrelated failure must not hide the alarms that were raised.
             Err(failure) if audit.alarms > 0 => {

@@ -63,8 +63,11 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let cluster = connected.client.server().cluster;
     let rights = require_grants(&connected.client, args)?;
     let (_lock, known) = open(output, dir, cluster)?;
-    let before =
-        if known.is_some() { "still holds the previous backup" } else { "does not hold a complete backup yet" };
+    let before = if known.is_some() {
+        "still holds the previous backup"
+    } else {
+        "does not hold a complete backup yet"
+    };
     let next = format!("{} {before}; run the command again to complete the backup", dir.display());
     say_on_interrupt(output, next)?;
     let taken_us = connected.client.now().get();
@@ -339,15 +342,20 @@ fn stated(
     let state = connected.client.checkpoint(&log.name, partition);
     match Stated::of(state.map_err(|error| explain(&error))?) {
         (Some(stated), _) if !stated.is_about(log, connected.client.server().cluster) => {
-            Err(Failure::failed(format!("{} has been replaced by another log with the same name", log.name)))
+            Err(Failure::failed(format!(
+                "{} has been replaced by another log with the same name",
+                log.name
+            )))
         }
         (stated, None) => Ok(stated),
         (_, Some(fault)) => Err(Failure::failed(format!(
             "the Merkle tree of {} partition {partition} has stalled on the server: {fault}",
             log.name
         ))
-        .hint("a backup would contain unproven records (see docs/concepts/proofs.md); use `--log` \
-             to back up the other logs")),
+        .hint(
+            "a backup would contain unproven records (see docs/concepts/proofs.md); use `--log` \
+             to back up the other logs",
+        )),
     }
 }
 
@@ -459,7 +467,9 @@ fn report(output: Output, dir: &Path, manifest: &Manifest, done: &Done) -> Resul
         let memory = manifest.logs.iter().filter(|log| log.partitions.is_empty()).count();
         if memory > 0 {
             let logs = counted(memory as u64, "log");
-            output.note(&format!("{logs} in memory: the records of in-memory logs are not backed up"));
+            output.note(&format!(
+                "{logs} in memory: the records of in-memory logs are not backed up"
+            ));
         }
         match (left.files, left.are_removed) {
             (0, _) => {}

@@ -95,8 +95,10 @@ fn token(session: &Session, args: &ClusterTokenArgs) -> Result<(), Failure> {
             pause(TOKEN_LOOK);
         }
         if token == before {
-            return Err(Failure::failed("a new token was created, but this node has not received it")
-                .hint("start the node, then run the command again without --new"));
+            return Err(Failure::failed(
+                "a new token was created, but this node has not received it",
+            )
+            .hint("start the node, then run the command again without --new"));
         }
     }
     if token.is_empty() {

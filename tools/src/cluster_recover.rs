@@ -91,8 +91,10 @@ fn print_losses(output: Output, ends: &[PartitionEnd<'_>]) -> Result<(), Failure
 fn print_next_steps(output: Output, data: &Path, report: &RecoveryReport) -> Result<(), Failure> {
     output.line(&format!("  pyralog serve --data-dir {}", data.display()))?;
     for (name, reserved) in &report.counters {
-        output.line(&format!("  pyralog obelisk raise {name} VALUE    # VALUE must exceed every issued number; \
-             this node knows of numbers below {reserved}"))?;
+        output.line(&format!(
+            "  pyralog obelisk raise {name} VALUE    # VALUE must exceed every issued number; \
+             this node knows of numbers below {reserved}"
+        ))?;
     }
     output.line(&format!(
         "  pyralog cluster token --data-dir {}    # join new nodes to restore the logs' replicas",

@@ -29,7 +29,7 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
 /// The extra time in which a request that has timed out can report its own, more specific error.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
 
-/// A connection and the settings it was made with.
+/// A connected client and the settings that it was created with.
 #[derive(Debug)]
 pub(crate) struct Connected {
     /// The client.
@@ -73,7 +73,9 @@ pub(crate) fn connect_as(
         None => settings.timeout,
     };
     if timeout.is_zero() {
-        return Err(Failure::usage("--timeout 0: the timeout must be greater than zero; even 1s is short"));
+        return Err(Failure::usage(
+            "--timeout 0: the timeout must be greater than zero; even 1s is short",
+        ));
     }
     if session.is_brief && args.timeout.is_some() {
         exit_after(timeout, session.output);
@@ -107,7 +109,7 @@ fn exit_after(timeout: Duration, output: Output) {
     });
 }
 
-/// TLS as the flags and settings want it, or plain text.
+/// Returns the TLS configuration from the flags and settings, or plaintext if they do not enable TLS.
 fn encryption(settings: &ClientTls, args: &ClientArgs) -> Result<Security, ClientError> {
     let shown = match (&settings.certificate, &settings.key) {
         (Some(certificate), Some(key)) => Some((certificate, key)),
@@ -197,7 +199,9 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
     let failure = Failure::new(status, message);
     match cause_of(error) {
         // TLS errors already include a remedy.
-        ClientError::Connect { source, .. } if source.kind() == io::ErrorKind::InvalidData => failure,
+        ClientError::Connect { source, .. } if source.kind() == io::ErrorKind::InvalidData => {
+            failure
+        }
         ClientError::Connect { source, .. } => failure.hint(match source.kind() {
             io::ErrorKind::ConnectionRefused => {
                 "start a server with `pyralog serve`, or specify another server with --server \
@@ -220,9 +224,8 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
              run `pyralog audit` for details, and keep a copy of the server's data as evidence",
         ),
         ClientError::Timeout { .. } => failure.hint("--timeout 30s waits longer"),
-        ClientError::NoIds { .. } => {
-            failure.hint("list all obelisk nodes with --server A:7400,B:7400: any of them can issue ids")
-        }
+        ClientError::NoIds { .. } => failure
+            .hint("list all obelisk nodes with --server A:7400,B:7400: any of them can issue ids"),
         ClientError::SlotConflict { .. } => {
             failure.hint("the servers of a cluster must have disjoint ids.slots")
         }
@@ -267,10 +270,10 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
             "`pyralog obelisk list` lists the counters; a counter exists only on the server where \
              it was created",
         ),
-        ErrorCode::WrongRole => {
-            Some("start the server with `pyralog serve --role all` to serve both logs and \
-                 counters, or specify another server with --server HOST:PORT")
-        }
+        ErrorCode::WrongRole => Some(
+            "start the server with `pyralog serve --role all` to serve both logs and \
+                 counters, or specify another server with --server HOST:PORT",
+        ),
         _ => None,
     }
 }

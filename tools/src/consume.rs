@@ -60,7 +60,10 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
     }
     let unread_hint = match &args.group {
         Some(group) => {
-            format!("`pyralog group reset {group} {} --to WHERE` resets the group's offsets", args.log)
+            format!(
+                "`pyralog group reset {group} {} --to WHERE` resets the group's offsets",
+                args.log
+            )
         }
         None => "--from earliest starts at the oldest record of each partition".to_owned(),
     };
@@ -95,10 +98,8 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
 fn keys(args: &ConsumeArgs) -> Result<Vec<PublicKey>, Failure> {
     let is_bound = !args.key.is_empty() || args.trust.is_some() || args.max_staleness.is_some();
     if args.verify == Verify::Off && is_bound {
-        return Err(Failure::usage(
-            "--key, --trust and --max-staleness require --verify",
-        )
-        .hint("add --verify every, or --verify sampled"));
+        return Err(Failure::usage("--key, --trust and --max-staleness require --verify")
+            .hint("add --verify every, or --verify sampled"));
     }
     let keys = args.key.iter().map(|key| PublicKey::parse(key)).collect::<Result<_, _>>();
     keys.map_err(|error| Failure::usage(format!("--key: {error}")))
@@ -261,9 +262,10 @@ impl Work {
         }
         self.flush()?;
         if is_interrupted {
-            return Err(Failure::new(Status::Interrupted, "interrupted")
-                .hint("run the command again: the group resumes after the last record that was \
-                     written"));
+            return Err(Failure::new(Status::Interrupted, "interrupted").hint(
+                "run the command again: the group resumes after the last record that was \
+                     written",
+            ));
         }
         self.member.as_mut().map_or(Ok(()), Member::commit)
     }
@@ -381,7 +383,8 @@ impl Work {
                     counted(count as u64 - 1, "partition")
                 ),
             };
-            let hint = format!("all partitions that contain the start position were read; {unread_hint}");
+            let hint =
+                format!("all partitions that contain the start position were read; {unread_hint}");
             return Err(Failure::new(failure.status(), text).hint(hint));
         }
         let ranges = [(self.damaged, "damaged range"), (self.deleted, "deleted range")];

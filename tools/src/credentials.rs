@@ -36,8 +36,7 @@ impl Credentials {
         let variable = |name| env::var(name).ok().filter(|text| !text.is_empty());
         match ["PYRALOG_TOKEN", "PYRALOG_USER", "PYRALOG_PASSWORD"].map(variable) {
             [Some(token), None, None] => {
-                let wrong =
-                    "PYRALOG_TOKEN is not a valid token: expected USER+LABEL~SECRET, as printed \
+                let wrong = "PYRALOG_TOKEN is not a valid token: expected USER+LABEL~SECRET, as printed \
                      by `pyralog token add`";
                 let (user, password) = name::split_token(&token).ok_or(Failure::usage(wrong))?;
                 Ok(Some(Self { user: user.to_owned(), password: password.to_owned() }))

@@ -36,7 +36,8 @@ pub(crate) fn run(mut session: Session, args: KeyArgs) -> Result<(), Failure> {
 }
 
 fn none(data: &Path) -> Failure {
-    Failure::failed(format!("{} has no key", data.display()))
-        .hint("`pyralog serve` generates the key at its first start; use --data-dir DIR to select \
-             another directory")
+    Failure::failed(format!("{} has no key", data.display())).hint(
+        "`pyralog serve` generates the key at its first start; use --data-dir DIR to select \
+             another directory",
+    )
 }

@@ -90,7 +90,11 @@ fn show(output: Output, done: &str, space: &SpaceInfo) -> Result<(), Failure> {
             Durability::Memory => "in memory only".to_owned(),
             level => level.to_string(),
         },
-        format!("at most {}, eviction {}", size_exact(space.config.memory_bytes), space.config.evict),
+        format!(
+            "at most {}, eviction {}",
+            size_exact(space.config.memory_bytes),
+            space.config.evict
+        ),
     ];
     facts.extend(time_to_live(space.config).map(|ttl| format!("time to live {ttl}")));
     facts.extend(space.config.database.map(|number| format!("database {number}")));
@@ -192,9 +196,8 @@ fn get(session: &Session, args: &KvKeyArgs) -> Result<(), Failure> {
 
 fn standard_input() -> Result<Vec<u8>, Failure> {
     if io::stdin().is_terminal() {
-        return Err(
-            Failure::usage("no value was given").hint("pass the value after the key, or pipe it to standard input")
-        );
+        return Err(Failure::usage("no value was given")
+            .hint("pass the value after the key, or pipe it to standard input"));
     }
     let mut value = Vec::new();
     let read = io::stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value);

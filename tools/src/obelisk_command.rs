@@ -184,7 +184,8 @@ fn raise(session: &Session, args: &CounterRaiseArgs) -> Result<(), Failure> {
         return output.document(&counter_json(&counter));
     }
     let next = counter.last.saturating_add(1);
-    output.line(&format!("{} continues at {next} or above", output.paint(Tone::Good, &counter.name)))
+    output
+        .line(&format!("{} continues at {next} or above", output.paint(Tone::Good, &counter.name)))
 }
 
 fn print(output: Output, counter: &CounterInfo) -> Result<(), Failure> {

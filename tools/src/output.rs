@@ -57,7 +57,10 @@ pub(crate) struct Output {
     note_width: Option<u16>,
 }
 
-#[expect(clippy::unused_self, reason = "all printing goes through an `Output`, which holds the format")]
+#[expect(
+    clippy::unused_self,
+    reason = "all printing goes through an `Output`, which holds the format"
+)]
 impl Output {
     /// Creates an `Output` from the flags, the environment and the terminal's properties.
     pub(crate) fn new(json: bool, color: ColorWhen) -> Self {

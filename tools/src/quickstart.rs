@@ -100,7 +100,9 @@ fn tour(show: &Show, args: &QuickstartArgs, directory: &Path) -> Result<Report, 
     report.read = read(show, &client, "read back", &stream)?;
     drop(client);
     let watch = Stopwatch::start();
-    server.shutdown().map_err(|error| Failure::failed(format!("cannot stop the server: {error}")))?;
+    server
+        .shutdown()
+        .map_err(|error| Failure::failed(format!("cannot stop the server: {error}")))?;
     let server = start(&config)?;
     report.restart = watch.elapsed();
     show.step("restart", &format!("stopped and ready again in {}", report.restart_human()))?;
@@ -108,7 +110,9 @@ fn tour(show: &Show, args: &QuickstartArgs, directory: &Path) -> Result<Report, 
     let client = connect(&server)?;
     report.reread = read(show, &client, "read again", &stream)?;
     drop(client);
-    server.shutdown().map_err(|error| Failure::failed(format!("cannot stop the server: {error}")))?;
+    server
+        .shutdown()
+        .map_err(|error| Failure::failed(format!("cannot stop the server: {error}")))?;
     Ok(report)
 }
 

@@ -72,7 +72,8 @@ pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> 
 
 /// Sends structured logs to standard error, so that standard output carries only the addresses.
 fn start_logging(settings: &Settings, output: Output) -> Result<(), Failure> {
-    let level: LevelFilter = settings.log_level.parse().expect("the setting accepts only valid log levels");
+    let level: LevelFilter =
+        settings.log_level.parse().expect("the setting accepts only valid log levels");
     // Drop log lines that cannot be written. By default the library reports the failure on standard error, which
     // panics.
     let builder = tracing_subscriber::fmt()
@@ -96,22 +97,24 @@ fn explain(error: &StartError) -> Failure {
     let message = format!("cannot start: {error}");
     match error {
         StartError::Config(_) => Failure::usage(message),
-        StartError::Listen { .. } => Failure::failed(message)
-            .hint("stop the process that listens there, or use --listen 127.0.0.1:0 to select free \
-                 ports"),
-        StartError::Http(_) => Failure::failed(message)
-            .hint("use --http off to run without metrics, or --http 127.0.0.1:0 to select a free \
-                 port"),
+        StartError::Listen { .. } => Failure::failed(message).hint(
+            "stop the process that listens there, or use --listen 127.0.0.1:0 to select free \
+                 ports",
+        ),
+        StartError::Http(_) => Failure::failed(message).hint(
+            "use --http off to run without metrics, or --http 127.0.0.1:0 to select a free \
+                 port",
+        ),
         StartError::DataDir(DataDirError::OtherCluster { .. }) => Failure::failed(message)
             .hint("server.cluster_id sets the expected cluster; 0 accepts the stored cluster id"),
         StartError::DataDir(DataDirError::OtherNode { .. }) => Failure::failed(message)
             .hint("server.node_id sets the expected node; 0 accepts the stored node id"),
-        StartError::Tls(_) => Failure::failed(message)
-            .hint("correct the tls.* settings, or remove them and run `pyralog tls init` to write \
-                 new files"),
-        StartError::Runtime(_) => {
-            Failure::failed(message).hint("`pyralog doctor` checks the kernel, io_uring and resource limits")
-        }
+        StartError::Tls(_) => Failure::failed(message).hint(
+            "correct the tls.* settings, or remove them and run `pyralog tls init` to write \
+                 new files",
+        ),
+        StartError::Runtime(_) => Failure::failed(message)
+            .hint("`pyralog doctor` checks the kernel, io_uring and resource limits"),
         _ => Failure::failed(message),
     }
 }
@@ -189,9 +192,7 @@ fn protocol_lines(config: &ServerConfig, server: &Server) -> Vec<String> {
     if let Some(kafka) = &config.kafka {
         lines.push(line("kafka", addresses.kafka));
         let told = kafka.told(config.shards);
-        lines.extend(
-            addresses.kafka.map(|_| format!("Kafka clients are directed to {told}")),
-        );
+        lines.extend(addresses.kafka.map(|_| format!("Kafka clients are directed to {told}")));
     }
     lines.extend(config.redis.map(|_| line("redis", addresses.redis)));
     lines

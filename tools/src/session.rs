@@ -69,7 +69,11 @@ impl Session {
             [one] => Err(Failure::usage(one.to_string())),
             many => {
                 let lines: Vec<String> = many.iter().map(|one| format!("\n  {one}")).collect();
-                Err(Failure::usage(format!("{} settings are invalid:{}", many.len(), lines.concat())))
+                Err(Failure::usage(format!(
+                    "{} settings are invalid:{}",
+                    many.len(),
+                    lines.concat()
+                )))
             }
         }
     }

@@ -46,9 +46,10 @@ pub(crate) fn run(mut session: Session, command: &TlsCommand) -> Result<(), Fail
     let (server, output) = (session.settings()?.server, session.output);
     let data = server.data.path().map(|data| std::path::absolute(data).unwrap_or(data.into()));
     let folder = || {
-        let none = Failure::usage("a memory-only server has no directory for certificates")
-            .hint("create the certificates with a data directory, then set tls.certificate and \
-                 tls.key");
+        let none = Failure::usage("a memory-only server has no directory for certificates").hint(
+            "create the certificates with a data directory, then set tls.certificate and \
+                 tls.key",
+        );
         data.as_ref().map(|data| data.join(FOLDER)).ok_or(none)
     };
     match command {
@@ -76,8 +77,9 @@ fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), 
         None => Authority::new()?,
     };
     if own.is_some_and(|own| own != authority.pem) {
-        return Err(Failure::failed(format!("{} has another authority", folder.display()))
-            .hint("remove that directory to replace the authority; clients then need the new ca.pem"));
+        return Err(Failure::failed(format!("{} has another authority", folder.display())).hint(
+            "remove that directory to replace the authority; clients then need the new ca.pem",
+        ));
     }
     let mut params = CertificateParams::new(names)?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -179,7 +181,10 @@ fn issue(output: Output, folder: &Path, args: &TlsIssueArgs) -> Result<(), Failu
     }
     output.line(&format!("wrote {file} and {key_file}, valid until {}", date(expires)))?;
     let ca = folder.join(pyralog_http::tls::AUTHORITY_FILE);
-    output.note(&format!("the server accepts this certificate if tls.client_ca is {}:", ca.display()));
+    output.note(&format!(
+        "the server accepts this certificate if tls.client_ca is {}:",
+        ca.display()
+    ));
     output.note(&format!(
         "  pyralog whoami --ca ca.pem --set client.certificate={file} --set client.key={key_file}"
     ));
@@ -189,9 +194,10 @@ fn issue(output: Output, folder: &Path, args: &TlsIssueArgs) -> Result<(), Failu
 fn show(output: Output, config: &TlsConfig, data: Option<&Path>) -> Result<(), Failure> {
     let loaded = Certificate::load(config, data).map_err(|it| Failure::failed(it.to_string()))?;
     let certificate = loaded.ok_or_else(|| {
-        Failure::failed("this server has no certificate")
-            .hint("create one with `pyralog tls init`, or choose another data directory with \
-                 --data-dir DIR")
+        Failure::failed("this server has no certificate").hint(
+            "create one with `pyralog tls init`, or choose another data directory with \
+                 --data-dir DIR",
+        )
     })?;
     let warnings = certificate.warnings(now());
     let shown = |path: &PathBuf| path.display().to_string();

@@ -117,8 +117,11 @@ impl fmt::Display for ConnectionError {
                 write!(f, "the server replied to {sent} with a response of kind {received}")
             }
             Self::UnexpectedPayload { kind } => {
-                write!(f, "the server sent a payload with a response of kind {kind}, which must not \
-                     have one")
+                write!(
+                    f,
+                    "the server sent a payload with a response of kind {kind}, which must not \
+                     have one"
+                )
             }
             Self::Closed => f.write_str("the connection is closed: connect again"),
         }
@@ -160,10 +163,16 @@ pub enum SendError {
 impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoCredit => f.write_str("too many requests or bytes are in flight: send again after the next reply"),
-            Self::NotOpen => f.write_str("the connection is not open: wait for the handshake to complete"),
-            Self::Handshake => f.write_str("Hello cannot be sent as a request: the connection performs the handshake itself, \
-                 once"),
+            Self::NoCredit => f.write_str(
+                "too many requests or bytes are in flight: send again after the next reply",
+            ),
+            Self::NotOpen => {
+                f.write_str("the connection is not open: wait for the handshake to complete")
+            }
+            Self::Handshake => f.write_str(
+                "Hello cannot be sent as a request: the connection performs the handshake itself, \
+                 once",
+            ),
             Self::TooLarge(error) => error.fmt(f),
             Self::NeedsVersion { needed, spoken } => write!(
                 f,
@@ -227,7 +236,11 @@ impl ClientConnection {
     /// # Panics
     /// Panics if it was called before.
     pub fn hello(&mut self, out: &mut Vec<u8>) {
-        assert!(matches!(self.state, State::New), "Hello is sent only once, but the state is {:?}", self.state);
+        assert!(
+            matches!(self.state, State::New),
+            "Hello is sent only once, but the state is {:?}",
+            self.state
+        );
         let encoded = encode_request(out, HELLO, &Request::Hello(self.hello.clone()), 0);
         assert!(encoded.is_ok(), "a Hello fits into a frame: {encoded:?}");
         self.state = State::Greeting;
@@ -343,7 +356,10 @@ impl ClientConnection {
             out.truncate(start);
             return Err(SendError::NoCredit);
         };
-        assert!(key.get() == correlation.get(), "request {correlation} was assigned a different key: {key:?}");
+        assert!(
+            key.get() == correlation.get(),
+            "request {correlation} was assigned a different key: {key:?}"
+        );
         Ok(correlation)
     }
 

@@ -18,7 +18,7 @@ pub use life::{Compaction, Integrity, Retention};
 /// The storage that holds the records of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub enum LogStorage {
-    /// In files.
+    /// The log is stored in files.
     #[default]
     Durable,
     /// In memory, within a memory budget. The oldest records are dropped first.

@@ -331,14 +331,14 @@ pub enum ErrorDetail {
     None,
     /// The partition's range of offsets, for [`ErrorCode::OffsetOutOfRange`].
     OffsetOutOfRange {
-        /// Oldest offset.
+        /// The oldest offset of the partition.
         low: Offset,
-        /// Offset after the last committed record.
+        /// The offset after the last committed record.
         high: Offset,
     },
     /// The range of corrupt records, for [`ErrorCode::DataDamaged`].
     DataDamaged {
-        /// The first of them.
+        /// The offset of the first corrupt record.
         first: Offset,
         /// The offset after the last corrupt record. A reader can resume there.
         next: Offset,

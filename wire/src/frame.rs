@@ -45,7 +45,7 @@ impl Correlation {
         Self(number)
     }
 
-    /// Its number.
+    /// Returns the value as a number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
@@ -354,7 +354,7 @@ impl core::error::Error for FrameError {}
 pub enum EncodeError {
     /// The body exceeds the size limit. Request less data, or fewer items at a time.
     BodyTooLarge {
-        /// Its length.
+        /// The length in bytes.
         len: usize,
         /// The limit in bytes.
         max: u32,

@@ -61,7 +61,7 @@ kinds! {
     FetchEncrypted = 22,
     /// Reads one committed batch, even if its transaction is open or was aborted.
     FetchBatch = 23,
-    /// Where the partitions of some logs live.
+    /// Returns the owners of the partitions of the given logs.
     Metadata = 32,
     /// Creates a log.
     CreateLog = 33,

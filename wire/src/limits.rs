@@ -182,9 +182,14 @@ const _: () = assert!(COUNTER_NAME_BYTES_MAX <= NAME_BYTES_MAX);
 const _: () = assert!(NAMES_PER_REQUEST_MAX * (NAME_BYTES_MAX + 8) <= BODY_BYTES_MAX as usize);
 const _: () = assert!(SEGMENT_BYTES_DEFAULT.is_multiple_of(SEGMENT_BYTES_UNIT));
 const _: () = assert!(SEGMENT_BYTES_MAX.is_multiple_of(SEGMENT_BYTES_UNIT));
-const _: () = assert!(IDLE_TIMEOUT_MS >= 5 * WAIT_MS_MAX, "a waiting fetch must not trigger the idle timeout");
-const _: () = assert!(OUTBOX_BYTES_MAX >= FRAME_BYTES_MAX as u64, "any single reply fits into the outbox");
-const _: () = assert!(CREDIT_BYTES >= FRAME_BYTES_MAX as u64, "any single request fits within the credit");
+const _: () = assert!(
+    IDLE_TIMEOUT_MS >= 5 * WAIT_MS_MAX,
+    "a waiting fetch must not trigger the idle timeout"
+);
+const _: () =
+    assert!(OUTBOX_BYTES_MAX >= FRAME_BYTES_MAX as u64, "any single reply fits into the outbox");
+const _: () =
+    assert!(CREDIT_BYTES >= FRAME_BYTES_MAX as u64, "any single request fits within the credit");
 
 /// Returns all limits of this crate in display order, starting with the limits that peers share.
 #[must_use]

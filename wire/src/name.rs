@@ -73,9 +73,9 @@ impl fmt::Display for NameError {
                 f,
                 "the name holds {character:?} at byte {at}: use A-Z, a-z, 0-9, '.', '_' and '-'"
             ),
-            Self::Internal => f.write_str(
-                "it is an internal log, which only the server may change",
-            ),
+            Self::Internal => {
+                f.write_str("it is an internal log, which only the server may change")
+            }
         }
     }
 }

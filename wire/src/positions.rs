@@ -155,7 +155,7 @@ mod tests {
         format!("{bytes:02x?}").replace(['[', ',', ' ', ']'], "")
     }
 
-    /// These bytes are in data directories and never change.
+    /// These bytes are stored in data directories, and must never change.
     #[test]
     fn the_format_is_what_it_was() {
         let reader = key(Subject::Reader("orders".to_owned()));

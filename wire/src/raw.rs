@@ -25,8 +25,11 @@ pub(crate) struct UnknownLevel {
 impl fmt::Display for UnknownLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let number = self.number;
-        write!(f, "durability {number} is unknown: valid values are 0 (memory), 1 (written) and 2 \
-             (synced)")
+        write!(
+            f,
+            "durability {number} is unknown: valid values are 0 (memory), 1 (written) and 2 \
+             (synced)"
+        )
     }
 }
 

@@ -143,7 +143,9 @@ impl Grant {
             _ if prefix.contains('*') => Err("* is allowed only at the end".to_owned()),
             Scope::Log | Scope::Counter => name::check_part(prefix).map_err(|it| it.to_string()),
             _ if prefix.len() > NAME_BYTES_MAX || prefix.contains(char::is_control) => {
-                Err(format!("a name must have at most {NAME_BYTES_MAX} bytes and no control characters"))
+                Err(format!(
+                    "a name must have at most {NAME_BYTES_MAX} bytes and no control characters"
+                ))
             }
             _ => Ok(()),
         }

@@ -121,7 +121,8 @@ impl Salted {
 
     fn keys<const LEN: usize>(&self) -> [[u8; LEN]; 2] {
         let (stored, server) = (self.hash.of(self.client_key().as_ref()), self.server_key());
-        [stored.as_ref(), server.as_ref()].map(|key| key.try_into().expect("the key has the length of the hash"))
+        [stored.as_ref(), server.as_ref()]
+            .map(|key| key.try_into().expect("the key has the length of the hash"))
     }
 }
 

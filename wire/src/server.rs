@@ -105,7 +105,9 @@ pub struct NotInFlight;
 
 impl fmt::Display for NotInFlight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the request is not in flight: it already got a reply, or its connection is closed")
+        f.write_str(
+            "the request is not in flight: it already got a reply, or its connection is closed",
+        )
     }
 }
 
@@ -314,7 +316,11 @@ impl ServerConnection {
     /// # Panics
     /// Panics if `bytes` exceeds the number of bytes in the outbox.
     pub fn flushed(&mut self, bytes: u64) {
-        assert!(bytes <= self.outbox_bytes, "flushed {bytes} bytes, but the outbox has only {}", self.outbox_bytes);
+        assert!(
+            bytes <= self.outbox_bytes,
+            "flushed {bytes} bytes, but the outbox has only {}",
+            self.outbox_bytes
+        );
         self.outbox_bytes -= bytes;
     }
 
@@ -410,7 +416,8 @@ impl ServerConnection {
     fn take<'b>(&mut self, frame: Frame<'b>, consumed: usize, out: &mut Vec<u8>) -> ServerStep<'b> {
         let header = frame.head.header;
         if header.is_response() {
-            let error = ErrorReply::new(ErrorCode::BadFlags, "a client must not send response frames");
+            let error =
+                ErrorReply::new(ErrorCode::BadFlags, "a client must not send response frames");
             return self.fail(&error, out);
         }
         if header.correlation == Correlation::CONNECTION {

@@ -80,4 +80,5 @@ pub const HEADER_BYTES: usize = 128;
 /// Alignment in bytes. Batches, and the columns in a body, start at and are padded to multiples of this value.
 pub const ALIGNMENT: usize = 64;
 
-const _: () = assert!(HEADER_BYTES.is_multiple_of(ALIGNMENT), "the body must start at an aligned position");
+const _: () =
+    assert!(HEADER_BYTES.is_multiple_of(ALIGNMENT), "the body must start at an aligned position");

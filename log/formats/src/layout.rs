@@ -60,9 +60,13 @@ impl fmt::Display for FormatError {
             Self::Magic => formatter.write_str("the file has the wrong magic number"),
             Self::Version { found } => write!(formatter, "version {found} is unknown"),
             Self::Checksum => formatter.write_str("the checksum does not match"),
-            Self::Length => formatter.write_str("the length of the file does not match its content"),
+            Self::Length => {
+                formatter.write_str("the length of the file does not match its content")
+            }
             Self::Field { field } => write!(formatter, "{field} has an invalid value"),
-            Self::Foreign => formatter.write_str("the file belongs to another segment or partition"),
+            Self::Foreign => {
+                formatter.write_str("the file belongs to another segment or partition")
+            }
         }
     }
 }

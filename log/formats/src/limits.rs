@@ -144,7 +144,8 @@ declare_limits! {
 /// time of a single record, its header offsets, and the padding of every column.
 const RECORD_OVERHEAD_BYTES_MAX: usize = 14 * 64 + 4 + 64 + HEADERS_PER_RECORD_MAX * 9;
 
-const _: () = assert!(RECORD_BYTES_MAX + 256 <= BATCH_BYTES_MAX, "every valid record must fit in a batch");
+const _: () =
+    assert!(RECORD_BYTES_MAX + 256 <= BATCH_BYTES_MAX, "every valid record must fit in a batch");
 const _: () = assert!(BATCH_BYTES_MAX <= i32::MAX as usize, "Arrow offsets are i32");
 const _: () = assert!(BATCH_BYTES_MAX.is_multiple_of(64), "batches are padded to 64 bytes");
 const _: () = assert!(BATCH_BYTES_DEFAULT <= BATCH_BYTES_MAX);

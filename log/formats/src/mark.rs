@@ -191,8 +191,16 @@ impl Mark {
     pub fn encode(&self, key: StampKey) -> [u8; MARK_BYTES] {
         let (synced, base) = (self.synced_offset, self.base_offset);
         assert!(synced <= base, "the synced offset {synced} exceeds the mark's base offset {base}");
-        assert!(self.position.get().is_multiple_of(64), "the mark position {} is not a multiple of 64", self.position);
-        assert!(self.group_len.is_multiple_of(64), "the write group length {} is not a multiple of 64", self.group_len);
+        assert!(
+            self.position.get().is_multiple_of(64),
+            "the mark position {} is not a multiple of 64",
+            self.position
+        );
+        assert!(
+            self.group_len.is_multiple_of(64),
+            "the write group length {} is not a multiple of 64",
+            self.group_len
+        );
         let mut bytes = [0; MARK_BYTES];
         put(&mut bytes, 0, MARK_MAGIC.to_le_bytes());
         put(&mut bytes, STAMP, key.stamp(self.position, self.incarnation).to_le_bytes());

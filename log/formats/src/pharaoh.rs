@@ -165,8 +165,11 @@ pub struct TooFewSlots {
 impl fmt::Display for TooFewSlots {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { slots, shards } = self;
-        write!(f, "{slots} slots for {shards} shards: each shard needs a slot, so give this server more \
-             slots")
+        write!(
+            f,
+            "{slots} slots for {shards} shards: each shard needs a slot, so give this server more \
+             slots"
+        )
     }
 }
 

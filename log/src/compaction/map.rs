@@ -111,7 +111,10 @@ mod tests {
                 if map.insert(hash, offset) {
                     model.insert(*key, offset);
                 } else {
-                    assert!(!model.contains_key(key), "updating an existing key must always succeed");
+                    assert!(
+                        !model.contains_key(key),
+                        "updating an existing key must always succeed"
+                    );
                     assert_eq!(map.len(), map.len_max());
                 }
             }

@@ -290,9 +290,13 @@ declare_limits! {
     pub const SMALL_FILE_BYTES_MAX: usize = 64 << 20, "bytes";
 }
 
-const _: () = assert!(GATHERED_BYTES_MAX >= APPEND_BYTES_MAX, "the largest append must fit in the write queue");
+const _: () = assert!(
+    GATHERED_BYTES_MAX >= APPEND_BYTES_MAX,
+    "the largest append must fit in the write queue"
+);
 const _: () = assert!(MEMORY_BYTES_MIN >= 16 * GATHER_SMALL_BYTES as u64);
-const _: () = assert!(TAIL_COPY_BYTES_MAX <= TAIL_CHUNK_BYTES, "a copied write group must fit in a chunk");
+const _: () =
+    assert!(TAIL_COPY_BYTES_MAX <= TAIL_CHUNK_BYTES, "a copied write group must fit in a chunk");
 const _: () = assert!(GATHER_SMALL_BYTES < GATHER_LARGE_BYTES);
 const _: () = assert!(INITIALISE_BYTES_MIN <= INITIALISE_BYTES_MAX);
 const _: () =

@@ -203,14 +203,23 @@ impl fmt::Display for OpenError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SegmentBytes { min, max, found } => {
-                write!(formatter, "invalid segment size of {found} bytes: it must be at least {min} and at most \
-                     {max}")
+                write!(
+                    formatter,
+                    "invalid segment size of {found} bytes: it must be at least {min} and at most \
+                     {max}"
+                )
             }
             Self::MemoryBytes { min, found } => {
-                write!(formatter, "a memory-only log of {found} bytes is too small: the minimum is {min}")
+                write!(
+                    formatter,
+                    "a memory-only log of {found} bytes is too small: the minimum is {min}"
+                )
             }
             Self::Durability { found } => {
-                write!(formatter, "a memory-only log supports only `memory` durability, not `{found}`")
+                write!(
+                    formatter,
+                    "a memory-only log supports only `memory` durability, not `{found}`"
+                )
             }
             Self::Foreign { dir } => {
                 write!(formatter, "{} holds segments of another partition", dir.display())

@@ -133,7 +133,11 @@ impl Machine {
         let base_offset = self.end;
         self.take(batches, ids, now.monotonic);
         let taken = self.end.since(base_offset);
-        assert_eq!(taken, records + skipped, "the appended offsets must match the headers that were checked");
+        assert_eq!(
+            taken,
+            records + skipped,
+            "the appended offsets must match the headers that were checked"
+        );
         if count > 1 && self.role == Role::Leader {
             self.joined.push_back(base_offset..self.end);
         }

@@ -135,9 +135,8 @@ impl fmt::Display for TreeFault {
                 formatter,
                 "the newest checkpoint is corrupt: {error}. Restore the partition's `tree.state` from a backup"
             ),
-            Self::Foreign => {
-                formatter.write_str("the Merkle tree in this directory belongs to another partition")
-            }
+            Self::Foreign => formatter
+                .write_str("the Merkle tree in this directory belongs to another partition"),
             Self::NodesGone { low } => write!(
                 formatter,
                 "the nodes of the Merkle tree are corrupt and cannot be rebuilt, because the log \
@@ -165,7 +164,10 @@ impl fmt::Display for TreeFault {
                 )
             }
             Self::Io(fault) => {
-                write!(formatter, "an I/O operation on the Merkle tree files failed and will be retried: {fault}")
+                write!(
+                    formatter,
+                    "an I/O operation on the Merkle tree files failed and will be retried: {fault}"
+                )
             }
         }
     }
@@ -186,7 +188,7 @@ pub enum TreeError {
     },
     /// The tree of the requested size does not contain the offset.
     Beyond {
-        /// What was asked for.
+        /// The requested offset.
         offset: Offset,
         /// The tree size, in batches.
         size: u64,

@@ -53,7 +53,10 @@ impl fmt::Display for ReadError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OutOfRange { low, high } => {
-                write!(formatter, "offset out of range: the readable offsets are {low} to {high} (exclusive)")
+                write!(
+                    formatter,
+                    "offset out of range: the readable offsets are {low} to {high} (exclusive)"
+                )
             }
             Self::Damaged { offsets } => write!(
                 formatter,

@@ -93,7 +93,7 @@ pub enum ReplicaError {
     },
     /// The batches do not start at the end of the log.
     OutOfTurn {
-        /// The offset that comes next.
+        /// The next expected offset.
         expected: Offset,
     },
     /// The leader is missing records that this replica has committed, so it must not lead.
@@ -124,7 +124,10 @@ impl fmt::Display for ReplicaError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Epoch { asked, current } => {
-                write!(formatter, "the request is for epoch {asked}, but the replica is at epoch {current}")
+                write!(
+                    formatter,
+                    "the request is for epoch {asked}, but the replica is at epoch {current}"
+                )
             }
             Self::OutOfTurn { expected } => {
                 write!(
@@ -137,13 +140,15 @@ impl fmt::Display for ReplicaError {
                 "the leader's log matches only up to offset {agreed}, but records up to \
                  {committed} are committed: choose another leader"
             ),
-            Self::UnknownObjects => {
-                formatter.write_str("the replica has not yet received the list of objects in the object store")
-            }
+            Self::UnknownObjects => formatter.write_str(
+                "the replica has not yet received the list of objects in the object store",
+            ),
             Self::InMemory => formatter.write_str("an in-memory log cannot have replicas"),
             Self::Append(error) => error.fmt(formatter),
             Self::Truncate(error) => error.fmt(formatter),
-            Self::Sessions(error) => write!(formatter, "invalid producer session data from another replica: {error}"),
+            Self::Sessions(error) => {
+                write!(formatter, "invalid producer session data from another replica: {error}")
+            }
             Self::Io(error) => error.fmt(formatter),
             Self::Open(error) => error.fmt(formatter),
         }
@@ -326,7 +331,7 @@ impl Machine {
     /// Copies a sealed batch into the last pending write group.
     fn push_sealed(&mut self, batch: &Batch<'_>, now: Now) {
         let head = self.upcoming.back_mut().unwrap_or(&mut self.head);
-        let group = self.queue.back_mut().expect("room was made");
+        let group = self.queue.back_mut().expect("`make_room` has added a write group");
         let mut header = *batch.header();
         self.append_time = self.append_time.max(header.owner.append_time);
         let first = head.times.map_or(self.append_time, |times| times.first);

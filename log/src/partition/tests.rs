@@ -198,7 +198,11 @@ fn a_sync_that_is_done_while_an_earlier_one_is_out_says_nothing_by_itself() {
             let mut answers = Vec::new();
             world.machine.take_answers(&mut answers);
             assert_eq!(answers, vec![(Ticket(2, 0), Err(AppendError::Poisoned(BROKEN)))]);
-            assert_eq!(world.machine.synced_end().1.get(), 0, "a checkpoint must not record the data as synced");
+            assert_eq!(
+                world.machine.synced_end().1.get(),
+                0,
+                "a checkpoint must not record the data as synced"
+            );
         } else {
             assert_eq!(done(&world.complete(first)), vec![2]);
             assert_eq!(world.machine.synced_end(), (world.machine.head().position, Offset::new(2)));
@@ -225,7 +229,11 @@ fn a_partition_poisoned_while_it_closes_is_closed_and_not_clean() {
         world.machine.take_answers(&mut answers);
         let poisoned = (Ticket(1, 0), Err(AppendError::Poisoned(BROKEN)));
         assert_eq!(answers, if marked { vec![] } else { vec![poisoned] });
-        assert_eq!(world.machine.phase(), Phase::Closed, "the partition will not be closed a second time");
+        assert_eq!(
+            world.machine.phase(),
+            Phase::Closed,
+            "the partition will not be closed a second time"
+        );
         assert!(!world.machine.is_clean(), "the state of the disk is unknown");
     }
 }
@@ -375,7 +383,11 @@ fn new_batches_get_the_id_of_their_first_record_and_repeats_keep_theirs() {
     let mut rotten = both.clone();
     rotten[140] ^= 1;
     let refused = world.machine.append(Wanted { batches: &rotten, ..wanted }, &mut ids, now);
-    assert_eq!(refused, AppendNow::Refused(AppendError::Busy), "the checksums have not been verified yet");
+    assert_eq!(
+        refused,
+        AppendNow::Refused(AppendError::Busy),
+        "the checksums have not been verified yet"
+    );
     ids.is_ready = true;
     let refused = world.machine.append(Wanted { batches: &rotten, ..wanted }, &mut ids, now);
     assert!(matches!(refused, AppendNow::Refused(AppendError::Invalid(_))), "{refused:?}");
@@ -479,7 +491,11 @@ fn the_tail_keeps_what_waits_to_be_hashed_and_no_more_than_a_share_for_it() {
     let start = world.machine.tail.start();
     assert!(start > Offset::ZERO, "unhashed records beyond the allowance were evicted");
     world.machine.note_hashed(start);
-    assert_eq!(world.machine.tail.start(), start, "the records that wait to be hashed are still in the tail");
+    assert_eq!(
+        world.machine.tail.start(),
+        start,
+        "the records that wait to be hashed are still in the tail"
+    );
     let end = world.machine.watermarks().end;
     world.machine.note_hashed(end);
     assert_eq!(world.machine.tail.held_bytes(), 2 * GROUP, "nothing waits: one share, at once");

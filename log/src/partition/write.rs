@@ -261,7 +261,10 @@ impl Machine {
 
     fn fly(&mut self, group: Group, flags: MarkFlags, level: Durability) -> Work {
         assert!(self.flight.is_none(), "only one write group may be in flight");
-        assert_eq!(group.place.position, self.head.position, "write groups are contiguous in the file");
+        assert_eq!(
+            group.place.position, self.head.position,
+            "write groups are contiguous in the file"
+        );
         assert_eq!(group.base, self.written, "groups are written in order");
         let mode = match level {
             Durability::Memory | Durability::Written => Mode::Plain,
@@ -272,7 +275,8 @@ impl Machine {
         assert!(alone, "a sync is in flight for bytes that are recorded as synced");
         let mark = Mark {
             position: group.place.position,
-            group_len: u32::try_from(group.body_len()).expect("a write group is smaller than 4 GiB"),
+            group_len: u32::try_from(group.body_len())
+                .expect("a write group is smaller than 4 GiB"),
             batches_crc: group.batches_crc,
             base_offset: group.base,
             synced_offset: self.synced,
@@ -438,7 +442,10 @@ impl Machine {
     /// Rolls back all unwritten records and fails their appends with `NoSpace`.
     fn refuse_unwritten(&mut self, fault: Fault) {
         if let Some(flight) = self.flight.take() {
-            assert_eq!(flight.place.segment, self.head.segment, "the write in flight targets the active segment");
+            assert_eq!(
+                flight.place.segment, self.head.segment,
+                "the write in flight targets the active segment"
+            );
             self.head.position = flight.place.position;
             self.head.opens = flight.flags.contains(MarkFlags::OPENING);
         }

@@ -137,7 +137,10 @@ impl Shell {
                 let path = files.dir.join(index_name(closed.base));
                 let bytes = segment.index().encode(closed.generation);
                 if let Err(error) = file::write_small_atomic(&path, bytes).await {
-                    warn_unless_full(&error, "cannot write the segment index; it will be rebuilt when needed");
+                    warn_unless_full(
+                        &error,
+                        "cannot write the segment index; it will be rebuilt when needed",
+                    );
                 }
                 checkpoint(Rc::clone(&shell)).await;
             }
@@ -179,7 +182,10 @@ async fn checkpoint(shell: Rc<Shell>) {
         warn_unless_full(&error, "cannot write the segment index");
     }
     if let Err(error) = file::write_small_atomic(files.dir.join(CHECKPOINT_NAME), content).await {
-        warn_unless_full(&error, "cannot write the recovery checkpoint; the next start will scan more data");
+        warn_unless_full(
+            &error,
+            "cannot write the recovery checkpoint; the next start will scan more data",
+        );
     }
     shell.checkpointing.set(false);
     shell.changed.notify_all();

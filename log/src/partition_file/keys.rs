@@ -44,7 +44,7 @@ const TABLES_MAX: usize = 2;
 /// The latest record of a key.
 #[derive(Clone, Debug)]
 pub struct Latest {
-    /// Its offset.
+    /// The offset of the record.
     pub offset: Offset,
     /// The batch that contains the record.
     pub read: Read,

@@ -44,7 +44,7 @@ pub(super) use replicas::opening_of;
 pub struct TierUse {
     /// The number of segments in the object store.
     pub segments: u64,
-    /// Bytes of them.
+    /// The total size in bytes.
     pub bytes: u64,
     /// The number of segments that exist only in the object store.
     pub remote_only: u64,
@@ -490,7 +490,10 @@ impl Shell {
                 }
                 Some(_) => {}
                 None => {
-                    tracing::warn!(key = object.key, "ignoring an unrecognised object under the partition's prefix");
+                    tracing::warn!(
+                        key = object.key,
+                        "ignoring an unrecognised object under the partition's prefix"
+                    );
                 }
             }
         });

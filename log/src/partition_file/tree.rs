@@ -530,9 +530,7 @@ async fn settle(shell: &Shell, tree: &Tree, end: &mut End) -> Result<(), IoError
         }
         tree.grown.borrow_mut().rebuild = None;
         shell.changed.notify_all();
-        tracing::warn!(
-            "the nodes of a Merkle tree were rebuilt and match the published root"
-        );
+        tracing::warn!("the nodes of a Merkle tree were rebuilt and match the published root");
     }
     Ok(())
 }

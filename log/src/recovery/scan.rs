@@ -442,7 +442,10 @@ impl Scan {
         self.vouch(); // A search may have found later marks that raise `promised`.
         let end = Vouched { position, offset, incarnation };
         let vouched = self.doubted.front().copied().unwrap_or(end);
-        assert!(vouched.position <= position, "the durable part extends beyond the end of the log at {position}");
+        assert!(
+            vouched.position <= position,
+            "the durable part extends beyond the end of the log at {position}"
+        );
         let shortened = self.shortened;
         self.state = State::Ended(End { position, offset, incarnation, vouched, lost, shortened });
     }

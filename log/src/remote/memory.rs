@@ -229,7 +229,10 @@ impl RemoteStore for MemoryStore {
             };
             let whole = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
             let Some(bytes) = object.bytes.get(whole(range.start)..whole(range.end)) else {
-                return fail(RemoteErrorKind::Short, "the object is shorter than the requested range");
+                return fail(
+                    RemoteErrorKind::Short,
+                    "the object is shorter than the requested range",
+                );
             };
             memory.clear();
             memory.extend_from_slice(bytes);

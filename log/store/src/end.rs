@@ -85,7 +85,10 @@ impl CoreStore {
         let (sender, receiver) = oneshot();
         let call = {
             let mut waiting = inner.waiting.borrow_mut();
-            let call = waiting.iter().position(Option::is_none).expect("a slot is free below the in-flight limit");
+            let call = waiting
+                .iter()
+                .position(Option::is_none)
+                .expect("a slot is free below the in-flight limit");
             waiting[call] = Some(sender);
             call
         };

@@ -1,4 +1,4 @@
-//! Every maximum of this crate, with its unit and derivation.
+//! All limits of this crate, each with its unit and derivation.
 
 use std::time::Duration;
 
@@ -61,10 +61,13 @@ declare_limits! {
     pub const PROBLEM_BYTES_MAX: usize = 400, "bytes";
 }
 
-const _: () = assert!(UPLOAD_WAIT.as_secs() < 15 * 60, "the signature must still be valid for the first retry");
+const _: () = assert!(
+    UPLOAD_WAIT.as_secs() < 15 * 60,
+    "the signature must still be valid for the first retry"
+);
 const _: () = assert!(PART_BYTES as u64 * 10_000 >= pyralog_log::limits::SEGMENT_BYTES_MAX);
 
-/// All limits, in the order in which they are printed.
+/// Returns all limits, in the order in which they are printed.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     LISTED.to_vec()

@@ -269,7 +269,11 @@ fn parse(text: &str) -> Result<(Scheme, Url), OpenError> {
     let bucketless = matches!(scheme, Scheme::File | Scheme::Memory);
     let host = url.host_str().unwrap_or_default();
     if bucketless != host.is_empty() {
-        let problem = if bucketless { "the path must start with three slashes" } else { "the bucket name is missing" };
+        let problem = if bucketless {
+            "the path must start with three slashes"
+        } else {
+            "the bucket name is missing"
+        };
         return Err(wrong(problem.to_owned()));
     }
     if url.password().is_some() || url.query().is_some() {

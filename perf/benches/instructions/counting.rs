@@ -64,8 +64,7 @@ pub(crate) fn count(write: bool) -> ExitCode {
 /// Returns whether all counts match the baseline.
 fn count_all(write: bool) -> anyhow::Result<bool> {
     let version = Command::new("valgrind").arg("--version").output();
-    version
-        .context("valgrind was not found: install it to count instructions")?;
+    version.context("valgrind was not found: install it to count instructions")?;
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("instructions/counts.toml");
     let kept = if write { Counts::new() } else { read(&path)? };
     let (mut counts, mut same) = (Counts::new(), true);
@@ -94,8 +93,11 @@ fn count_all(write: bool) -> anyhow::Result<bool> {
         return Ok(true);
     }
     if !same {
-        println!("a count differs from the baseline by more than {} %: explain the change, then run \
-             with --write", DRIFT_MAX * 100.0);
+        println!(
+            "a count differs from the baseline by more than {} %: explain the change, then run \
+             with --write",
+            DRIFT_MAX * 100.0
+        );
     }
     Ok(same)
 }

@@ -24,7 +24,10 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
         [counting::APPENDS, shape, count] => {
-            let shape = SHAPES.iter().find(|known| known.name == shape).expect("the shape name is in SHAPES");
+            let shape = SHAPES
+                .iter()
+                .find(|known| known.name == shape)
+                .expect("the shape name is in SHAPES");
             shape.run(count.parse().unwrap());
             ExitCode::SUCCESS
         }

@@ -20,7 +20,11 @@ pub(super) fn on_cpu<R: Send + 'static>(
                 work()
             };
             let thread = thread::Builder::new().name("ceiling-load".to_owned()).spawn(bound);
-            thread.context("cannot start the load thread")?.join().ok().context("the load thread panicked")?
+            thread
+                .context("cannot start the load thread")?
+                .join()
+                .ok()
+                .context("the load thread panicked")?
         });
         ran.await?
     })

@@ -74,7 +74,10 @@ impl Measure {
 
     /// Returns the measure's value in `run`, or `None` if the run has no positive value for it.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "counts are below 2^53, which is precise enough for ratios")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "counts are below 2^53, which is precise enough for ratios"
+    )]
     pub fn value(&self, run: &Run) -> Option<f64> {
         let records = run.totals.records as f64;
         let value = match self {

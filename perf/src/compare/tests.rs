@@ -112,10 +112,8 @@ fn invalid_runs_are_left_out_and_named() {
     assert_eq!(of(&comparison, "ingest-1k-synced", "records").paired.pairs, 5);
     assert_eq!(
         comparison.warnings,
-        [
-            "ingest-1k-synced, repetition 1 of the second result, is invalid and was excluded: \
-             the generator fell behind"
-        ]
+        ["ingest-1k-synced, repetition 1 of the second result, is invalid and was excluded: \
+             the generator fell behind"]
     );
 }
 

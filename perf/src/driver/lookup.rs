@@ -86,8 +86,7 @@ impl Target for LookupTarget {
     }
 
     async fn send(&mut self, record: Outgoing<'_>) -> Result<Taken<Lookup>, NotTaken> {
-        let lane =
-            self.free.recv().await.expect("the target also holds the queue's sender");
+        let lane = self.free.recv().await.expect("the target also holds the queue's sender");
         Ok(Some(self.look_up(lane, record)))
     }
 }

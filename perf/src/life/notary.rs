@@ -106,9 +106,10 @@ async fn until_signed(client: &Client, count: u64, clock: Clock) -> Result<(), F
             return Ok(());
         }
         if clock.elapsed().saturating_sub(began) > PATIENCE {
-            return Err(
-                anyhow::anyhow!("no signed checkpoint covered {count} records within a minute").into()
-            );
+            return Err(anyhow::anyhow!(
+                "no signed checkpoint covered {count} records within a minute"
+            )
+            .into());
         }
         tokio::time::sleep(LOOK).await;
     }

@@ -157,7 +157,10 @@ impl Log {
         // Stop at the end of the tiered data, because the remaining records are in the active segment.
         while bytes + FETCH_READ_BYTES_MAX as u64 <= self.bytes {
             let read = self.partition.read(next, FETCH_READ_BYTES_MAX).await?;
-            anyhow::ensure!(read.next_offset > next, "the read at offset {next} returned no records");
+            anyhow::ensure!(
+                read.next_offset > next,
+                "the read at offset {next} returned no records"
+            );
             (next, bytes) = (read.next_offset, bytes + read.len() as u64);
         }
         let taken = time::now().since(began);

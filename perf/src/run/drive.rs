@@ -267,7 +267,11 @@ impl Watching<'_> {
                 Some(Event::Ready) => waiting -= 1,
                 Some(Event::Failed(error)) => return Err(error),
                 Some(_) => {}
-                None => return Err(anyhow::anyhow!("a load thread exited before the run started").into()),
+                None => {
+                    return Err(
+                        anyhow::anyhow!("a load thread exited before the run started").into()
+                    );
+                }
             }
         }
         Ok(())

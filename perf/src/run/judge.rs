@@ -48,7 +48,8 @@ pub(super) fn judge(facts: &Facts) -> Verdict {
     }
     if facts.asked != Asked::Nothing && facts.totals.records == 0 {
         let names: Vec<&str> = facts.totals.errors.keys().map(String::as_str).collect();
-        let why = if names.is_empty() { "no response was received".to_owned() } else { names.join(", ") };
+        let why =
+            if names.is_empty() { "no response was received".to_owned() } else { names.join(", ") };
         return invalid(format!("not one record completed: {why}"));
     }
     if facts.asked != Asked::Scheduled {

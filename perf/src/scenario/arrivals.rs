@@ -260,8 +260,10 @@ impl FromStr for Keys {
             ("none", []) => Ok(Self::None),
             ("uniform", [count]) => Ok(Self::Uniform { count: whole(count)? }),
             ("zipf", [count, s]) => Ok(Self::Zipf { count: whole(count)?, s: parse_count(s)? }),
-            _ => Err(format!("{text:?} is not a valid key distribution: write none, uniform:COUNT or \
-                 zipf:COUNT,S")),
+            _ => Err(format!(
+                "{text:?} is not a valid key distribution: write none, uniform:COUNT or \
+                 zipf:COUNT,S"
+            )),
         }
     }
 }
@@ -284,7 +286,9 @@ impl FromStr for Payload {
         match (word, arguments.as_slice()) {
             ("incompressible", []) => Ok(Self::Incompressible),
             ("compressible", [ratio]) => Ok(Self::Compressible { ratio: parse_count(ratio)? }),
-            _ => Err(format!("{text:?} is not a valid payload: write incompressible or compressible:RATIO")),
+            _ => Err(format!(
+                "{text:?} is not a valid payload: write incompressible or compressible:RATIO"
+            )),
         }
     }
 }

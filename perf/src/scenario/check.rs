@@ -103,7 +103,8 @@ impl Scenario {
                 rate(r)?;
                 if !(1.0..=1e9).contains(&burst) || period.is_zero() || period > MEASURE_MAX {
                     return Err(
-                        "arrivals bursts: expected a burst from 1 to 1G and a period above 0".to_owned()
+                        "arrivals bursts: expected a burst from 1 to 1G and a period above 0"
+                            .to_owned(),
                     );
                 }
                 Ok(())
@@ -114,7 +115,8 @@ impl Scenario {
                 if !(1.01..=10.0).contains(&factor) || p99.is_zero() {
                     return Err(
                         "arrivals search: expected a factor from 1.01 to 10 and a p99 limit above \
-                         0".to_owned()
+                         0"
+                        .to_owned(),
                     );
                 }
                 Ok(())
@@ -151,10 +153,14 @@ impl Scenario {
             return Err("retention_bytes requires storage = \"durable\"; memory_bytes bounds an in-memory log".to_owned());
         }
         if self.readers() > 0 && self.retention_bytes > 0 {
-            return Err("retention_bytes: must be 0, because catch-up consumers read all that was written".to_owned());
+            return Err(
+                "retention_bytes: must be 0, because catch-up consumers read all that was written"
+                    .to_owned(),
+            );
         }
         if self.readers() > 0 && self.fill == 0 {
-            return Err("fill: must be above 0, so that catch-up consumers have something to read".to_owned());
+            return Err("fill: must be above 0, so that catch-up consumers have something to read"
+                .to_owned());
         }
         let idle = self.workload == Workload::Idle;
         if !idle && self.idle_connections > 0 {
@@ -181,8 +187,11 @@ impl Scenario {
             return Err("driver = \"frames\" supports only workload = \"append\"".to_owned());
         }
         if matches!(self.arrivals, Arrivals::Search { .. }) {
-            return Err("driver = \"frames\" does not support search arrivals: use ramp, or driver = \
-                 \"client\"".to_owned());
+            return Err(
+                "driver = \"frames\" does not support search arrivals: use ramp, or driver = \
+                 \"client\""
+                    .to_owned(),
+            );
         }
         let arrival = u64::from(self.per_arrival) * (self.record_size.max() + 32);
         if arrival > pyralog_client::limits::BATCH_BYTES_MAX as u64 {
@@ -215,5 +224,8 @@ fn rate(value: f64) -> Result<(), String> {
     if (RATE_MIN..=RATE_MAX).contains(&value) {
         return Ok(());
     }
-    Err(format!("arrivals: expected a rate from one record per minute to {} records per second", count_exact(RATE_MAX)))
+    Err(format!(
+        "arrivals: expected a rate from one record per minute to {} records per second",
+        count_exact(RATE_MAX)
+    ))
 }

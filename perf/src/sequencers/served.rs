@@ -60,7 +60,9 @@ fn rate(connection: &mut Connection, request: &Request) -> anyhow::Result<f64> {
         connection.send_bundle(request, BUNDLE)?;
         for _ in 0..BUNDLE {
             match connection.receive()? {
-                Reply::Done(Response::Hello(_)) => bail!("the server sent an unexpected second Welcome"),
+                Reply::Done(Response::Hello(_)) => {
+                    bail!("the server sent an unexpected second Welcome")
+                }
                 Reply::Done(_) => answered += 1.0,
                 Reply::Refused(error) => bail!("{}", error.message),
             }

@@ -223,7 +223,9 @@ impl<'a> Shipping<'a> {
                 };
                 if is_removed {
                     self.peer.is_following.set(false); // The follower must start over.
-                    return Err(FollowError::Refused("the records that the follower needs were removed".to_owned()));
+                    return Err(FollowError::Refused(
+                        "the records that the follower needs were removed".to_owned(),
+                    ));
                 }
                 let is_damaged = read.as_ref().is_err_and(ReadError::is_of_the_disk);
                 self.peer.lacks_damaged.set(is_damaged);

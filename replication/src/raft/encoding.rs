@@ -42,8 +42,10 @@ impl fmt::Display for Malformed {
                     "encoding version {found} is not supported, only version {VERSION} is"
                 )
             }
-            Self::Length => formatter.write_str("the encoded data is truncated or has trailing bytes"),
-            Self::Field(field) => write!(formatter, "{field} has an impossible value"),
+            Self::Length => {
+                formatter.write_str("the encoded data is truncated or has trailing bytes")
+            }
+            Self::Field(field) => write!(formatter, "{field} has an invalid value"),
         }
     }
 }

@@ -22,7 +22,9 @@ impl fmt::Display for GroupError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Failed(error) => write!(formatter, "the Raft group has stopped: {error}"),
-            Self::NotMember => formatter.write_str("this node is not one of the Raft group's initial voters"),
+            Self::NotMember => {
+                formatter.write_str("this node is not one of the Raft group's initial voters")
+            }
         }
     }
 }
@@ -66,15 +68,24 @@ pub enum ProposeError {
 impl fmt::Display for ProposeError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(leader) } => write!(formatter, "the Raft leader is node {leader}"),
-            Self::NotLeader { leader: None } => formatter.write_str("the Raft group currently has no leader"),
+            Self::NotLeader { leader: Some(leader) } => {
+                write!(formatter, "the Raft leader is node {leader}")
+            }
+            Self::NotLeader { leader: None } => {
+                formatter.write_str("the Raft group currently has no leader")
+            }
             Self::Unknown => formatter.write_str("no quorum responded in time"),
             Self::Stopped => formatter.write_str("the Raft group has stopped on this node"),
             Self::TooLong { bytes } => {
-                write!(formatter, "the Raft command has {bytes} bytes, but the limit is {COMMAND_BYTES_MAX}")
+                write!(
+                    formatter,
+                    "the Raft command has {bytes} bytes, but the limit is {COMMAND_BYTES_MAX}"
+                )
             }
             Self::Busy => formatter.write_str("another membership change is in progress"),
-            Self::NotVoter { node } => write!(formatter, "node {node} is not a voter in the Raft group"),
+            Self::NotVoter { node } => {
+                write!(formatter, "node {node} is not a voter in the Raft group")
+            }
         }
     }
 }

@@ -62,7 +62,10 @@ impl RaftStore {
         let store = Self { log, snapshots: Rc::new(snapshots) };
         for group in store.snapshots.groups() {
             if store.log.is_new() {
-                return Err(StoreError::damaged(dir, &"Raft snapshots exist, but the log is missing"));
+                return Err(StoreError::damaged(
+                    dir,
+                    &"Raft snapshots exist, but the log is missing",
+                ));
             }
             if !store.log.groups().contains_key(&group) {
                 // A power failure interrupted the removal of the group.
@@ -321,7 +324,9 @@ impl Display for StoreError {
             ),
             Self::Log(error) => write!(formatter, "cannot open the node's Raft log: {error}"),
             Self::Io(error) => Display::fmt(error, formatter),
-            Self::Remove(error) => write!(formatter, "cannot delete an obsolete Raft snapshot: {error}"),
+            Self::Remove(error) => {
+                write!(formatter, "cannot delete an obsolete Raft snapshot: {error}")
+            }
         }
     }
 }

@@ -110,7 +110,7 @@ fn three_members_agree_over_loopback() {
     let path = dir.path().to_owned();
     let main = move |_core| {
         let path = path.clone();
-        async move { time::timeout(Duration::from_mins(2), live(path)).await.expect("it hangs") }
+        async move { time::timeout(Duration::from_mins(2), live(path)).await.expect("timed out") }
     };
     start(&MachineConfig::default(), main).unwrap().join().unwrap();
 }

@@ -48,7 +48,9 @@ impl Cluster {
             None => {
                 agreed.push(number);
                 if !self.known.borrow_mut().insert(number) {
-                    self.fault(format!("{number} was applied a second time, at position {position}"));
+                    self.fault(format!(
+                        "{number} was applied a second time, at position {position}"
+                    ));
                 }
             }
         }
@@ -189,7 +191,9 @@ impl Member {
         let Ok(len) = self.group.propose(number.to_le_bytes().into()).await else { return false };
         let found = cluster.agreed.borrow().get(len - 1).copied();
         if found != Some(number) {
-            cluster.fault(format!("{number} was answered with {len}, where {found:?} is"));
+            cluster.fault(format!(
+                "{number} was acknowledged at position {len}, but that position holds {found:?}"
+            ));
         }
         cluster.answered.set(cluster.answered.get().max(len));
         true
@@ -200,7 +204,9 @@ impl Member {
         let answered = cluster.answered.get();
         if self.group.confirm().await.is_ok() && self.list.len() < answered {
             let len = self.list.len();
-            cluster.fault(format!("a confirmed read found only {len} of {answered} acknowledged numbers"));
+            cluster.fault(format!(
+                "a confirmed read found only {len} of {answered} acknowledged numbers"
+            ));
         }
     }
 }

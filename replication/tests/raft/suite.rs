@@ -43,6 +43,6 @@ fn openrafts_suite_passes_in_the_simulated_world() {
         // This is the only test that puts an upper bound on the duration of a sleep.
         Suite::<CoreRuntime>::test_instant_sub_instant().await;
     });
-    assert!(world.run_until(Duration::from_mins(1), || !world.is_running(node)), "it hangs");
+    assert!(world.run_until(Duration::from_mins(1), || !world.is_running(node)), "timed out");
     assert_eq!(world.panics(), []);
 }

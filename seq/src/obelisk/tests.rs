@@ -83,7 +83,11 @@ fn reserve_deals_without_waiting_and_fills_up_when_it_runs_low() {
     assert!(obelisk.is_stirred());
     assert_eq!(obelisk.poll_extend(NOW), Some(162), "a block from where it stands");
     assert!(!obelisk.is_stirred(), "one is in flight");
-    assert_eq!(obelisk.try_take(count(39)), Some(62..101), "reserved numbers are issued during an extension");
+    assert_eq!(
+        obelisk.try_take(count(39)),
+        Some(62..101),
+        "reserved numbers are issued during an extension"
+    );
     assert_eq!(obelisk.try_take(count(1)), None);
     obelisk.extended(162);
     assert!(obelisk.is_stirred() || obelisk.poll_extend(NOW).is_none());
@@ -94,7 +98,11 @@ fn reserve_deals_without_waiting_and_fills_up_when_it_runs_low() {
 fn a_request_greater_than_the_block_is_served_and_nobody_overtakes_it() {
     let mut obelisk = reserved(10, 5, 0);
     obelisk.wait(count(50), 1).unwrap();
-    assert_eq!(obelisk.try_take(count(1)), None, "numbers are available, but an earlier request is waiting");
+    assert_eq!(
+        obelisk.try_take(count(1)),
+        None,
+        "numbers are available, but an earlier request is waiting"
+    );
     assert_eq!(obelisk.poll_extend(NOW), Some(61));
     obelisk.extended(61);
     assert_eq!(obelisk.pop_dealt(), Some((1, 1..51)));

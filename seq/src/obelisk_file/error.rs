@@ -105,18 +105,28 @@ impl fmt::Display for ObeliskError {
                 directory.display()
             ),
             Self::NotMade { directory } => {
-                write!(f, "{} contains no counter: its creation was interrupted", directory.display())
+                write!(
+                    f,
+                    "{} contains no counter: its creation was interrupted",
+                    directory.display()
+                )
             }
             Self::Exhausted => f.write_str("the counter has used up all 64-bit numbers"),
             Self::Refused(error) => write!(f, "{error}; nothing has changed"),
             Self::Unopened(error) => error.fmt(f),
             Self::Unsynced(error) => write!(f, "{error}; the counter's durable value is unknown"),
-            Self::Broken(panicked) => write!(f, "{panicked}; the counter's durable value is unknown"),
+            Self::Broken(panicked) => {
+                write!(f, "{panicked}; the counter's durable value is unknown")
+            }
             Self::Poisoned => {
                 f.write_str("an earlier extension failed: the counter's durable value is unknown")
             }
-            Self::Superseded => f.write_str("another node of the cluster now issues the counter's numbers"),
-            Self::Unconfirmed => f.write_str("the cluster did not commit the counter's reservation in time"),
+            Self::Superseded => {
+                f.write_str("another node of the cluster now issues the counter's numbers")
+            }
+            Self::Unconfirmed => {
+                f.write_str("the cluster did not commit the counter's reservation in time")
+            }
         }
     }
 }

@@ -75,7 +75,8 @@ impl Sidecar {
             Mode::Memory => (5, 0, 0, Duration::ZERO),
         };
         let stride = u8::try_from(self.stride.trailing_zeros()).expect("below 64");
-        let interval_ms = u32::try_from(interval.as_millis()).expect("at most a minute");
+        let interval_ms =
+            u32::try_from(interval.as_millis()).expect("the interval is at most a minute");
         let mut bytes = [0; SIDECAR_BYTES];
         put(&mut bytes, 0, &MAGIC);
         put(&mut bytes, VERSION_AT, &VERSION.to_le_bytes());

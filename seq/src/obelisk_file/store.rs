@@ -85,7 +85,8 @@ impl Store {
                 None => Err(ObeliskError::NotMade { directory: stock.directory }),
             },
             Decision::GoOn { value, sidecar } => {
-                let (generation, mut newest) = stock.files.pop().expect("a recovered value comes from a generation file");
+                let (generation, mut newest) =
+                    stock.files.pop().expect("a recovered value comes from a generation file");
                 // The bound is recorded only once it is durable. A higher value may come from a process that died
                 // before its sync, so sync it before it is reported as durable.
                 if value > sidecar.bound {
@@ -168,7 +169,11 @@ impl Store {
             return Err(ObeliskError::Poisoned);
         }
         let (number, len) = place(value, self.sidecar.stride)?;
-        assert!(number >= self.generation, "generation {number} is below the current generation {}", self.generation);
+        assert!(
+            number >= self.generation,
+            "generation {number} is below the current generation {}",
+            self.generation
+        );
         if number > self.generation {
             self.roll(number, len)?;
         } else {
@@ -225,7 +230,10 @@ impl Store {
 
     /// Records the current value in the sidecar.
     fn note(&mut self) -> Result<(), IoError> {
-        assert!(self.is_extended, "only a value that was synced since opening is known to be durable");
+        assert!(
+            self.is_extended,
+            "only a value that was synced since opening is known to be durable"
+        );
         self.write_sidecar(Sidecar { bound: self.value, ..self.sidecar })
     }
 

@@ -523,7 +523,11 @@ fn an_extension_that_nobody_waits_for_poisons() {
         let error = obelisk.extend_to(6).await.unwrap_err();
         assert!(matches!(error, ObeliskError::Poisoned), "{error}");
         time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(open().await.unwrap().1, 5, "the abandoned extension completed and released the file");
+        assert_eq!(
+            open().await.unwrap().1,
+            5,
+            "the abandoned extension completed and released the file"
+        );
     });
 }
 
@@ -535,7 +539,11 @@ fn a_creation_that_was_cut_short_is_taken_up_by_the_next_and_by_nobody_who_only_
             matches!(opened, Err(ObeliskError::NotMade { .. }))
         };
         assert!(not_made(ObeliskFile::open_made(DIRECTORY, NAME).await));
-        assert_eq!(names(DIRECTORY).await.unwrap(), [""; 0], "opening a missing obelisk creates nothing");
+        assert_eq!(
+            names(DIRECTORY).await.unwrap(),
+            [""; 0],
+            "opening a missing obelisk creates nothing"
+        );
         file::create_dir_all(format!("{DIRECTORY}/{NAME}")).await.unwrap();
         assert!(not_made(ObeliskFile::open_made(DIRECTORY, NAME).await));
         let (made, value) = open().await.unwrap();

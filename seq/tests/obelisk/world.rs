@@ -36,7 +36,11 @@ impl Oracle {
     fn dealt(&mut self, range: &Range<u64>) {
         let before = self.dealt.range(..range.end).next_back();
         let end = before.map_or(0, |(_, (end, _))| *end);
-        assert!(end <= range.start, "{range:?} overlaps the range {}..{end}, which was issued earlier", before.unwrap().0);
+        assert!(
+            end <= range.start,
+            "{range:?} overlaps the range {}..{end}, which was issued earlier",
+            before.unwrap().0
+        );
         self.dealt.insert(range.start, (range.end, self.life));
     }
 

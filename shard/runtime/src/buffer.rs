@@ -120,7 +120,12 @@ impl BufferMut {
     /// # Panics
     /// Panics if `bytes` does not fit; check [`remaining`](Self::remaining) first.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
-        assert!(bytes.len() <= self.remaining(), "{} bytes do not fit in the remaining {}", bytes.len(), self.remaining());
+        assert!(
+            bytes.len() <= self.remaining(),
+            "{} bytes do not fit in the remaining {}",
+            bytes.len(),
+            self.remaining()
+        );
         self.memory.bytes_mut()[self.len..self.len + bytes.len()].copy_from_slice(bytes);
         self.len += bytes.len();
     }
@@ -130,7 +135,11 @@ impl BufferMut {
     /// # Panics
     /// Panics if the bytes do not fit.
     pub fn extend_with(&mut self, count: usize, value: u8) {
-        assert!(count <= self.remaining(), "{count} bytes do not fit in the remaining {}", self.remaining());
+        assert!(
+            count <= self.remaining(),
+            "{count} bytes do not fit in the remaining {}",
+            self.remaining()
+        );
         self.memory.bytes_mut()[self.len..self.len + count].fill(value);
         self.len += count;
     }

@@ -119,8 +119,17 @@ pub fn limits() -> Vec<Limit> {
     };
     vec![
         row("runtime.alignment", ALIGNMENT_BYTES, "bytes", "allows direct I/O on any device"),
-        row("runtime.shards_max", SHARDS_MAX, "shards", "the number of lanes is the square of the number of shards"),
-        ms("runtime.pulse_period", PULSE_PERIOD, "bounds the delay from the parking defect of glommio 0.9"),
+        row(
+            "runtime.shards_max",
+            SHARDS_MAX,
+            "shards",
+            "the number of lanes is the square of the number of shards",
+        ),
+        ms(
+            "runtime.pulse_period",
+            PULSE_PERIOD,
+            "bounds the delay from the parking defect of glommio 0.9",
+        ),
         ms(
             "runtime.pulse_period_at_rest",
             PULSE_PERIOD_AT_REST,
@@ -128,13 +137,41 @@ pub fn limits() -> Vec<Limit> {
         ),
         ms("runtime.preempt_timer", PREEMPT_TIMER, "a shorter timer triggers the parking defect"),
         ms("runtime.run_time_max", RUN_TIME_MAX, "a task yields after running this long"),
-        ms("runtime.background_run_time_max", BACKGROUND_RUN_TIME_MAX, "background work delays a request by at most this long"),
+        ms(
+            "runtime.background_run_time_max",
+            BACKGROUND_RUN_TIME_MAX,
+            "background work delays a request by at most this long",
+        ),
         row("runtime.background_rest_factor", BACKGROUND_REST_FACTOR as usize, "times", "1 in 21"),
-        row("runtime.blocking_threads", BLOCKING_THREADS, "threads per core", "concurrent syncs share a disk flush"),
+        row(
+            "runtime.blocking_threads",
+            BLOCKING_THREADS,
+            "threads per core",
+            "concurrent syncs share a disk flush",
+        ),
         row("runtime.ring_depth", RING_DEPTH, "entries", "submissions per reactor iteration"),
-        row("runtime.receive_batch_max", RECEIVE_BATCH_MAX, "messages", "keeps lanes from starving the sockets"),
-        row("runtime.small_file_bytes_max", SMALL_FILE_BYTES_MAX, "bytes", "the whole file is held in memory"),
-        row("runtime.read_bytes_max", READ_BYTES_MAX, "bytes", "the kernel limits a transfer to 2 GiB"),
-        ms("runtime.secure_time_max", SECURE_TIME_MAX, "a TLS handshake between nodes takes two round trips"),
+        row(
+            "runtime.receive_batch_max",
+            RECEIVE_BATCH_MAX,
+            "messages",
+            "keeps lanes from starving the sockets",
+        ),
+        row(
+            "runtime.small_file_bytes_max",
+            SMALL_FILE_BYTES_MAX,
+            "bytes",
+            "the whole file is held in memory",
+        ),
+        row(
+            "runtime.read_bytes_max",
+            READ_BYTES_MAX,
+            "bytes",
+            "the kernel limits a transfer to 2 GiB",
+        ),
+        ms(
+            "runtime.secure_time_max",
+            SECURE_TIME_MAX,
+            "a TLS handshake between nodes takes two round trips",
+        ),
     ]
 }

@@ -98,7 +98,9 @@ pub enum StartError {
 impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Shards { found } => write!(f, "invalid number of shards {found}: must be between 1 and {SHARDS_MAX}"),
+            Self::Shards { found } => {
+                write!(f, "invalid number of shards {found}: must be between 1 and {SHARDS_MAX}")
+            }
             Self::IoUring { reason } => write!(f, "no usable io_uring: {reason}"),
             Self::Memlock { found, needed } => write!(
                 f,
@@ -318,7 +320,9 @@ impl Drop for Machine {
             drop(pulse);
         });
         if janitor.is_err() {
-            tracing::error!("cannot start a thread to wait for the cores: the pulse thread stops now");
+            tracing::error!(
+                "cannot start a thread to wait for the cores: the pulse thread stops now"
+            );
         }
     }
 }

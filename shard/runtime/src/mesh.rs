@@ -127,7 +127,11 @@ impl<M: Send + 'static> Mesh<M> {
     /// Panics if the core has already joined, or if the mesh was created for a different number of shards.
     #[must_use]
     pub fn join(&self, core: &Core) -> (Lanes<M>, Inbox<M>) {
-        assert_eq!(core.shards, self.shared.ports.len(), "the mesh was created for a different number of shards");
+        assert_eq!(
+            core.shards,
+            self.shared.ports.len(),
+            "the mesh was created for a different number of shards"
+        );
         let joined = self.shared.ports[core.shard].bell.set(Arc::clone(core.bell()));
         assert!(joined.is_ok(), "core {} has already joined the mesh", core.shard);
         std::sync::atomic::fence(Ordering::SeqCst);

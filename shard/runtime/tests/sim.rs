@@ -44,7 +44,7 @@ fn on_core<T: 'static, F: Future<Output = T> + 'static>(
             *filled.borrow_mut() = Some(value);
         }
     });
-    assert!(world.run_until(Duration::from_mins(20), || !world.is_running(node)), "it hangs");
+    assert!(world.run_until(Duration::from_mins(20), || !world.is_running(node)), "timed out");
     let value = slot.borrow_mut().take();
     value.expect("the core came to its end")
 }

@@ -54,7 +54,6 @@ pub(crate) struct Access {
 /// The work that remains when an admitted request completes.
 #[derive(Debug, Default)]
 pub(crate) enum Afterwards {
-    /// Nothing.
     #[default]
     Nothing,
     /// Checks again that the principal may read this log before its records are sent, because a fetch may wait for a

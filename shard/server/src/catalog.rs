@@ -246,7 +246,7 @@ impl std::error::Error for Refusal {}
 pub struct LogEntry {
     /// The id of the log.
     pub id: LogId,
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The configuration of the log.
     pub config: LogConfig,
@@ -307,7 +307,9 @@ impl Catalog {
             command = creation;
         }
         let applied = match command {
-            Command::CreateSpace(..) => unreachable!("the inner command of a key-value space creates a log"),
+            Command::CreateSpace(..) => {
+                unreachable!("the inner command of a key-value space creates a log")
+            }
             Command::AlterSpace(id, config) => {
                 self.spaces.insert(*id, *config);
                 Applied::Altered(self.logs[id].clone())
@@ -370,7 +372,9 @@ impl Catalog {
             Command::Alter { id, .. } | Command::AddPartitions { id, .. }
                 if self.spaces.contains_key(id) =>
             {
-                Err(Refusal::Space("the log is a key-value space: use `pyralog kv alter` to change it".into()))
+                Err(Refusal::Space(
+                    "the log is a key-value space: use `pyralog kv alter` to change it".into(),
+                ))
             }
             Command::Alter { id, config } => self.check_alter(*id, config),
             Command::AddPartitions { id, partitions } => self.check_add(*id, *partitions),

@@ -429,9 +429,13 @@ impl Overdue {
     /// Returns the error that is sent to the client.
     pub(crate) fn error(self, limits: &ServerLimits) -> ErrorReply {
         let text = match self {
-            Self::Handshake => format!("no complete Hello was received within {:?}", limits.handshake_timeout),
+            Self::Handshake => {
+                format!("no complete Hello was received within {:?}", limits.handshake_timeout)
+            }
             Self::Frame => format!("a frame was not complete within {:?}", limits.frame_timeout),
-            Self::Idle => format!("the client sent nothing for {:?}: ping when idle", limits.idle_timeout),
+            Self::Idle => {
+                format!("the client sent nothing for {:?}: ping when idle", limits.idle_timeout)
+            }
             Self::Stalled => format!("the client read no response for {SEND_STALL_MAX:?}"),
         };
         ErrorReply::new(ErrorCode::TimedOut, text)

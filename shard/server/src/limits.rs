@@ -245,7 +245,10 @@ declare_limits! {
 }
 
 const _: () = assert!(RECEIVE_BYTES > wire::HELLO_BODY_BYTES_MAX as usize + wire::HEADER_BYTES);
-const _: () = assert!(IN_FLIGHT_BYTES >= 2 * wire::FRAME_BYTES_MAX as u64, "the in-flight budget must fit one request");
+const _: () = assert!(
+    IN_FLIGHT_BYTES >= 2 * wire::FRAME_BYTES_MAX as u64,
+    "the in-flight budget must fit one request"
+);
 const _: () = assert!(FETCHED_BYTES >= wire::OUTBOX_BYTES_MAX);
 const _: () = assert!(LANE_MESSAGES >= wire::CREDIT_REQUESTS as usize);
 const _: () = assert!(PARTITIONS_TOTAL_MAX >= wire::PARTITIONS_MAX as u64);
@@ -266,7 +269,7 @@ const _: () = assert!(CONNECTIONS_PER_SHARD <= CONNECTIONS_PER_SHARD_MAX);
 const _: () = assert!(wire::SEGMENT_BYTES_MIN >= log::SEGMENT_BYTES_MIN);
 const _: () = assert!(wire::SEGMENT_BYTES_MAX <= log::SEGMENT_BYTES_MAX);
 
-/// All limits, in the order in which they are printed.
+/// Returns all limits, in the order in which they are printed.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     LISTED.to_vec()

@@ -339,7 +339,9 @@ impl Links {
         payload: Vec<Slice>,
     ) -> Result<LinkReply, LinkError> {
         let Some(peer) = self.peer(to) else {
-            return Err(LinkError::Unreachable(format!("node {to} is not a member of the cluster")));
+            return Err(LinkError::Unreachable(format!(
+                "node {to} is not a member of the cluster"
+            )));
         };
         let turn = peer.routing.take().await;
         if peer.shards.get() == 0 {
@@ -440,7 +442,9 @@ impl Links {
         let carrying = async {
             let dialling = route::connect(&self, &peer, relay, key);
             let dialled = time::timeout(self.0.silence, Box::pin(dialling)).await;
-            match dialled.unwrap_or_else(|_elapsed| Err(DialError::new("it does not answer"))) {
+            match dialled
+                .unwrap_or_else(|_elapsed| Err(DialError::new("the follower does not respond")))
+            {
                 Ok((machine, stream)) => {
                     was_open = true;
                     link.serve(machine, stream, self.0.silence).await

@@ -71,9 +71,10 @@ fn with_ring(shards: usize, question: impl FnOnce(&mut Prepared) -> usize) -> us
 
 impl Prepared {
     fn new(shards: usize) -> Self {
-        assert!(shards > 0, "no shards");
+        assert!(shards > 0, "there must be at least one shard");
         let members: Vec<_> = (0..shards as u64).map(Member::new).collect();
-        let ring = AnkhRing::new(&members).expect("the shard ids are distinct and few enough for a ring");
+        let ring =
+            AnkhRing::new(&members).expect("the shard ids are distinct and few enough for a ring");
         // The catalog's log is a safe placeholder, because its partition is never looked up in the ring.
         Self { shards, ring, log: CATALOG_LOG, order: Vec::new() }
     }
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "no shards")]
+    #[should_panic(expected = "there must be at least one shard")]
     fn a_machine_without_cores_owns_nothing() {
         assert_eq!(owner(LogId::new(1), PartitionId::ZERO, 0), 0);
     }

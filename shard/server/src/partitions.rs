@@ -295,7 +295,10 @@ pub(crate) fn recovery_line(report: &RecoveryReport) -> Option<String> {
     if let Some(cut) = &report.cut {
         parts.push(format!("unfinished writes were truncated at offset {}", cut.offset));
         if cut.dropped_below > cut.offset {
-            parts.push(format!("the records after them were dropped, up to offset {}", cut.dropped_below));
+            parts.push(format!(
+                "the records after them were dropped, up to offset {}",
+                cut.dropped_below
+            ));
         }
     }
     parts.extend(report.damaged.iter().map(|damage| format!("damaged: {damage}")));

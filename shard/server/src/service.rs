@@ -206,7 +206,9 @@ fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
         | Kind::DeleteLog
             if !role.stores_records() =>
         {
-            format!("a node with the role {role} stores no records: send the request to a pyramid node")
+            format!(
+                "a node with the role {role} stores no records: send the request to a pyramid node"
+            )
         }
         Kind::DealIds
         | Kind::CreateCounter
@@ -216,8 +218,10 @@ fn permit(kind: Kind, role: Role) -> Result<(), ErrorReply> {
         | Kind::RaiseCounter
             if !role.serves_ids() =>
         {
-            format!("a node with the role {role} serves no ids or counters: send the request to an \
-                 obelisk node")
+            format!(
+                "a node with the role {role} serves no ids or counters: send the request to an \
+                 obelisk node"
+            )
         }
         _ => return Ok(()),
     };
@@ -297,7 +301,10 @@ fn carry_out(
         _ => {}
     }
     if !pending.hold(payload.len()) {
-        return Err(NoRoom { pending, reason: "the core has reached its limit of in-flight bytes" });
+        return Err(NoRoom {
+            pending,
+            reason: "the core has reached its limit of in-flight bytes",
+        });
     }
     match location {
         Location::Partition(owned) => {
@@ -426,7 +433,7 @@ fn forward_to_node(
         pending.relay(outcome.map_err(ErrorReply::from).and_then(|reply| match &reply.response {
             // A node's response to another node describes only the partitions that it leads.
             Response::DescribeLog(log) if log.partitions.len() < log.config.partitions as usize => {
-                Err(busy("the node has not heard of the log yet"))
+                Err(busy("the node does not know this log yet"))
             }
             _ => Ok((reply.response, vec![reply.payload])),
         }));
@@ -531,7 +538,7 @@ impl Shard {
         let catalog = self.catalog.borrow();
         let Some(entry) = catalog.get(log) else {
             if self.links.is_some() && !catalog.has_dealt(log) {
-                return Location::Later("the node has not heard of the log yet");
+                return Location::Later("the node does not know this log yet");
             }
             return Location::Nowhere(unknown_id(log));
         };

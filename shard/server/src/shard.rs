@@ -326,7 +326,9 @@ impl Shard {
                 self.late.borrow_mut().push_back((to, message));
                 self.late_added.notify_all();
             }
-            Err(Refused::Closed(_)) => tracing::debug!(to, "dropped a message for a core that has ended"),
+            Err(Refused::Closed(_)) => {
+                tracing::debug!(to, "dropped a message for a core that has ended")
+            }
         }
     }
 

@@ -145,8 +145,10 @@ pub(crate) fn be_watched(shard: &Rc<Shard>, owned: &Rc<Owned>) {
 /// Executes key-value commands on a partition of this core.
 pub(crate) fn answer(pending: PendingRequest, owned: &Rc<Owned>, asked: AskSpace, commands: &[u8]) {
     let Some(table) = table(pending.shard(), owned) else {
-        let text =
-            format!("{} is a log, not a key-value space: create a space with `pyralog kv create`", owned.name());
+        let text = format!(
+            "{} is a log, not a key-value space: create a space with `pyralog kv create`",
+            owned.name()
+        );
         return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
     };
     if !table.owner.borrow().is_loading() {
@@ -157,7 +159,9 @@ pub(crate) fn answer(pending: PendingRequest, owned: &Rc<Owned>, asked: AskSpace
         match Box::pin(keeper::until_settled(pending.shard(), &table, &commands)).await {
             // The client may have disconnected during loading, and must not pop an element then. A connected client
             // retries.
-            Ok(true) if asked.client != 0 => pending.refuse(busy("the key-value space was loading")),
+            Ok(true) if asked.client != 0 => {
+                pending.refuse(busy("the key-value space was loading"))
+            }
             Ok(_) => table.run(pending, asked, &commands),
             Err(error) => pending.refuse(error),
         }

@@ -15,7 +15,10 @@ pub struct QuickCheck;
 
 impl QuickCheck {
     /// Returns a tester that always generates the same values.
-    #[expect(clippy::new_ret_no_self, reason = "a drop-in replacement for quickcheck's type of the same name")]
+    #[expect(
+        clippy::new_ret_no_self,
+        reason = "a drop-in replacement for quickcheck's type of the same name"
+    )]
     #[must_use]
     pub fn new() -> Tester {
         Tester::new().rng(seeded(SIZE))

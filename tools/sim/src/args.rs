@@ -17,11 +17,13 @@ use pyralog_sim::scenario::{Fault, Scenario};
 /// Exit codes: 0 all checks passed, 1 an oracle found a violation, 2 the command could not be executed.
 #[derive(Debug, Parser)]
 #[command(name = "pyralog-sim", version, max_term_width = 100)]
-#[command(after_help = "Examples:\n  pyralog-sim --seeds 1000                     run 1000 simulations, starting at \
+#[command(
+    after_help = "Examples:\n  pyralog-sim --seeds 1000                     run 1000 simulations, starting at \
      seed 0\n  pyralog-sim --minutes 60 --from 1000000      run for an hour, starting at another \
      seed\n  pyralog-sim --seed 42 --timeline 42.json     run one, and write a trace for \
      ui.perfetto.dev\n  pyralog-sim --seed 42 --faults Kill,NetCut   run the same seed with only \
-     these faults")]
+     these faults"
+)]
 #[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub(crate) struct Args {
     /// Run one simulation with this seed.

@@ -24,7 +24,7 @@ pub enum Duty {
 /// A class of files.
 #[derive(Clone, Copy, Debug)]
 pub struct FileClass {
-    /// Its name.
+    /// The name.
     pub name: &'static str,
     /// Returns whether a path inside the data directory belongs to this class.
     matches: fn(&Path) -> bool,
@@ -106,7 +106,7 @@ pub const CLASSES: [FileClass; 16] = [
         why: "the server refuses to start and reports the corruption",
     },
     FileClass {
-        name: "mark of ids",
+        name: "id high-water mark",
         matches: |path| under(path, "scarab") && named(path, "sidecar"),
         silent: Duty::Detect,
         why: "protected by its own checksum; the core issues no ids and accepts no records until \
@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(of("/data/logs/7/2/checkpoint"), ("checkpoint", place));
         assert_eq!(of("/data/catalog/00000000000000000000.seg"), ("catalog", Target::Catalog));
         assert_eq!(of("/data/recycle/0/00ff.seg"), ("recycled segment", Target::Other));
-        assert_eq!(of("/data/scarab/shard-0/sidecar"), ("mark of ids", Target::Marks));
+        assert_eq!(of("/data/scarab/shard-0/sidecar"), ("id high-water mark", Target::Marks));
         assert_eq!(of("/data/scarab/shard-0/00000000.obelisk"), ("length", Target::Marks));
         let of_counter = ("sidecar of a counter", Target::Counters);
         assert_eq!(of("/data/obelisk/orders/sidecar"), of_counter);

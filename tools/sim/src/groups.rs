@@ -45,7 +45,7 @@ const TIMING: Timing = Timing {
     silence: Duration::from_millis(150),
     snapshot_entries: 50,
 };
-/// Tasks of each member that use the group.
+/// The number of client tasks on each member.
 const CLIENTS: usize = 2;
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -57,7 +57,7 @@ struct World {
     model: RefCell<Model>,
     /// A member that has just responded and must lose power before it does anything else.
     doomed: Cell<Option<usize>>,
-    /// Members whose process has died, one after the other.
+    /// The members whose process has died, in order.
     dead: RefCell<Vec<NodeId>>,
     /// The state machine of each member's most recent process.
     lists: RefCell<BTreeMap<usize, Rc<List>>>,
@@ -152,7 +152,8 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     let is_there = |model: &Model| model.refused.intersection(&model.known).next().copied();
     let refused = is_there(&world.model.borrow());
     if let Some(number) = refused {
-        world.complain(format!("the proposal of {number} was rejected, but the number was applied"));
+        world
+            .complain(format!("the proposal of {number} was rejected, but the number was applied"));
     }
     let model = world.model.take();
     Outcome {
@@ -193,7 +194,9 @@ impl World {
         }
         let (term, said) = (group.status().term, self.model.borrow().terms.get(&at).copied());
         if Some(term) < said {
-            self.complain(format!("member {at} restarted in term {term}, but had already responded in term {said:?}"));
+            self.complain(format!(
+                "member {at} restarted in term {term}, but had already responded in term {said:?}"
+            ));
         }
         let member = Rc::new(Member { group, list });
         for _ in 0..CLIENTS {
@@ -260,7 +263,9 @@ impl World {
         };
         let found = self.model.borrow().agreed.get(len - 1).copied();
         if found != Some(number) {
-            self.complain(format!("{number} was acknowledged at position {len}, but that position holds {found:?}"));
+            self.complain(format!(
+                "{number} was acknowledged at position {len}, but that position holds {found:?}"
+            ));
         }
         let mut model = self.model.borrow_mut();
         model.answered = model.answered.max(len);
@@ -271,7 +276,9 @@ impl World {
         let is_confirmed = member.group.confirm().await.is_ok();
         let len = member.list.numbers.borrow().len();
         if is_confirmed && len < answered {
-            self.complain(format!("a confirmed leader has only {len} of {answered} acknowledged numbers"));
+            self.complain(format!(
+                "a confirmed leader has only {len} of {answered} acknowledged numbers"
+            ));
         }
     }
 }
@@ -289,7 +296,9 @@ impl List {
         }
         let other = model.agreed[at];
         if other != number || is_new && !model.known.insert(number) {
-            let what = format!("{number} at index {at} is a duplicate, or differs from another member's {other}");
+            let what = format!(
+                "{number} at index {at} is a duplicate, or differs from another member's {other}"
+            );
             model.violations.push(Violation::now("groups", what));
         }
         numbers.len()

@@ -251,7 +251,7 @@ pub enum Target {
     Other,
 }
 
-/// What happened.
+/// The kind of a recorded event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A client requested a catalog change.
@@ -476,7 +476,7 @@ pub enum Kind {
     },
     /// A task panicked.
     Panicked {
-        /// What it said.
+        /// The panic message.
         message: String,
     },
 }

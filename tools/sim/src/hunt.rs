@@ -137,7 +137,9 @@ pub(crate) fn many(args: &Args) -> Result<bool, String> {
         for thread in threads {
             match thread.join() {
                 Ok(part) => sum.merge(part),
-                Err(_) => return Err("a simulation thread panicked: see the output above".to_owned()),
+                Err(_) => {
+                    return Err("a simulation thread panicked: see the output above".to_owned());
+                }
             }
         }
         Ok(())

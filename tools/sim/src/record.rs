@@ -55,12 +55,17 @@ pub enum Wrong {
 impl fmt::Display for Wrong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Short { len } => write!(f, "a value of {len} bytes, which is shorter than any written value"),
+            Self::Short { len } => {
+                write!(f, "a value of {len} bytes, which is shorter than any written value")
+            }
             Self::Missing => f.write_str("a record without a value"),
             Self::Key => f.write_str("a key that was never written"),
             Self::Body { claims, len, at } => {
-                write!(f, "a value of {len} bytes that claims to be {claims}, but is wrong from byte \
-                     {at} onward")
+                write!(
+                    f,
+                    "a value of {len} bytes that claims to be {claims}, but is wrong from byte \
+                     {at} onward"
+                )
             }
         }
     }

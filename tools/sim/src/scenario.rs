@@ -188,7 +188,7 @@ impl FromStr for Fault {
 /// A log that exists from the start of a run.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LogPlan {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The configuration with which the log is created.
     pub config: LogConfig,
@@ -199,7 +199,7 @@ pub struct LogPlan {
 /// A counter from which clients request numbers.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CounterPlan {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The configuration with which the counter is created.
     pub config: CounterConfig,
@@ -337,7 +337,7 @@ impl Scenario {
 
 /// Returns a uniformly random number in `0..bound`, for use as a count or an index.
 pub(crate) fn below(rng: &mut Rng, bound: usize) -> usize {
-    usize::try_from(rng.below(bound as u64)).expect("below a usize")
+    usize::try_from(rng.below(bound as u64)).expect("the value is below a bound of type usize")
 }
 
 /// Returns whether `fault` applies only to a server with a disk.

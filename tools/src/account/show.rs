@@ -11,8 +11,7 @@ use crate::output::{Output, Tone, plain};
 use crate::quantity::size_exact;
 use crate::session::Session;
 
-const OPEN: &str =
-    "the server has no accounts, so every client has full access: run `pyralog user add NAME` to \
+const OPEN: &str = "the server has no accounts, so every client has full access: run `pyralog user add NAME` to \
      require authentication";
 
 /// Runs `whoami`.

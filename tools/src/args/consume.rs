@@ -151,8 +151,10 @@ fn verify(text: &str) -> Result<Verify, String> {
         None if text == "sampled" => Ok(Verify::Sampled(SAMPLED_ONE_OF_DEFAULT)),
         Some(("sampled", number)) => match number.parse() {
             Ok(one_of) if (1..=SAMPLED_ONE_OF_MAX).contains(&one_of) => Ok(Verify::Sampled(one_of)),
-            _ => Err(format!("expected N from 1 to {SAMPLED_ONE_OF_MAX} to check one in N batches, such as \
-                 sampled:20")),
+            _ => Err(format!(
+                "expected N from 1 to {SAMPLED_ONE_OF_MAX} to check one in N batches, such as \
+                 sampled:20"
+            )),
         },
         _ => Err("expected off, sampled, sampled:N or every".to_owned()),
     }

@@ -181,7 +181,8 @@ impl State {
             batches: entries.len() as u64,
             checkpoint: last.encode().chunks(32).map(hex).collect(),
         };
-        let text = serde_json::to_string_pretty(&file).expect("strings and numbers always serialize to JSON");
+        let text = serde_json::to_string_pretty(&file)
+            .expect("strings and numbers always serialize to JSON");
         replace(&self.file, text.as_bytes())?;
         (self.saved, self.last) = (entries.len(), Some(*last));
         Ok(())
@@ -203,7 +204,8 @@ impl State {
 }
 
 fn blake3_of(bytes: &[u8]) -> Hash {
-    let (hash, _) = pyralog_log::proof::notary::hash_of(bytes).expect("reading from a byte slice cannot fail");
+    let (hash, _) =
+        pyralog_log::proof::notary::hash_of(bytes).expect("reading from a byte slice cannot fail");
     Hash::new(hash)
 }
 
@@ -214,7 +216,10 @@ fn decode(pieces: &[String]) -> Option<SignedCheckpoint> {
     SignedCheckpoint::decode(&bytes).ok()
 }
 
-const _: () = assert!(CHECKPOINT_BYTES.is_multiple_of(32), "a checkpoint must split into whole 32-byte chunks");
+const _: () = assert!(
+    CHECKPOINT_BYTES.is_multiple_of(32),
+    "a checkpoint must split into whole 32-byte chunks"
+);
 
 /// Reads a small text file. Returns `None` if it does not exist.
 fn read_small(path: &Path) -> Result<Option<String>, Failure> {
@@ -258,9 +263,8 @@ fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
 
 /// Returns the error for a corrupt state file.
 pub(super) fn damaged(path: &Path) -> Failure {
-    Failure::failed(format!("{} is corrupt", path.display())).hint(
-        "restore the file from a backup, or start a new audit in another --state directory",
-    )
+    Failure::failed(format!("{} is corrupt", path.display()))
+        .hint("restore the file from a backup, or start a new audit in another --state directory")
 }
 
 fn failed(path: &Path, error: &io::Error) -> Failure {

@@ -291,9 +291,8 @@ pub(super) const fn offset(raw: u64) -> Offset {
 pub(crate) fn failed(what: &str, path: &Path, error: &std::io::Error) -> Failure {
     let failure = Failure::failed(format!("cannot {what} {}: {error}", path.display()));
     match error.kind() {
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-            failure.hint("free some disk space and run the command again: it resumes where it stopped")
-        }
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => failure
+            .hint("free some disk space and run the command again: it resumes where it stopped"),
         _ => failure,
     }
 }

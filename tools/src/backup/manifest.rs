@@ -86,7 +86,7 @@ pub(crate) struct LogBackup {
     /// The partitions that were unavailable. The backup has only what an earlier run had copied of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) skipped: Vec<u32>,
-    /// Its partitions with files, in order; none of a log in memory.
+    /// The partitions, in order. Empty for an in-memory log.
     pub(crate) partitions: Vec<PartitionBackup>,
 }
 
@@ -209,9 +209,10 @@ impl Manifest {
         of_logs.collect()
     }
 
-    /// As stored.
+    /// Encodes the manifest in its stored form.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let json = serde_json::to_string(self).expect("numbers and texts are always JSON");
+        let json =
+            serde_json::to_string(self).expect("numbers and strings always serialize to JSON");
         let is_new = self.accounts.is_some()
             || self.logs.iter().any(|log| log.replication.is_some() || !log.skipped.is_empty());
         let mut text = format!("{}\n{json}\n", if is_new { FIRST_LINE } else { FIRST_LINE_1 });
@@ -223,7 +224,8 @@ impl Manifest {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let text = std::str::from_utf8(bytes).map_err(|_| "the file is not UTF-8 text".to_owned())?;
+        let text =
+            std::str::from_utf8(bytes).map_err(|_| "the file is not UTF-8 text".to_owned())?;
         if bytes.len() > BACKUP_MANIFEST_BYTES_MAX {
             return Err(format!("the file is longer than {BACKUP_MANIFEST_BYTES_MAX} bytes"));
         }
@@ -239,7 +241,9 @@ impl Manifest {
         let end = text.trim_end_matches('\n').rfind('\n').map_or(0, |at| at + 1);
         let said = text[end..].trim_end().strip_prefix("blake3 ").unwrap_or_default();
         if said != blake3::hash(&bytes[..end]).to_hex().as_str() {
-            return Err("the BLAKE3 hash does not match: the file is corrupt or was edited".to_owned());
+            return Err(
+                "the BLAKE3 hash does not match: the file is corrupt or was edited".to_owned()
+            );
         }
         let manifest: Self = serde_json::from_str(&text[FIRST_LINE.len() + 1..end])
             .map_err(|error| error.to_string())?;
@@ -340,7 +344,9 @@ impl PartitionBackup {
             }
             if of.end_offset.get() > self.high {
                 let (end, high) = (of.end_offset, self.high);
-                return Err(format!("the Merkle tree ends at offset {end}, but the records end at {high}"));
+                return Err(format!(
+                    "the Merkle tree ends at offset {end}, but the records end at {high}"
+                ));
             }
         }
         let files = self.files.iter().map(|file| (file.first, file.next));
@@ -391,7 +397,9 @@ impl TreeBackup {
             at = file.next;
         }
         if checkpoint.tree_size > 1 << 62 || at != nodes_before(checkpoint.tree_size) {
-            return Err(format!("the files have {at} nodes, which does not match the checkpoint's tree size"));
+            return Err(format!(
+                "the files have {at} nodes, which does not match the checkpoint's tree size"
+            ));
         }
         Ok(checkpoint)
     }

@@ -147,9 +147,10 @@ impl<'c> Source<'c> {
         {
             let text =
                 format!("{} partition {} has failed on the server", log.name, failed.partition);
-            return Err(Failure::failed(text)
-                .hint("see `pyralog log describe`; a backup without this partition would wrongly \
-                     appear complete"));
+            return Err(Failure::failed(text).hint(
+                "see `pyralog log describe`; a backup without this partition would wrongly \
+                     appear complete",
+            ));
         }
         let (space, replication) = match exported.filter(|it| it.description.id == log.id) {
             Some(it) => (it.space, Replication::of(it.replicas, it.quorum)),

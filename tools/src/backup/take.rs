@@ -89,8 +89,11 @@ pub(super) fn partition(
     }
     // Logs are copied sequentially, so this log may have been deleted and its name reused since it was described.
     if reader.log().1.get() != target.log {
-        return Err(Failure::failed(format!("{} has been replaced by another log with the same name", target.name))
-            .hint("run the command again to back up the new log"));
+        return Err(Failure::failed(format!(
+            "{} has been replaced by another log with the same name",
+            target.name
+        ))
+        .hint("run the command again to back up the new log"));
     }
     let files = known.into_iter().flat_map(|known| &known.files);
     let named = files.map(|file| (file.first, file.next)).collect();
@@ -129,9 +132,14 @@ fn found(
     };
     if let Some(lost) = backup.files.iter().find(|file| !is_there(file)) {
         let name = name(lost.first, lost.next);
-        return Err(Failure::failed(format!("{} is missing or has the wrong length", folder.join(name).display()))
-            .hint("the backup was modified externally: run `pyralog backup verify` to see what is \
-                 intact, and back up into a new directory"));
+        return Err(Failure::failed(format!(
+            "{} is missing or has the wrong length",
+            folder.join(name).display()
+        ))
+        .hint(
+            "the backup was modified externally: run `pyralog backup verify` to see what is \
+                 intact, and back up into a new directory",
+        ));
     }
     let mut names: Vec<(u64, u64)> =
         entries.iter().filter_map(|entry| parse_name(&entry.name)).collect();
@@ -237,7 +245,8 @@ impl Copying<'_> {
                 let header = *batch.ok()?.header();
                 (header.next_offset().get() > at).then_some(header)
             });
-            let other = || self.differs(&format!("offset {at} holds a different record on the server"));
+            let other =
+                || self.differs(&format!("offset {at} holds a different record on the server"));
             let theirs = theirs.ok_or_else(other)?;
             if theirs.owner.base_offset.get() <= at {
                 let is_same = identity(&theirs, at) == identity(&ours, at);
@@ -312,7 +321,9 @@ impl Copying<'_> {
             Stored::OutOfRange { high, .. } => {
                 Err(self.differs(&format!("the partition now ends at offset {high}")))
             }
-            Stored::End => Err(self.differs(&format!("the partition now ends at offset {}", self.position))),
+            Stored::End => {
+                Err(self.differs(&format!("the partition now ends at offset {}", self.position)))
+            }
         }
     }
 

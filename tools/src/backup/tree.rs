@@ -82,14 +82,15 @@ pub(super) fn take(
 ) -> Result<TreeBackup, Failure> {
     let mut files = known.map_or_else(Vec::new, |known| known.files.clone());
     remove_unnamed(folder, &files)?;
-    let differs = |how: &str| {
-        Failure::failed(format!(
+    let differs =
+        |how: &str| {
+            Failure::failed(format!(
             "the Merkle tree of {} partition {} is inconsistent: {how}",
             target.name, target.partition
         ))
         .hint("the server's history differs from the history that it signed: keep this directory, \
              and back up into a new one")
-    };
+        };
     let before = match known {
         Some(known) => known.checkpoint().map_err(Failure::failed)?.tree_size,
         None => 0,
@@ -242,7 +243,10 @@ impl Check {
         if self.leaf.as_ref() == Some(&ours) {
             return Ok(());
         }
-        Err((self.folder.clone(), format!("the batch at offset {base} does not match the Merkle tree")))
+        Err((
+            self.folder.clone(),
+            format!("the batch at offset {base} does not match the Merkle tree"),
+        ))
     }
 
     /// Reads the remaining nodes and compares the root with the checkpoint.

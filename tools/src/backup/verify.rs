@@ -40,7 +40,7 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
         }))?;
     } else if problems.is_empty() {
         output.line(&format!(
-            "{} {}, {}, {} in files that are what they were; taken {} of cluster {}",
+            "{} {}, {}, {} in intact files; taken {} from cluster {}",
             if manifest.skipped().is_empty() {
                 output.paint(Tone::Good, "sound")
             } else {
@@ -105,9 +105,10 @@ fn verdict(problems: &[Problem]) -> Result<(), Failure> {
         return Ok(());
     }
     let files = counted(problems.len() as u64, "damaged file");
-    Err(Failure::new(Status::VerificationFailed, format!("the backup has {files}"))
-        .hint("a backup does not repair existing files: back up into a new directory while the \
-             server still has the records"))
+    Err(Failure::new(Status::VerificationFailed, format!("the backup has {files}")).hint(
+        "a backup does not repair existing files: back up into a new directory while the \
+             server still has the records",
+    ))
 }
 
 /// Returns the problems in a partition's files: changed content, invalid batches, or a Merkle tree that does not match

@@ -57,7 +57,8 @@ impl FromStr for Template {
                 }
                 '{' => {
                     let rest = chars.as_str();
-                    let end = rest.find('}').ok_or("a `{` has no `}`; write {{ for a literal brace")?;
+                    let end =
+                        rest.find('}').ok_or("a `{` has no `}`; write {{ for a literal brace")?;
                     parts.push(Part::Text(std::mem::take(&mut plain)));
                     parts.push(Part::Field(field(&rest[..end])?));
                     chars = rest[end + 1..].chars();
@@ -123,7 +124,9 @@ fn escape(c: Option<char>) -> Result<char, String> {
         Some('r') => Ok('\r'),
         Some('0') => Ok('\0'),
         Some('\\') => Ok('\\'),
-        Some(other) => Err(format!("unknown escape \\{other}; valid escapes are \\n \\t \\r \\0 \\\\")),
+        Some(other) => {
+            Err(format!("unknown escape \\{other}; valid escapes are \\n \\t \\r \\0 \\\\"))
+        }
         None => Err("a lone \\ at the end; write \\\\ for a backslash".to_owned()),
     }
 }

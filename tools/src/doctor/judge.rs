@@ -255,8 +255,7 @@ fn clock(clock: &Clock) -> Verdict {
 /// Checks the advertised Kafka address. Clients use it for their second connection, so a wrong address is not noticed
 /// until then.
 fn kafka(config: &KafkaConfig, shards: usize) -> Verdict {
-    let found =
-        format!("clients of {} are directed to {}", config.listen, config.told(shards));
+    let found = format!("clients of {} are directed to {}", config.listen, config.told(shards));
     let Some((host, _)) = &config.advertised else {
         return Verdict::new("Kafka", Level::Ok, found);
     };
@@ -283,9 +282,11 @@ fn file_system(storage: &Storage) -> Verdict {
             let found = format!("{kind} at {place}");
             match kind.as_str() {
                 "ext4" | "xfs" => (Level::Ok, found, None),
-                "tmpfs" | "ramfs" => {
-                    (Level::Fail, found, Some("data on this file system is lost at reboot: use a disk"))
-                }
+                "tmpfs" | "ramfs" => (
+                    Level::Fail,
+                    found,
+                    Some("data on this file system is lost at reboot: use a disk"),
+                ),
                 "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "overlay" => {
                     (Level::Warn, found, Some("use ext4 or xfs on a local disk or volume"))
                 }
@@ -337,9 +338,10 @@ fn ids(marks: &Result<Vec<Mark>, String>, unix_seconds: u64) -> Verdict {
     let now_ms = unix_seconds.saturating_mul(1000);
     let found = format!("issued up to {} at most", unix_ms(highest));
     if now_ms.saturating_add(BACK_MS_MAX) < highest {
-        return verdict(Level::Warn, &found)
-            .advice("the clock is behind the issued ids, so new ids run ahead of the clock until it \
-                 catches up; correct the clock if it is wrong");
+        return verdict(Level::Warn, &found).advice(
+            "the clock is behind the issued ids, so new ids run ahead of the clock until it \
+                 catches up; correct the clock if it is wrong",
+        );
     }
     if now_ms > highest.saturating_add(DOWN_MS_MAX) {
         return verdict(Level::Warn, &found).advice(
@@ -353,10 +355,9 @@ fn ids(marks: &Result<Vec<Mark>, String>, unix_seconds: u64) -> Verdict {
 fn writes(storage: &Storage) -> Vec<Verdict> {
     match &storage.writes {
         None => vec![Verdict::new("direct I/O", Level::Skip, "--read-only: not tried")],
-        Some(Err(error)) => vec![
-            Verdict::new("direct I/O", Level::Fail, error.as_str())
-                .advice("the server needs a writable directory on a file system that supports O_DIRECT"),
-        ],
+        Some(Err(error)) => vec![Verdict::new("direct I/O", Level::Fail, error.as_str()).advice(
+            "the server needs a writable directory on a file system that supports O_DIRECT",
+        )],
         Some(Ok(probe)) => {
             vec![Verdict::new("direct I/O", Level::Ok, "works"), sync_latency(probe)]
         }
@@ -376,8 +377,9 @@ fn sync_latency(probe: &WriteProbe) -> Verdict {
             .advice("too fast for stable storage: does the disk or hypervisor ignore flushes?");
     }
     if probe.p99 > Duration::from_millis(10) {
-        return Verdict::new("sync latency", Level::Warn, found)
-            .advice("every synced acknowledgement incurs this latency: prefer an SSD or NVMe disk");
+        return Verdict::new("sync latency", Level::Warn, found).advice(
+            "every synced acknowledgement incurs this latency: prefer an SSD or NVMe disk",
+        );
     }
     Verdict::new("sync latency", Level::Ok, found)
 }

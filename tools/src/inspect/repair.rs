@@ -70,8 +70,10 @@ fn place(subject: &Subject) -> Result<(PathBuf, Option<PathBuf>), Failure> {
         dir.ancestors().find(|above| blocking::exists(&above.join("node.toml")).unwrap_or(false));
     let Some(data) = data else {
         return Err(Failure::usage(format!("{} is not inside a data directory", dir.display()))
-            .hint("a repair needs the data directory's lock and catalog: move the partition back \
-                 into its data directory first"));
+            .hint(
+                "a repair needs the data directory's lock and catalog: move the partition back \
+                 into its data directory first",
+            ));
     };
     Ok((data.to_owned(), Some(dir.clone())))
 }
@@ -80,8 +82,9 @@ fn place(subject: &Subject) -> Result<(PathBuf, Option<PathBuf>), Failure> {
 fn examine(data: &Path, only: Option<&Path>) -> Result<Vec<Patient>, Failure> {
     let (catalog, problem, _) = read_catalog(data)?;
     if let Some(problem) = problem {
-        return Err(Failure::failed(format!("the catalog cannot be read: {problem}"))
-            .hint("restore the `catalog` directory from a copy: it holds the configuration of the logs"));
+        return Err(Failure::failed(format!("the catalog cannot be read: {problem}")).hint(
+            "restore the `catalog` directory from a copy: it holds the configuration of the logs",
+        ));
     }
     let mut patients = Vec::new();
     for log in logs_of(data, &catalog)? {
@@ -125,7 +128,10 @@ fn steps(report: &PartitionReport) -> Vec<String> {
     for segment in &report.segments {
         let base = segment.found.base;
         if let Some(cut) = segment.survey.as_ref().and_then(|survey| survey.cut.as_ref()) {
-            steps.push(format!("truncates the log at offset {}, before incomplete writes", cut.offset));
+            steps.push(format!(
+                "truncates the log at offset {}, before incomplete writes",
+                cut.offset
+            ));
         }
         match &segment.index {
             Aside::Unusable(why) => {

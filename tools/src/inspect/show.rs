@@ -151,10 +151,13 @@ pub(super) fn partition(output: Output, report: &PartitionReport) -> Result<(), 
 fn notes(output: Output, segment: &SegmentReport, survey: &Survey) -> Result<(), Failure> {
     let base = segment.found.base;
     if segment.moving {
-        output.line(&format!("segment {base} changed while it was read: a server is writing to it"))?;
+        output.line(&format!(
+            "segment {base} changed while it was read: a server is writing to it"
+        ))?;
     }
     if let RootReport::Differs(root, altered) = &segment.root {
-        let (word, hash) = (output.paint(Tone::Bad, "the records do not match the Merkle root"), root.node.hash);
+        let (word, hash) =
+            (output.paint(Tone::Bad, "the records do not match the Merkle root"), root.node.hash);
         let which = match altered.len() {
             0 => "no batch differs from the tree, so the root is wrong: a scrub repairs it",
             _ => "the checksums are valid, so the ranges listed below were tampered with",
@@ -167,9 +170,10 @@ fn notes(output: Output, segment: &SegmentReport, survey: &Survey) -> Result<(),
             output.line(&format!("segment {base}: its header must be rewritten"))?;
         }
         FileRow::Quarantine => {
-            output
-                .line(&format!("segment {base}: its content cannot be distinguished from stale data of a \
-                     reused file"))?;
+            output.line(&format!(
+                "segment {base}: its content cannot be distinguished from stale data of a \
+                     reused file"
+            ))?;
         }
     }
     if let Some(cut) = &survey.cut {
@@ -305,7 +309,9 @@ fn checkpoint_text(report: &PartitionReport) -> String {
 
 fn manifest_text(report: &PartitionReport) -> String {
     let found = match &report.manifest {
-        Small::Missing => return "none: no records were ever removed from the start of the log".to_owned(),
+        Small::Missing => {
+            return "none: no records were ever removed from the start of the log".to_owned();
+        }
         Small::Unusable(why) => return format!("unusable: {why}; the partition cannot be opened"),
         Small::Sound(found) => found,
     };

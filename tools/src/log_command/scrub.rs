@@ -63,9 +63,10 @@ pub(super) fn run(session: &Session, args: &ScrubArgs) -> Result<(), Failure> {
     if ranges == 0 {
         return Ok(());
     }
-    Err(Failure::new(Status::VerificationFailed, counted(ranges, "damaged range"))
-        .hint("readers are notified of each damaged range and continue after it; a backup may have \
-             the records"))
+    Err(Failure::new(Status::VerificationFailed, counted(ranges, "damaged range")).hint(
+        "readers are notified of each damaged range and continue after it; a backup may have \
+             the records",
+    ))
 }
 
 fn partition_json(partition: u32, scrubbed: &Scrubbed) -> Value {

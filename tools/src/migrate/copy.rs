@@ -238,5 +238,8 @@ pub(super) fn join<T>(
         tell();
         pause(Duration::from_millis(50));
     }
-    threads.into_iter().flat_map(|thread| thread.join().expect("a copy worker does not panic")).collect()
+    threads
+        .into_iter()
+        .flat_map(|thread| thread.join().expect("a copy worker does not panic"))
+        .collect()
 }

@@ -192,7 +192,8 @@ impl Place {
             }
             Err(_) if self.skips_unfit => self.unfit += 1,
             Err(problem) => {
-                let text = format!("the record at offset {offset} cannot be stored in Pyralog: {problem}");
+                let text =
+                    format!("the record at offset {offset} cannot be stored in Pyralog: {problem}");
                 let failure = Failure::failed(text).hint("use --skip-unfit to skip such records");
                 return Err(Trouble::Here(failure));
             }
@@ -283,6 +284,7 @@ impl Place {
 }
 
 fn written_here(topic: &str) -> Failure {
-    Failure::failed("the log with this name has different records than the topic".to_owned())
-        .hint(format!("delete the log with `pyralog log delete {topic}` so that the topic can be copied"))
+    Failure::failed("the log with this name has different records than the topic".to_owned()).hint(
+        format!("delete the log with `pyralog log delete {topic}` so that the topic can be copied"),
+    )
 }

@@ -100,7 +100,10 @@ impl Topic {
     pub(super) fn notes(&self, name: &str) -> Vec<String> {
         let mut notes = Vec::new();
         if !self.left.is_empty() {
-            notes.push(format!("{name}: Pyralog has no equivalent setting for {}", self.left.join(", ")));
+            notes.push(format!(
+                "{name}: Pyralog has no equivalent setting for {}",
+                self.left.join(", ")
+            ));
         }
         let advice = self.problem.as_ref().and_then(Failure::advice);
         notes.extend(advice.map(|advice| format!("{name}: {advice}")));

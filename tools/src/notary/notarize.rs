@@ -142,8 +142,10 @@ fn prepare(client: &Client, log: &str) -> Result<u32, Failure> {
     Err(Failure::failed(format!(
         "the log `{log}` is not signed, so its records cannot be proven to third parties"
     ))
-    .hint("create a signed log with `pyralog log create NAME --integrity signed`, then select it \
-         with --log NAME"))
+    .hint(
+        "create a signed log with `pyralog log create NAME --integrity signed`, then select it \
+         with --log NAME",
+    ))
 }
 
 /// Appends the commitment and returns its offset.

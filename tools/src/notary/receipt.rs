@@ -102,7 +102,8 @@ pub(super) fn render(receipt: &Receipt) -> String {
         checkpoint: hex(&receipt.checkpoint.encode()),
         before,
     };
-    let mut text = serde_json::to_string_pretty(&file).expect("strings and numbers always serialize to JSON");
+    let mut text =
+        serde_json::to_string_pretty(&file).expect("strings and numbers always serialize to JSON");
     text.push('\n');
     text
 }

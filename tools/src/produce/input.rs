@@ -156,8 +156,10 @@ fn open(mut input: Stream, is_file: bool, layout: &Layout) -> io::Result<(Nature
     }
     if !layout.is_text() && !nature.is_text {
         nature.remark = if mark_bytes > 0 && !layout.interprets() {
-            Some("starts with a byte order mark, which is kept in the first value; --text removes \
-                 it")
+            Some(
+                "starts with a byte order mark, which is kept in the first value; --text removes \
+                 it",
+            )
         } else if has_lone_returns && !layout.interprets() {
             Some("uses only carriage returns as line endings; --text splits lines at them")
         } else if memchr::memmem::find(&head, b"\r\n").is_some() {

@@ -81,7 +81,8 @@ impl Layout {
         if self.format == InputFormat::Ndjson {
             let record = json_line::record(line, self.key_field.as_ref()).map_err(|error| {
                 if line.contains(&0) {
-                    "the line contains zero bytes, as UTF-16 text does; try --encoding utf-16le".to_owned()
+                    "the line contains zero bytes, as UTF-16 text does; try --encoding utf-16le"
+                        .to_owned()
                 } else {
                     error.to_string()
                 }

@@ -57,7 +57,10 @@ pub(super) fn tour(show: &Show, args: &QuickstartArgs, folder: &Path) -> Result<
         replicas.map_err(|error| explain(&error))?;
     }
     let ready = seconds_human(watch.elapsed());
-    show.step("cluster", &format!("{NODES} nodes, each with a replica of every partition, ready in {ready}"))?;
+    show.step(
+        "cluster",
+        &format!("{NODES} nodes, each with a replica of every partition, ready in {ready}"),
+    )?;
 
     let mut stream = Stream::new(args);
     let ingest = stream.ingest(show, &client)?;
@@ -72,7 +75,10 @@ pub(super) fn tour(show: &Show, args: &QuickstartArgs, folder: &Path) -> Result<
         }
     })?;
     let (name, paused) = (nodes.name(killed).to_owned(), longest(&alone));
-    show.step("kill -9", &format!("{name} was killed: writes paused for {}", duration_human(paused)))?;
+    show.step(
+        "kill -9",
+        &format!("{name} was killed: writes paused for {}", duration_human(paused)),
+    )?;
 
     let watch = Stopwatch::start();
     nodes.start_node(killed)?;
@@ -88,10 +94,7 @@ pub(super) fn tour(show: &Show, args: &QuickstartArgs, folder: &Path) -> Result<
         wait(show, &client, log, has_all)?;
     }
     let returned = watch.elapsed();
-    show.step(
-        "return",
-        &format!("{name} restarted and caught up in {}", seconds_human(returned)),
-    )?;
+    show.step("return", &format!("{name} restarted and caught up in {}", seconds_human(returned)))?;
 
     for (log, digests) in &ends {
         for partition in (0..).take(digests.len()) {

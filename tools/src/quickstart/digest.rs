@@ -57,7 +57,8 @@ impl Digest {
     fn mix(&mut self, word: u64) {
         let input = self.state ^ word;
         let high = (u128::from(input) * u128::from(MULTIPLY)) >> 64;
-        let high = u64::try_from(high).expect("a 128-bit product shifted right by 64 fits in 64 bits");
+        let high =
+            u64::try_from(high).expect("a 128-bit product shifted right by 64 fits in 64 bits");
         // The addition prevents the state from getting stuck at zero after a zero product.
         self.state = (input.wrapping_mul(MULTIPLY) ^ high).wrapping_add(MULTIPLY);
     }

@@ -109,7 +109,9 @@ impl Nodes {
     /// Fails if no node has this id.
     pub(super) fn find(&self, id: u64) -> Result<usize, Failure> {
         let found = self.nodes.iter().position(|node| node.ready["node"] == id);
-        found.ok_or_else(|| Failure::failed(format!("node {id} is not one of the quickstart's nodes")))
+        found.ok_or_else(|| {
+            Failure::failed(format!("node {id} is not one of the quickstart's nodes"))
+        })
     }
 
     /// Returns the name of a node.

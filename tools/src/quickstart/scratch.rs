@@ -43,7 +43,9 @@ impl Scratch {
                     args.records,
                     bytes_human(needed)
                 ))
-                .hint("use --dir DIR to choose another disk, or --records N to ingest fewer records"));
+                .hint(
+                    "use --dir DIR to choose another disk, or --records N to ingest fewer records",
+                ));
             }
         }
         tempfile::Builder::new()

@@ -75,7 +75,13 @@ fn ports(settings: &Settings, machine: Machine, findings: &mut Vec<Finding>) {
         );
     }
     if server.listen.port() != 0 && server.http.is_some_and(|http| http == server.listen) {
-        error(findings, format!("http.listen and server.listen are both {}: choose different addresses", server.listen));
+        error(
+            findings,
+            format!(
+                "http.listen and server.listen are both {}: choose different addresses",
+                server.listen
+            ),
+        );
     }
 }
 

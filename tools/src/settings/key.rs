@@ -33,19 +33,13 @@ impl Key {
 
 /// The name and description of each section, in the order in which they are printed.
 pub(crate) const SECTIONS: [(&str, &str); 19] = [
-    (
-        "server",
-        "The node's identity, data directory, listen address and number of cores.",
-    ),
+    ("server", "The node's identity, data directory, listen address and number of cores."),
     ("ids", "Unique ids, see docs/concepts/sequencers.md."),
     ("integrity", "Logs with proofs, see docs/concepts/proofs.md."),
     ("http", "Metrics, health checks and records over HTTP, see docs/clients/http.md."),
     ("kafka", "The Kafka protocol, see docs/clients/kafka.md."),
     ("redis", "The Redis protocol for key-value spaces, see docs/clients/redis.md."),
-    (
-        "tls",
-        "The server's TLS certificate for all client ports, see docs/operate/tls.md.",
-    ),
+    ("tls", "The server's TLS certificate for all client ports, see docs/operate/tls.md."),
     (
         "encryption",
         "Master keys for logs that are encrypted at rest, see docs/operate/encryption.md.",
@@ -54,7 +48,10 @@ pub(crate) const SECTIONS: [(&str, &str); 19] = [
     ("limits", "Connection limits and timeouts."),
     ("cluster", "Communication with the other nodes, if this node belongs to a cluster."),
     ("housekeeping", "Background work: retention, compaction and uploads."),
-    ("scrub", "Scrubbing rereads closed segments to detect corruption, see docs/concepts/storage.md."),
+    (
+        "scrub",
+        "Scrubbing rereads closed segments to detect corruption, see docs/concepts/storage.md.",
+    ),
     ("tier", "The object store for closed segments of tiered logs, see docs/concepts/storage.md."),
     ("compaction", "Compaction of logs that keep the newest record of each key."),
     ("logs", "Defaults of `pyralog log create` for options that its flags do not set."),

@@ -92,7 +92,10 @@ impl Default for Layers {
     /// Returns layers that contain only the defaults.
     fn default() -> Self {
         let values = KEYS.iter().map(|key| {
-            let value = key.kind.parse(key.default).expect("the test `defaults_parse` checks that every default parses");
+            let value = key
+                .kind
+                .parse(key.default)
+                .expect("the test `defaults_parse` checks that every default parses");
             (key.name, (value, Origin::Default))
         });
         Self { values: values.collect(), problems: Vec::new() }

@@ -21,7 +21,10 @@ pub(crate) fn print_default() -> String {
             for doc in key.doc {
                 line(&mut out, format_args!("# {doc}"));
             }
-            let value = key.kind.parse(key.default).expect("the test `defaults_parse` checks that every default parses");
+            let value = key
+                .kind
+                .parse(key.default)
+                .expect("the test `defaults_parse` checks that every default parses");
             line(&mut out, format_args!("{} = {}", key.leaf(), value.to_toml()));
         }
     }
@@ -38,7 +41,10 @@ pub(crate) fn print_reference() -> String {
             format_args!("| key | default | values | what it does |\n|---|---|---|---|"),
         );
         for key in KEYS.iter().filter(|key| key.section() == section) {
-            let value = key.kind.parse(key.default).expect("the test `defaults_parse` checks that every default parses");
+            let value = key
+                .kind
+                .parse(key.default)
+                .expect("the test `defaults_parse` checks that every default parses");
             let (name, kind, doc) = (key.name, key.kind.describe(), key.doc.join(" "));
             line(&mut out, format_args!("| `{name}` | `{}` | {kind} | {doc} |", value.to_toml()));
         }
@@ -50,5 +56,5 @@ pub(crate) fn print_reference() -> String {
 }
 
 fn line(out: &mut String, arguments: std::fmt::Arguments<'_>) {
-    writeln!(out, "{arguments}").expect("a String takes every write");
+    writeln!(out, "{arguments}").expect("writing to a String cannot fail");
 }

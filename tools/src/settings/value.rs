@@ -241,7 +241,7 @@ fn quoted(text: &str) -> String {
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
             c if c.is_control() => {
-                write!(out, "\\u{:04X}", u32::from(c)).expect("a String takes every write");
+                write!(out, "\\u{:04X}", u32::from(c)).expect("writing to a String cannot fail");
             }
             c => out.push(c),
         }

@@ -91,7 +91,11 @@ fn the_commands_in_the_manual_work_as_they_stand() {
     let lines = said.lines().filter_map(|line| serde_json::from_str(line).ok());
     let lines: Vec<Value> = lines.collect();
     assert_eq!(lines[0]["records"], 2, "{said}");
-    assert_eq!(lines.len(), 6, "expected the append response, the last record, and both records twice: {said}");
+    assert_eq!(
+        lines.len(),
+        6,
+        "expected the append response, the last record, and both records twice: {said}"
+    );
     assert!(lines[2..].contains(&lines[1]), "{said}");
 }
 

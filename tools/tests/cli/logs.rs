@@ -115,7 +115,11 @@ fn the_life_of_records_is_set_changed_and_shown() {
         served.run(&[&["log", "alter", "access", "--json"], &changes[..]].concat()).json();
     let config = &altered["config"];
     assert_eq!(config["retention_ms"], 0);
-    assert_eq!(config["retention_bytes"], 100_u64 << 30, "options that are not given keep their values");
+    assert_eq!(
+        config["retention_bytes"],
+        100_u64 << 30,
+        "options that are not given keep their values"
+    );
     assert_eq!(config["compaction"], true);
     assert_eq!(config["tombstone_ms"], 7_200_000);
     let refused = served

@@ -113,7 +113,11 @@ fn silent_members_are_left_out_and_fenced_but_busy_ones_stay() {
     let mut command = served.command(&[&SPLIT[..], &["--template", "{offset}\\n"]].concat());
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-    assert_eq!(lines.next().unwrap(), "0", "the record that the HTTP member did not commit is delivered again");
+    assert_eq!(
+        lines.next().unwrap(),
+        "0",
+        "the record that the HTTP member did not commit is delivered again"
+    );
 
     signal(&child, Signal::STOP);
     let mut heir = join(&served, "g", StartFrom::Earliest);

@@ -129,7 +129,10 @@ fn a_reader_is_told_that_the_store_is_away_and_reads_on_when_it_is_back() {
     assert_eq!((done.code, done.stdout.len()), (1, 0), "{told}");
     assert!(told.contains("object store"), "{told}");
     let one = served.run(&["consume", "x", "--from", "offset:5999"]).stdout;
-    assert!(one == text[5_999_000..], "records on the local disk are readable without the object store");
+    assert!(
+        one == text[5_999_000..],
+        "records on the local disk are readable without the object store"
+    );
     std::fs::remove_file(&store).unwrap();
     std::fs::rename(&away, &store).unwrap();
     assert!(served.run(&["consume", "x"]).stdout == text);

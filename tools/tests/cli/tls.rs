@@ -196,7 +196,7 @@ fn a_running_server_follows_its_files_and_keeps_what_works() {
         metrics(&served).contains(&format!("pyralog_tls_certificate_expiry_seconds {expires}\n"))
     };
     until(|| has(&first));
-    assert!(problems().contains("`pyralog tls init` renews it"));
+    assert!(problems().contains("renew it with `pyralog tls init`"));
     assert_eq!(served.status()["ready"], true);
     let doctor = run(&["doctor", "--read-only", "--data-dir", data.path().to_str().unwrap()]);
     assert!(String::from_utf8(doctor.stdout).unwrap().contains("warn  certificate"));
@@ -215,7 +215,7 @@ fn a_running_server_follows_its_files_and_keeps_what_works() {
     fs::set_permissions(data.file("server.key"), fs::Permissions::from_mode(0o644)).unwrap();
     until(|| problems().contains("chmod 600"));
     fs::remove_file(data.file("server.pem")).unwrap();
-    until(|| problems().contains("the file is gone"));
+    until(|| problems().contains("the file no longer exists"));
 }
 
 #[test]

@@ -103,7 +103,11 @@ fn compaction_that_is_killed_keeps_the_newest_value_of_every_key() {
     let found = survivors(&client, "updates");
     check_keys(&found, &sent);
     for (numbers, count) in found.iter().zip(&sent) {
-        assert_eq!(numbers.last().map(|last| last + 1), Some(*count), "compaction keeps the last record");
+        assert_eq!(
+            numbers.last().map(|last| last + 1),
+            Some(*count),
+            "compaction keeps the last record"
+        );
         println!("{} records of {count} are left", numbers.len());
     }
     let is_smaller = |client: &Client| {

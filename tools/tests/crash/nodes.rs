@@ -82,7 +82,11 @@ fn two_nodes_stand_in_for_each_other_and_blocks_for_both() {
     }
     other.kill();
     let held: Vec<_> = std::iter::from_fn(|| ids.try_next()).collect();
-    assert!(held.len() >= LEASE as usize, "the source must keep issuing its leased ids, but had {} ids", held.len());
+    assert!(
+        held.len() >= LEASE as usize,
+        "the source must keep issuing its leased ids, but had {} ids",
+        held.len()
+    );
     oracle.note(&Dealt::Ids(held));
     let error = ids.next().unwrap_err();
     assert!(matches!(error, ClientError::NoIds { .. }), "{error:?}");
@@ -93,7 +97,10 @@ fn two_nodes_stand_in_for_each_other_and_blocks_for_both() {
     other.kill();
     mint(&mut ids, &mut oracle, 20);
     let dealt = oracle.tally().0;
-    assert!(dealt >= 81 * LEASE as usize, "got {dealt} ids, expected all requested ids plus the leased reserve");
+    assert!(
+        dealt >= 81 * LEASE as usize,
+        "got {dealt} ids, expected all requested ids plus the leased reserve"
+    );
 }
 
 #[test]

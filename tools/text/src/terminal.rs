@@ -1,4 +1,4 @@
-//! Text of strangers, made harmless for a terminal.
+//! Escapes untrusted text so that it is safe to print on a terminal.
 
 /// Returns whether a character is displayed in place and has no other effect on a terminal.
 #[must_use]

@@ -553,7 +553,10 @@ impl IdSource {
     ///
     /// # Errors
     /// Fails if the async method fails.
-    #[expect(clippy::should_implement_trait, reason = "matches the name of the async source's method")]
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "matches the name of the async source's method"
+    )]
     pub fn next(&mut self) -> Result<ScarabId, ClientError> {
         match self.inner.try_next() {
             Some(id) => Ok(id),
@@ -576,7 +579,10 @@ impl Counter {
     ///
     /// # Errors
     /// Fails if the async method fails.
-    #[expect(clippy::should_implement_trait, reason = "matches the name of the async counter's method")]
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "matches the name of the async counter's method"
+    )]
     pub fn next(&mut self) -> Result<u64, ClientError> {
         match self.inner.try_next() {
             Some(number) => Ok(number),

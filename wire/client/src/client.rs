@@ -103,7 +103,8 @@ impl Client {
     ) -> Result<Self, ClientError> {
         config.check()?;
         if !(1..=ADDRESSES_MAX).contains(&addresses.len()) {
-            let problem = format!("expected 1 to {ADDRESSES_MAX} addresses of the form `host:port`");
+            let problem =
+                format!("expected 1 to {ADDRESSES_MAX} addresses of the form `host:port`");
             return Err(ClientError::config("addresses", problem));
         }
         let config = Arc::new(config);
@@ -396,7 +397,8 @@ impl Client {
         let partitions = config.partitions_of(&log.route);
         if let Some(partition) = starts.keys().find(|start| !partitions.contains(start)) {
             log.check(*partition)?;
-            let problem = format!("partition {partition} has a start position but is not in this list");
+            let problem =
+                format!("partition {partition} has a start position but is not in this list");
             return Err(ClientError::config("partitions", problem));
         }
         let verification = Verification::of(self, config, &log.route).await?;

@@ -107,7 +107,9 @@ impl Client {
         if joined.knows(token, number) {
             Ok(joined)
         } else {
-            Err(ClientError::Unexpected { expected: "a proof that the server knows the join token" })
+            Err(ClientError::Unexpected {
+                expected: "a proof that the server knows the join token",
+            })
         }
     }
 

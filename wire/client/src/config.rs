@@ -127,7 +127,10 @@ impl ProducerConfig {
         range("in_flight", self.in_flight, 1..=IN_FLIGHT_MAX)?;
         if !self.codec.is_built_in() {
             let codec = self.codec.name();
-            return Err(ClientError::config("codec", format!("requires the Cargo feature `{codec}`")));
+            return Err(ClientError::config(
+                "codec",
+                format!("requires the Cargo feature `{codec}`"),
+            ));
         }
         // The buffer must hold two batches: one fills while the other is sent.
         range("buffer_bytes", self.buffer_bytes, self.batch_bytes * 2..=BUFFER_BYTES_MAX)
@@ -332,7 +335,10 @@ impl ConsumerConfig {
 /// Rejects a duration that is zero or above `TIMEOUT_MAX`.
 pub(crate) fn timeout(setting: &'static str, value: Duration) -> Result<(), ClientError> {
     if value.is_zero() || value > TIMEOUT_MAX {
-        return Err(ClientError::config(setting, format!("must be above 0 and at most {TIMEOUT_MAX:?}")));
+        return Err(ClientError::config(
+            setting,
+            format!("must be above 0 and at most {TIMEOUT_MAX:?}"),
+        ));
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use crate::error::ClientError;
 pub struct RecordMetadata {
     /// The partition that stores the record.
     pub partition: PartitionId,
-    /// Its offset.
+    /// The offset of the record.
     pub offset: Offset,
     /// The time at which the owner of the partition appended the batch.
     pub append_time: Timestamp,

@@ -74,7 +74,7 @@ pub struct Attempt(pub u64);
 /// The location of an acknowledged batch in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// Offset of its first record.
+    /// The offset of the first record.
     pub base_offset: Offset,
     /// The time at which the owner of the partition appended the batch.
     pub append_time: Timestamp,
@@ -174,7 +174,9 @@ impl fmt::Display for Refusal {
             Self::Later { .. } => formatter.write_str("the server was busy"),
             Self::Elsewhere => formatter.write_str("the owner of the partition was not found"),
             Self::Gap { expected } => write!(formatter, "the server expected sequence {expected}"),
-            Self::SessionLost => formatter.write_str("the server no longer knew the producer session"),
+            Self::SessionLost => {
+                formatter.write_str("the server no longer knew the producer session")
+            }
             Self::NoSpace(reply) | Self::MaybeAppended(reply) | Self::Final(reply) => {
                 reply.fmt(formatter)
             }
@@ -449,7 +451,8 @@ impl Dispatcher {
         }
         // Add a window for each partition that was added to the log.
         for shard in shards.iter().skip(self.routes.len()) {
-            let partition = u32::try_from(self.windows.len()).expect("a log has at most 1024 partitions");
+            let partition =
+                u32::try_from(self.windows.len()).expect("a log has at most 1024 partitions");
             let session = session_id(&mut self.rng);
             self.windows.push(Window::new(PartitionId::new(partition), session));
             self.routes.push(Some(*shard));

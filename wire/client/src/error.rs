@@ -24,7 +24,7 @@ pub enum ClientError {
     Config {
         /// The name of the setting.
         setting: &'static str,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
     /// The name of the log or counter is invalid.
@@ -80,14 +80,14 @@ pub enum ClientError {
     Server(ErrorReply),
     /// The log does not exist.
     UnknownLog {
-        /// Its name.
+        /// The name of the log.
         name: String,
     },
     /// The log for which the producer or consumer was created has been replaced by another log with the same name.
     /// Either the log was deleted and recreated, or the address now leads to another cluster, for example because the
     /// server lost its data. Create a new producer or consumer for the current log.
     LogReplaced {
-        /// Its name.
+        /// The name of the log.
         name: String,
     },
     /// The record was not acknowledged within the delivery timeout.
@@ -130,7 +130,7 @@ pub enum ClientError {
     Damaged {
         /// The affected partition.
         partition: PartitionId,
-        /// The damaged records.
+        /// The offsets of the corrupt records.
         offsets: Range<Offset>,
     },
     /// A batch arrived corrupt twice in a row. [`crate::Consumer::skip`] resumes reading after it.
@@ -165,7 +165,7 @@ pub enum ClientError {
     TrustFile {
         /// The path of the file.
         path: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
     /// The leased ids are used up, and no node issued new ones in time. The call can be retried.
@@ -343,10 +343,10 @@ impl fmt::Display for ClientError {
                 write!(f, "no partition {partition}: the log has {partitions}, counted from 0")
             }
             Self::Record(error) => error.fmt(f),
-            Self::BufferFull => {
-                f.write_str("the producer's buffer is full: wait for deliveries, or increase \
-                     `buffer_bytes`")
-            }
+            Self::BufferFull => f.write_str(
+                "the producer's buffer is full: wait for deliveries, or increase \
+                     `buffer_bytes`",
+            ),
             Self::InsideRuntime => f.write_str(
                 "a blocking method was called inside an async runtime: use the async client \
                  there, or `spawn_blocking`",

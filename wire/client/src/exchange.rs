@@ -308,7 +308,8 @@ impl<R> Exchange<R> {
 
     fn send(&mut self, outgoing: Outgoing<Option<R>>) -> Result<(), Refused<R>> {
         let payload = outgoing.payload.as_ref().map_or(0, |payload| payload.len());
-        let payload = u32::try_from(payload).expect("the batches of one request are at most 16 MiB");
+        let payload =
+            u32::try_from(payload).expect("the batches of one request are at most 16 MiB");
         let mut head = Vec::with_capacity(128);
         match self.machine.send(&outgoing.request, payload, &mut head) {
             Ok(correlation) => {

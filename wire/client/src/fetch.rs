@@ -295,7 +295,10 @@ impl Fetcher {
             let proven = held.drain(..proven).collect();
             self.hand_out(proven).await?;
             if is_done {
-                assert!(held.is_empty(), "all batches are delivered once none is pending verification");
+                assert!(
+                    held.is_empty(),
+                    "all batches are delivered once none is pending verification"
+                );
                 return Ok(());
             }
             if let Some(proving) = &mut self.proving {

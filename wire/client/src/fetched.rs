@@ -28,15 +28,15 @@ pub struct FetchedBatch {
 /// A record that borrows its data from a fetched batch.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchedRecord<'a> {
-    /// Its offset.
+    /// The offset of the record.
     pub offset: Offset,
-    /// Its key, or `None` without one; an empty key is a key.
+    /// The key, or `None` if the record has no key. An empty key is not the same as `None`.
     pub key: Option<&'a [u8]>,
-    /// Its value, or `None` for a tombstone; an empty value is a value.
+    /// The value, or `None` for a tombstone. An empty value is not a tombstone.
     pub value: Option<&'a [u8]>,
-    /// When its producer made it.
+    /// The time at which the producer created the record.
     pub create_time: Timestamp,
-    /// Its headers, in the producer's order, duplicates included.
+    /// The headers in the producer's order, including duplicates.
     pub headers: Headers<'a>,
     /// The Scarab id of the first record of the batch, or zero if the batch has no ids.
     scarab_base: u64,
@@ -188,8 +188,8 @@ impl Arrived<'_> {
                 let header = *batch.header();
                 let offsets = (header.owner.base_offset, header.next_offset());
                 if let Some(hashes) = &mut hashes {
-                    let hash =
-                        batch_hash(batch.bytes()).expect("the batch is complete and its header was parsed");
+                    let hash = batch_hash(batch.bytes())
+                        .expect("the batch is complete and its header was parsed");
                     hashes.push(Received { offsets: offsets.0..offsets.1, hash });
                 }
                 let theirs = header.flags.contains(Flags::CONTROL);

@@ -177,7 +177,7 @@ pub enum Command {
         connection: u64,
         /// The id for the request.
         attempt: Attempt,
-        /// How many.
+        /// The number of consecutive values.
         count: u32,
     },
     /// Close the connection, because a response is overdue.
@@ -268,7 +268,11 @@ impl Fleet {
     #[must_use]
     pub fn new(policy: Policy, members: usize, rng: Rng) -> Self {
         assert!(members > 0, "a fleet needs at least one node");
-        assert!((1..=IDS_PER_REQUEST_MAX).contains(&policy.block), "invalid block size {}", policy.block);
+        assert!(
+            (1..=IDS_PER_REQUEST_MAX).contains(&policy.block),
+            "invalid block size {}",
+            policy.block
+        );
         let node = || Node {
             line: Line::Down,
             connection: 0,
@@ -316,7 +320,10 @@ impl Fleet {
         match event {
             Event::Stock { ids, wanted } => (self.stock, self.wanted) = (ids, wanted),
             Event::Fresh { ticket, count, until } => {
-                assert!(self.fresh() < FRESH_LEASES_MAX, "too many callers are waiting for fresh ids");
+                assert!(
+                    self.fresh() < FRESH_LEASES_MAX,
+                    "too many callers are waiting for fresh ids"
+                );
                 let purpose = Purpose::Fresh { ticket, until };
                 self.leases.push(Lease { purpose, count, out: Vec::new() });
             }

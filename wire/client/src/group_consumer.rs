@@ -327,8 +327,11 @@ fn check(config: &ConsumerConfig) -> Result<(), ClientError> {
     let (setting, problem) = if !config.partitions.is_empty() {
         ("partitions", "the server assigns the partitions of a group member")
     } else if config.stop != Stop::Never {
-        ("stop", "a group member cannot stop at the end, because it may be assigned other partitions \
-             at any time")
+        (
+            "stop",
+            "a group member cannot stop at the end, because it may be assigned other partitions \
+             at any time",
+        )
     } else if config.trust_file.is_some() {
         ("trust_file", "a trust file cannot follow partitions that move between group members")
     } else if !matches!(config.from, StartFrom::Earliest | StartFrom::Latest) {

@@ -39,7 +39,7 @@ const POSITIONS: PartitionId = PartitionId::ZERO;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupProgress {
-    /// Name of the group.
+    /// The name of the consumer group.
     pub group: String,
     /// The name of the log.
     pub log: String,
@@ -59,7 +59,7 @@ pub struct GroupProgress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CommittedPosition {
-    /// The partition.
+    /// The partition id.
     pub partition: PartitionId,
     /// The offset of the next record to read.
     pub next: Offset,

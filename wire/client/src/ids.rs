@@ -81,7 +81,8 @@ impl IdConfig {
         range("block", self.block as usize, 1..=ID_BLOCK_MAX as usize)?;
         let most = u64::from(self.block) * u64::from(ID_LOW_WATER_BLOCKS_MAX);
         if self.low_water == 0 || u64::from(self.low_water) > most {
-            let problem = format!("must be at least 1 and at most {ID_LOW_WATER_BLOCKS_MAX} times `block`");
+            let problem =
+                format!("must be at least 1 and at most {ID_LOW_WATER_BLOCKS_MAX} times `block`");
             return Err(ClientError::config("low_water", problem));
         }
         timeout("wait", self.wait)?;
@@ -239,7 +240,8 @@ impl IdSource {
         config.check()?;
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
         if !(1..=ADDRESSES_MAX).contains(&addresses.len()) {
-            let problem = format!("expected 1 to {ADDRESSES_MAX} addresses of the form `host:port`");
+            let problem =
+                format!("expected 1 to {ADDRESSES_MAX} addresses of the form `host:port`");
             return Err(ClientError::config("addresses", problem));
         }
         let shared = Arc::new(Shared::new(Tokio::host(security)));

@@ -228,11 +228,15 @@ const _: () = assert!(LATENCY_SAMPLES_MAX >= 100, "the 99th percentile needs at 
 const _: () = assert!(ID_BLOCK_DEFAULT <= ID_BLOCK_MAX);
 const _: () = assert!(COUNTER_LEASE_DEFAULT <= COUNTER_LEASE_MAX);
 const _: () = assert!(ID_STOCK_BLOCKS_MAX > ID_LOW_WATER_BLOCKS_MAX as usize);
-const _: () = assert!(IN_FLIGHT_MAX * 2 <= SERVER_WINDOW_BATCHES, "the server must remember a resent batch");
-const _: () = assert!(BUFFER_BYTES_DEFAULT >= 2 * BATCH_BYTES_MAX, "the buffer must hold one batch that fills and one that is sent");
+const _: () =
+    assert!(IN_FLIGHT_MAX * 2 <= SERVER_WINDOW_BATCHES, "the server must remember a resent batch");
+const _: () = assert!(
+    BUFFER_BYTES_DEFAULT >= 2 * BATCH_BYTES_MAX,
+    "the buffer must hold one batch that fills and one that is sent"
+);
 const _: () = assert!(BUFFER_BYTES_DEFAULT <= BUFFER_BYTES_MAX);
 
-/// All limits, in the order in which they are printed.
+/// Returns all limits, in the order in which they are printed.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     LISTED.to_vec()

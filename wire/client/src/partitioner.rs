@@ -19,7 +19,7 @@ pub enum Partitioner {
 /// Returns the partition for a key; see [`pyralog_formats::partitioner::partition_of_key`].
 ///
 /// # Panics
-/// If `partitions` is zero: no log has none.
+/// Panics if `partitions` is zero. Every log has at least one partition.
 #[must_use]
 pub fn partition_of_key(key: &[u8], partitions: u32) -> PartitionId {
     // This is a wrapper instead of a re-export, because the tool that compares this crate with released versions does

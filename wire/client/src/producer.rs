@@ -91,7 +91,7 @@ pub struct Producer {
     stuck: bool,
     /// The last `send` sealed a batch, and the background task has not had a turn since.
     must_yield: bool,
-    /// Bytes taken from the budget since the beginning.
+    /// The total number of bytes charged to the buffer since the producer was created.
     charged: usize,
     /// The results of cancelled flushes. The next flush reports their failures.
     flushes: Vec<oneshot::Receiver<Result<(), ClientError>>>,
@@ -260,7 +260,7 @@ impl Producer {
         self.flush().await
     }
 
-    /// The log.
+    /// Returns the id of the log.
     #[must_use]
     pub const fn log(&self) -> LogId {
         self.log.route.id
@@ -443,8 +443,10 @@ impl Producer {
             // If the channel is closed, the task has stopped with its runtime, and the batch fails with `Closed`.
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
             Err(mpsc::error::TrySendError::Full(_)) => {
-                panic!("the queue had room for {HANDOFFS_PER_RECORD} messages, and it has no other \
-                     sender")
+                panic!(
+                    "the queue had room for {HANDOFFS_PER_RECORD} messages, and it has no other \
+                     sender"
+                )
             }
         }
     }

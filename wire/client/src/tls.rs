@@ -68,7 +68,10 @@ impl Tls {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(authorities);
         if roots.is_empty() {
-            return Err(ClientError::config("client.ca", "no usable certificate authority was found"));
+            return Err(ClientError::config(
+                "client.ca",
+                "no usable certificate authority was found",
+            ));
         }
         let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
@@ -98,7 +101,10 @@ impl Tls {
         })?;
         let key =
             CertifiedKey::from_der(chain, key, self.0.crypto_provider()).map_err(|error| {
-                refused(format!("the key cannot be used with the certificate {}: {error}", certificate.display()))
+                refused(format!(
+                    "the key cannot be used with the certificate {}: {error}",
+                    certificate.display()
+                ))
             })?;
         Arc::make_mut(&mut self.0).client_auth_cert_resolver =
             Arc::new(SingleCertAndKey::from(key));

@@ -19,9 +19,9 @@ pub struct TreeState {
     /// The newest checkpoint with its signature, if the log is `signed`. The signature is valid for the key that the
     /// checkpoint names.
     pub signed: Option<SignedCheckpoint>,
-    /// Offset after the last record that was hashed.
+    /// The offset after the last hashed record.
     pub hashed: Offset,
-    /// Records on stable storage that were not hashed yet.
+    /// The number of records on stable storage that have not been hashed yet.
     pub lag_records: u64,
     /// The reason why the tree has stopped growing, if it has.
     pub fault: Option<String>,

@@ -82,10 +82,10 @@ impl TrustFile {
                 checkpoint.end_offset,
                 hex(&stated.encode())
             )
-            .expect("a string takes everything");
+            .expect("writing to a string cannot fail");
         }
         let checksum = crc32c::crc32c(text.as_bytes());
-        writeln!(text, "{CHECKSUM}{checksum:08x}").expect("a string takes everything");
+        writeln!(text, "{CHECKSUM}{checksum:08x}").expect("writing to a string cannot fail");
         text
     }
 
@@ -120,8 +120,9 @@ impl TrustFile {
             }
             let entry =
                 line.split_once(' ').and_then(|(name, digits)| Some((name, unhex(digits)?)));
-            let (name, bytes) =
-                entry.ok_or_else(|| format!("line {number} is not a log name followed by a checkpoint"))?;
+            let (name, bytes) = entry.ok_or_else(|| {
+                format!("line {number} is not a log name followed by a checkpoint")
+            })?;
             let stated =
                 Stated::decode(&bytes).map_err(|error| format!("line {number}: {error}"))?;
             if file.known.contains_key(&Subject::of(stated.checkpoint())) {

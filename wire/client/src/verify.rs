@@ -263,7 +263,7 @@ impl Proving {
         let (mut next, mut leaves) = (window.start, Vec::new());
         while number < end {
             let count = (end - number).min(MERKLE_NODES_READ_MAX as u64);
-            let count = u32::try_from(count).expect("it is at most MERKLE_NODES_READ_MAX");
+            let count = u32::try_from(count).expect("the count is at most MERKLE_NODES_READ_MAX");
             let (log, partition, from_node) = (self.log.route.id, self.partition, number);
             let read = ReadTree { log, partition, from_node, count };
             let Called { payload, .. } = self.client.call_about(&self.log, read).await?;

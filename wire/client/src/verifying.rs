@@ -223,7 +223,7 @@ impl Verifier {
         matches!(self.choice, Choice::Every)
     }
 
-    /// The last checkpoint that was believed.
+    /// Returns the last accepted checkpoint.
     #[must_use]
     pub const fn last(&self) -> Option<&Stated> {
         self.trust.last()
@@ -374,7 +374,9 @@ impl Verifier {
 
     /// Marks the first `count` pending batches as verified. `after` is the tree that includes them.
     fn proven(&mut self, after: Frontier, count: u64) {
-        self.due.drain(..usize::try_from(count).expect("the count of batches in memory fits in a `usize`"));
+        self.due.drain(
+            ..usize::try_from(count).expect("the count of batches in memory fits in a `usize`"),
+        );
         self.frontier = Some(after);
     }
 

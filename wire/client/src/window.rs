@@ -335,7 +335,11 @@ impl Window {
             self.send(cx, shard);
         }
         self.collect(cx, flowing && route.is_some());
-        assert!(self.in_flight <= cx.policy.in_flight_max, "too many batches in flight: {}", self.in_flight);
+        assert!(
+            self.in_flight <= cx.policy.in_flight_max,
+            "too many batches in flight: {}",
+            self.in_flight
+        );
     }
 
     /// Fails batches whose deadline has passed. An attempt in flight is abandoned, and its late response is ignored.

@@ -97,7 +97,8 @@ pub(crate) fn check_content(headers: &HeaderMap) -> Result<(), Refusal> {
     }
     match headers.get(header::CONTENT_ENCODING) {
         Some(encoding) if encoding != "identity" => {
-            let text = format!("unsupported content encoding {encoding:?}: send the body uncompressed");
+            let text =
+                format!("unsupported content encoding {encoding:?}: send the body uncompressed");
             Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedEncoding", text))
         }
         _ => Ok(()),

@@ -71,9 +71,10 @@ pub(crate) fn prometheus_text(openmetrics: &str) -> String {
             };
             if let Some((_, help)) = help.take().filter(|(of, _)| *of == name) {
                 let help = help.replace("\\\"", "\"");
-                writeln!(text, "# HELP {name}{end} {help}").expect("a String takes every write");
+                writeln!(text, "# HELP {name}{end} {help}")
+                    .expect("writing to a String cannot fail");
             }
-            writeln!(text, "# TYPE {name}{end} {kind}").expect("a String takes every write");
+            writeln!(text, "# TYPE {name}{end} {kind}").expect("writing to a String cannot fail");
         } else if !line.starts_with('#') {
             text.push_str(line);
             text.push('\n');

@@ -87,6 +87,7 @@ pub fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
 
 async fn rights(service: &dyn Service) -> Result<Rights, ErrorReply> {
     let asked = tokio::time::timeout(ANSWER_MAX, async { ask!(service, WhoAmI, WhoAmI {}) }).await;
-    let late = |_elapsed| ErrorReply::new(ErrorCode::Busy, "timed out waiting for the server's cores");
+    let late =
+        |_elapsed| ErrorReply::new(ErrorCode::Busy, "timed out waiting for the server's cores");
     Ok(asked.map_err(late)??.0)
 }

@@ -64,7 +64,10 @@ impl fmt::Display for KeyError {
                 Ok(())
             }
             Self::NotScalar(path) => {
-                write!(f, "the key field {path} is an object or a list; a key must be a single value")
+                write!(
+                    f,
+                    "the key field {path} is an object or a list; a key must be a single value"
+                )
             }
         }
     }

@@ -100,7 +100,7 @@ const _: () = assert!(STOP_GRACE.as_millis() < ANSWER_MAX.as_millis());
 const _: () = assert!(WAIT_MAX.as_millis() < IDLE_MAX.as_millis());
 const _: () = assert!(BUSY_MAX.as_millis() < IDLE_MAX.as_millis());
 
-/// All limits, in the order in which they are printed.
+/// Returns all limits, in the order in which they are printed.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     LISTED.to_vec()

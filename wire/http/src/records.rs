@@ -89,16 +89,18 @@ impl Records {
 
     /// Admits a request, which counts against the concurrency limit until the permit is dropped.
     pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, Refusal> {
-        self.calls.try_acquire().map_err(|_| {
-            Refusal::busy("too many concurrent record requests: try again")
-        })
+        self.calls
+            .try_acquire()
+            .map_err(|_| Refusal::busy("too many concurrent record requests: try again"))
     }
 
     /// Looks up a log by name.
     async fn log(&self, name: &str) -> Result<LogRoute, Refusal> {
         let (routes, _) = ask!(self.service, Metadata, Metadata { names: vec![name.to_owned()] })?;
         routes.logs.into_iter().next().ok_or_else(|| {
-            let text = format!("the log {name:?} does not exist: create it with `pyralog log create {name}`");
+            let text = format!(
+                "the log {name:?} does not exist: create it with `pyralog log create {name}`"
+            );
             ErrorReply::new(ErrorCode::UnknownLog, text).into()
         })
     }
@@ -148,6 +150,10 @@ fn number<N: std::str::FromStr>(name: &str, value: &str) -> Result<N, Refusal> {
 }
 
 fn no_partition(log: &LogRoute, partition: u32) -> Refusal {
-    let text = format!("log {} has {} partitions, so partition {partition} does not exist", log.name, log.shards.len());
+    let text = format!(
+        "log {} has {} partitions, so partition {partition} does not exist",
+        log.name,
+        log.shards.len()
+    );
     ErrorReply::new(ErrorCode::UnknownPartition, text).into()
 }

@@ -174,8 +174,10 @@ impl Asked {
             return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, 415, text));
         }
         let body = to_bytes(body, SCHEMA_REQUEST_BYTES_MAX).await.map_err(|error| {
-            let text = format!("cannot read the request body (the limit is {SCHEMA_REQUEST_BYTES_MAX} bytes): \
-                 {error}");
+            let text = format!(
+                "cannot read the request body (the limit is {SCHEMA_REQUEST_BYTES_MAX} bytes): \
+                 {error}"
+            );
             Failure::new(StatusCode::PAYLOAD_TOO_LARGE, 413, text)
         })?;
         asked.body = serde_json::from_slice(&body)

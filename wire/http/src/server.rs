@@ -28,7 +28,7 @@ pub enum HttpError {
     Bind {
         /// The requested address.
         address: SocketAddr,
-        /// What the kernel said.
+        /// The error from the operating system.
         source: io::Error,
     },
     /// The thread or its runtime could not be created.

@@ -36,7 +36,9 @@ impl FromStr for Start {
                 .map_err(|_| "the offset must be a whole number, such as offset:1000".to_owned()),
             Some(("last", number)) => match number.parse() {
                 Ok(count @ 0..=LAST_RECORDS_MAX) => Ok(Self::Last(count)),
-                _ => Err(format!("expected a record count from 0 to {LAST_RECORDS_MAX}, such as last:10")),
+                _ => Err(format!(
+                    "expected a record count from 0 to {LAST_RECORDS_MAX}, such as last:10"
+                )),
             },
             Some(("time", time)) => time.parse().map(Self::Time),
             _ => Err("expected last:N, earliest, latest, offset:N or time:T".to_owned()),

@@ -305,7 +305,9 @@ impl Files {
         let mut rustls = builder.with_single_cert(chain, key).map_err(|error| {
             let file = self.certificate.path.display();
             let problem = match error {
-                Error::InconsistentKeys(_) => format!("the key does not match the certificate {file}"),
+                Error::InconsistentKeys(_) => {
+                    format!("the key does not match the certificate {file}")
+                }
                 error => format!("cannot be used with {file}: {error}"),
             };
             refused(&self.key.path, problem)

@@ -113,13 +113,19 @@ impl Acl {
         };
         let pattern = match (self.pattern_type, &*self.resource_name) {
             _ if self.permission_type != ALLOW => {
-                return refuse("DENY is not supported: everything that no ACL allows is already denied");
+                return refuse(
+                    "DENY is not supported: everything that no ACL allows is already denied",
+                );
             }
             _ if self.host != "*" => return refuse("hosts other than * are not supported"),
             (LITERAL, CLUSTER) if scope == Scope::Server => String::new(),
             (LITERAL, name) if name == "*" || !name.contains('*') => name.to_owned(),
             (PREFIXED, name) if !name.is_empty() => format!("{name}*"),
-            _ => return refuse("the resource must be a name without *, a prefix, or * for all resources"),
+            _ => {
+                return refuse(
+                    "the resource must be a name without *, a prefix, or * for all resources",
+                );
+            }
         };
         Ok((account, scope, pattern))
     }

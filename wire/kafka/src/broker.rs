@@ -215,7 +215,10 @@ impl Broker {
             Ok(rights) if rights.are_unlimited() => Verdict::ForCore,
             Ok(rights) => guard::judge(self, rights, head.api, frame.clone())?,
             Err(refused) => {
-                self.complain(&format!("a request without SASL authentication ({})", refused.message));
+                self.complain(&format!(
+                    "a request without SASL authentication ({})",
+                    refused.message
+                ));
                 return Ok(close());
             }
         };

@@ -68,7 +68,10 @@ pub(crate) async fn cluster(
     if request.endpoint_type != BROKERS {
         return DescribeClusterResponse {
             error_code: error::MISMATCHED_ENDPOINT_TYPE,
-            error_message: Some("this cluster has no controller endpoints: request the broker endpoints instead".to_owned()),
+            error_message: Some(
+                "this cluster has no controller endpoints: request the broker endpoints instead"
+                    .to_owned(),
+            ),
             ..Default::default()
         };
     }

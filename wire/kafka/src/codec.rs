@@ -170,7 +170,9 @@ impl Writer {
         if self.is_flexible {
             self.varint(u32::try_from(len + 1).expect("responses are shorter than 4 GiB"));
         } else {
-            let plain = Plain::try_from(len).ok().expect("names are short, and the size of a response is limited");
+            let plain = Plain::try_from(len)
+                .ok()
+                .expect("names are short, and the size of a response is limited");
             plain.write(self);
         }
     }
@@ -313,7 +315,9 @@ impl<T: Field> Field for Option<Vec<T>> {
         let Some(len) = reader.length::<i32>()? else { return Ok(None) };
         reader.elements = reader.elements.saturating_add(len);
         if reader.elements > ELEMENTS_MAX {
-            return Err(Malformed("the arrays have too many elements: split the request into smaller ones"));
+            return Err(Malformed(
+                "the arrays have too many elements: split the request into smaller ones",
+            ));
         }
         (0..len).map(|_| T::read(reader)).collect::<Result<_, _>>().map(Some)
     }

@@ -424,7 +424,9 @@ pub(crate) async fn change(
         } else {
             AlterConfigsResourceResponse {
                 error_code: error::INVALID_CONFIG,
-                error_message: Some("the operations APPEND and SUBTRACT are not supported: use SET".to_owned()),
+                error_message: Some(
+                    "the operations APPEND and SUBTRACT are not supported: use SET".to_owned(),
+                ),
                 resource_type: of.0,
                 resource_name: of.1,
             }

@@ -41,7 +41,7 @@ pub use stored::StoredGroups;
 /// Identifies a request to the shell, which sends the response.
 pub type Ticket = u64;
 
-/// What the shell is to do.
+/// An action that the state machine's caller must execute.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command {
     /// Send this frame as the response to a request.
@@ -482,7 +482,10 @@ impl Group {
                     member.waiting.is_some_and(|waiting| waiting.head.api.key == 14)
                 });
                 for member in others {
-                    let waiting = member.waiting.take().expect("the filter selected members with a pending request");
+                    let waiting = member
+                        .waiting
+                        .take()
+                        .expect("the filter selected members with a pending request");
                     waiting.refuse(error::REBALANCE_IN_PROGRESS, commands);
                 }
             }

@@ -383,7 +383,10 @@ fn no_request_makes_it_panic_or_answer_without_end() {
         let broker = Broker::new(Rc::new(server), settings());
         requests.into_iter().all(|request| {
             broker.login.take(); // A failed login would reject all later requests.
-            let begun = broker.begin(request.into()).now_or_never().expect("the mock server responds immediately");
+            let begun = broker
+                .begin(request.into())
+                .now_or_never()
+                .expect("the mock server responds immediately");
             match begun.map(FutureExt::now_or_never) {
                 Ok(Some(Reply::Frame(frame))) => frame.concat().len() < 1 << 20,
                 _ => true,

@@ -96,7 +96,7 @@ declare_limits! {
     pub const SESSION_MAX: Duration = Duration::from_mins(30), "ms";
 }
 
-/// All limits, in the order in which they are printed.
+/// Returns all limits, in the order in which they are printed.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     LISTED.to_vec()

@@ -108,7 +108,9 @@ pub(crate) async fn produce(
     let transaction = request.transactional_id.unwrap_or_default();
     let terms = RequestTerms { version: head.version, wants_answer, transaction };
     if broker.pipelines.borrow().0.len() > ELEMENTS_MAX {
-        return Err(Malformed("too many producers on this connection have not retried a failed batch"));
+        return Err(Malformed(
+            "too many producers on this connection have not retried a failed batch",
+        ));
     }
     let mut topics = Vec::new();
     for topic in request.topic_data {
@@ -270,7 +272,9 @@ impl Begun {
                 }
                 return Ok(appended);
             }
-            Ok((other, _)) => unreachable!("unexpected response kind {} for an append", other.kind()),
+            Ok((other, _)) => {
+                unreachable!("unexpected response kind {} for an append", other.kind())
+            }
             Err(refused) => refused,
         };
         if let (Some(producer), Some(session)) = (self.producer, self.session) {
@@ -280,7 +284,8 @@ impl Begun {
             if let Some(meant) = meant.filter(|meant| *meant != session.first_sequence) {
                 let ahead = meant - u64::from(producer.first_sequence.unsigned_abs());
                 broker.sequences.borrow_mut().insert(key(producer, &self.append), ahead);
-                let text = "the producer's sequence numbers have wrapped around: send the batch again";
+                let text =
+                    "the producer's sequence numbers have wrapped around: send the batch again";
                 return Err((error::REQUEST_TIMED_OUT, text.to_owned()));
             }
             // The batch has overtaken an earlier one, for example after the route to the leader changed.
@@ -298,11 +303,13 @@ impl Begun {
 
 /// Returns the error that makes clients abort and take a new epoch. `OUT_OF_ORDER_SEQUENCE_NUMBER` would be fatal for librdkafka.
 fn reused_in_transaction() -> Refused {
-    let text = "other records have these sequence numbers: abort the transaction and retry it";
+    let text =
+        "different records already have these sequence numbers: abort the transaction and retry it";
     (error::UNKNOWN_PRODUCER, text.to_owned())
 }
 
-/// Returns the sequence number that a partition now expects of a session, if it has refused a batch for having another one.
+/// Returns the sequence number that the partition expects next from a session, if it has rejected a batch because of
+/// its sequence number.
 async fn expected_sequence(
     broker: &Broker,
     append: Append,
@@ -323,7 +330,7 @@ async fn expected_sequence(
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     builder.push(&Record::default()).expect("an empty record fits");
     let probe = builder.finish(Some(Session { first_sequence: 1 << 62, ..session }));
-    match ask!(broker, Append, append, probe.expect("a batch of one record")) {
+    match ask!(broker, Append, append, probe.expect("a batch of one record is valid")) {
         Err(error) if error::is_transient(&error) => Err(error),
         outcome => Ok(outcome.err().as_ref().and_then(expected)),
     }

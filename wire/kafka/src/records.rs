@@ -73,7 +73,8 @@ fn convert(batch: &Batch<'_>, decoder: &mut Decoder, out: &mut Vec<u8>) -> Resul
         out.reserve(len + len / 8); // Small records need slightly more space than in columns.
         write_rows(&decoder.rows(batch)?, header.owner.base_offset.get(), first_time, out);
     }
-    let len = u32::try_from(out.len() - start - PREFIX_BYTES).expect("a batch is smaller than 4 GiB");
+    let len =
+        u32::try_from(out.len() - start - PREFIX_BYTES).expect("a batch is smaller than 4 GiB");
     out[start + 8..][..4].copy_from_slice(&len.to_be_bytes());
     let crc = crc32c::crc32c(&out[start + ATTRIBUTES_AT..]);
     out[start + CRC_AT..][..4].copy_from_slice(&crc.to_be_bytes());

@@ -74,7 +74,9 @@ impl fmt::Display for SourceError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lost(error) if error.kind() == io::ErrorKind::UnexpectedEof => formatter
-                .write_str("the broker closed the connection: the port may require TLS or authentication"),
+                .write_str(
+                    "the broker closed the connection: the port may require TLS or authentication",
+                ),
             Self::Lost(error) => error.fmt(formatter),
             Self::Malformed(_) => {
                 formatter.write_str("the response is not in the Kafka protocol: check the port")
@@ -82,11 +84,15 @@ impl fmt::Display for SourceError {
             Self::Corrupt { offset, problem } => {
                 write!(formatter, "the batch at offset {offset} cannot be read: {problem}")
             }
-            Self::Refused(29..=31) => formatter.write_str("the broker denied permission for the request"),
+            Self::Refused(29..=31) => {
+                formatter.write_str("the broker denied permission for the request")
+            }
             Self::Refused(error::UNSUPPORTED_VERSION) => {
                 formatter.write_str("the broker is older than Kafka 2.1")
             }
-            Self::Refused(code) => write!(formatter, "the broker responded with Kafka error code {code}"),
+            Self::Refused(code) => {
+                write!(formatter, "the broker responded with Kafka error code {code}")
+            }
         }
     }
 }
@@ -136,7 +142,7 @@ pub struct Setting {
 /// A consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The current number of members.
     pub members: usize,

@@ -176,7 +176,8 @@ async fn find(broker: &Broker, request: MetadataRequest) -> MetadataResponse {
 /// Converts the parameters of a `CreateTopics` entry into log options.
 fn options(topic: &CreatableTopic, defaults: &LogConfig) -> Result<LogOptions, (i16, String)> {
     if !topic.assignments.is_empty() {
-        let text = "manual replica assignment is not supported: specify a replication factor instead";
+        let text =
+            "manual replica assignment is not supported: specify a replication factor instead";
         return Err((error::INVALID_REPLICA_ASSIGNMENT, text.to_owned()));
     }
     let partitions = match topic.num_partitions {
@@ -244,8 +245,13 @@ impl Broker {
         let set = SetReplicas { name: topic.to_owned(), replicas, quorum: 0 };
         let Err(refused) = ask!(self, SetReplicas, set) else { return Ok(()) };
         let deleted = ask!(self, DeleteLog, DeleteLog { name: topic.to_owned() });
-        let left = if deleted.is_err() { " (the topic was created without that replication factor)" } else { "" };
-        let text = format!("{}{left}; a replication factor of 1 is always accepted", refused.message);
+        let left = if deleted.is_err() {
+            " (the topic was created without that replication factor)"
+        } else {
+            ""
+        };
+        let text =
+            format!("{}{left}; a replication factor of 1 is always accepted", refused.message);
         Err((error::INVALID_REPLICATION_FACTOR, text))
     }
 }

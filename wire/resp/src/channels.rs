@@ -103,7 +103,8 @@ impl Channels {
             if self.deferred.is_some() {
                 continue;
             }
-            let mail = &mut self.mailboxes.get_mut(&client).expect("every subscriber has a mailbox").mail;
+            let mail =
+                &mut self.mailboxes.get_mut(&client).expect("every subscriber has a mailbox").mail;
             mail.push(3 + usize::from(pattern.is_some()));
             mail.bulk(format!("{}message", KINDS[kind]));
             pattern.into_iter().chain([channel, message]).for_each(|part| mail.bulk(part));

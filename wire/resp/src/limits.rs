@@ -90,7 +90,7 @@ declare_limits! {
     pub const PATIENCE: Duration = Duration::from_secs(5), "ms";
 }
 
-/// All limits, in the order in which they are printed.
+/// Returns all limits, in the order in which they are printed.
 #[must_use]
 pub fn limits() -> Vec<Limit> {
     LISTED.to_vec()

@@ -140,7 +140,9 @@ impl Waiters {
     pub(crate) fn renew(&mut self, client: u64, now: u64) {
         // After the lease has expired, the client may have missed an element, so its command must be sent again.
         if let Some(waiter) = self.all.get_mut(&client).filter(|it| it.lease >= now) {
-            waiter.lease = now + u64::try_from(WAIT_LEASE.as_millis()).expect("the lease is only a few seconds long");
+            waiter.lease = now
+                + u64::try_from(WAIT_LEASE.as_millis())
+                    .expect("the lease is only a few seconds long");
         }
     }
 
@@ -191,11 +193,13 @@ impl Call<'_> {
         if command.effect > Effect::Reads {
             if !self.asked.may_write {
                 return Err(Refusal::of(
-                    "NOPERM this changes something, and the caller may only read",
+                    "NOPERM this command modifies data, but the user has only read permission",
                 ));
             }
             if self.table.journal.waiting_bytes > WAITING_BYTES_MAX {
-                return Err(Refusal::limit("TRYAGAIN too many changes are waiting to be written to disk"));
+                return Err(Refusal::limit(
+                    "TRYAGAIN too many changes are waiting to be written to disk",
+                ));
             }
             if self.table.is_frozen {
                 return Err(Refusal::limit(
@@ -406,7 +410,8 @@ impl Owner {
                     continue;
                 }
                 let (asked, command, mut words) = (*asked, wait.command.clone(), Vec::new());
-                request::read(&command, &mut words, false).expect("the command was parsed successfully before");
+                request::read(&command, &mut words, false)
+                    .expect("the command was parsed successfully before");
                 let mut out = Out::new(asked.is_resp3);
                 let mut call = self.call(asked, &mut out);
                 call.run(&words, true);

@@ -68,7 +68,7 @@ impl From<mlua::Error> for Refusal {
 fn sha1(text: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, text);
     digest.as_ref().iter().fold(String::new(), |mut hex, byte| {
-        write!(hex, "{byte:02x}").expect("a string takes all");
+        write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
         hex
     })
 }
@@ -90,7 +90,7 @@ impl Scripts {
             self.interpreter = Some(Interpreter::new(&self.budget)?);
         }
         let (Interpreter { lua, environment, known, .. }, name) =
-            (self.interpreter.as_mut().expect("it was just made"), sha1(text));
+            (self.interpreter.as_mut().expect("it was just created"), sha1(text));
         if !known.contains_key(&name) {
             if text.starts_with(b"\x1B") {
                 return refuse("Error compiling script: Lua bytecode is not accepted");

@@ -109,7 +109,7 @@ pub trait Core {
     /// Returns whether the client has connected to the port of one core, which is a node of the [`Topology`].
     fn is_on_core_port(&self) -> bool;
 
-    /// Resolves after this time.
+    /// Returns a future that resolves after `time`.
     fn sleep(&self, time: Duration) -> LocalBoxFuture<'static, ()>;
 }
 

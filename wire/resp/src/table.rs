@@ -330,7 +330,8 @@ impl Table {
     }
 
     pub(crate) fn at<T: Type>(&self, handle: &Handle<T>) -> &T::Of {
-        T::of(&self.store.object(handle.0).value).expect("the handle refers to a collection of this type")
+        T::of(&self.store.object(handle.0).value)
+            .expect("the handle refers to a collection of this type")
     }
 
     pub(crate) fn view<T: Type>(&mut self, key: &[u8]) -> Result<Option<&T::Of>, WrongType> {

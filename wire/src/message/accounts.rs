@@ -186,7 +186,8 @@ impl ChangeAccount {
             Self::Add(account, verifier) => {
                 let is_token = account.kind == AccountKind::Token;
                 if is_token != (name::user_of(&account.name) != account.name) {
-                    Err("a token must be named USER+LABEL, and other accounts must not be".to_owned())
+                    Err("a token must be named USER+LABEL, and other accounts must not be"
+                        .to_owned())
                 } else if verifier.is_none() != (account.kind == AccountKind::Role) {
                     Err("users and tokens must have a password, and roles must not".to_owned())
                 } else {
@@ -230,7 +231,9 @@ impl fmt::Display for ChangeAccount {
 
 fn check_grants(grants: &[Grant], roles: &[String]) -> Result<(), String> {
     if grants.len() > ACCOUNT_GRANTS_MAX || roles.len() > ACCOUNT_ROLES_MAX {
-        return Err(format!("an account may have at most {ACCOUNT_GRANTS_MAX} grants and {ACCOUNT_ROLES_MAX} roles"));
+        return Err(format!(
+            "an account may have at most {ACCOUNT_GRANTS_MAX} grants and {ACCOUNT_ROLES_MAX} roles"
+        ));
     }
     roles.iter().try_for_each(|role| name::check_account(role))?;
     grants.iter().try_for_each(Grant::check)
@@ -240,5 +243,7 @@ fn check_verifier(verifier: &Verifier) -> Result<(), String> {
     if (SCRAM_ITERATIONS_MIN..=SCRAM_ITERATIONS_MAX).contains(&verifier.iterations) {
         return Ok(());
     }
-    Err(format!("a password verifier must have {SCRAM_ITERATIONS_MIN} to {SCRAM_ITERATIONS_MAX} iterations"))
+    Err(format!(
+        "a password verifier must have {SCRAM_ITERATIONS_MIN} to {SCRAM_ITERATIONS_MAX} iterations"
+    ))
 }

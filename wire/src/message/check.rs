@@ -208,7 +208,10 @@ impl FollowLeader {
         if is_newest && self.epochs.windows(2).all(is_rising) {
             return Ok(());
         }
-        let text = format!("the leader's epochs are not in ascending order, or do not end with epoch {}", self.epoch);
+        let text = format!(
+            "the leader's epochs are not in ascending order, or do not end with epoch {}",
+            self.epoch
+        );
         Err(ErrorReply::new(ErrorCode::InvalidRequest, text))
     }
 }

@@ -36,9 +36,9 @@ pub struct Beat {
 /// An epoch of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionEpoch {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The epoch.
     pub epoch: Epoch,
@@ -73,20 +73,20 @@ pub struct EpochBegan {
 pub struct SealedReplica {
     /// The start of each epoch, in ascending order.
     pub epochs: Vec<EpochBegan>,
-    /// Oldest offset.
+    /// The oldest readable offset.
     pub low: Offset,
     /// Offset after the last record.
     pub end: Offset,
-    /// Whether it still has every record that it ever acknowledged to a leader.
+    /// Whether the replica still has every record that it ever acknowledged to a leader.
     pub has_all: bool,
 }
 
 /// Makes a replica follow the sender, which is the leader of an epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FollowLeader {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The sender's epoch, which is the last entry of `epochs`.
     pub epoch: Epoch,
@@ -114,9 +114,9 @@ pub struct ReplicaPosition {
 /// durability `level`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Replicate {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The epoch that the sender leads.
     pub epoch: Epoch,
@@ -130,9 +130,9 @@ pub struct Replicate {
 /// Sends a follower the commit point, and the offset below which records are to be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CommitRecords {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The epoch that the sender leads.
     pub epoch: Epoch,
@@ -162,9 +162,9 @@ pub struct ReportEpochs {
 /// The outcome of an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct EpochReport {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The epoch.
     pub epoch: Epoch,
@@ -181,9 +181,9 @@ pub struct EpochsReported {}
 /// payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReadReplica {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The kind of data to read.
     pub part: ReplicaPart,
@@ -222,7 +222,7 @@ pub struct ClusterNode {
     pub node: u64,
     /// The node's human-readable name.
     pub name: String,
-    /// What it shares a power supply or a switch with; empty if that is not known.
+    /// The failure domain of nodes that share a power supply or a switch. Empty if unknown.
     pub rack: String,
     /// The host and port on which the node listens for other nodes.
     pub address: String,
@@ -270,7 +270,7 @@ pub struct JoinCluster {
 /// The response to a [`JoinCluster`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterJoined {
-    /// Identity of the cluster.
+    /// The id of the cluster.
     pub cluster: u64,
     /// The node's slot, a small number that identifies it within the cluster.
     pub slot: u16,
@@ -289,7 +289,7 @@ pub struct DescribeCluster {}
 /// The members and Raft groups of a cluster, as the responding node sees them.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterDescription {
-    /// Identity of the cluster.
+    /// The id of the cluster.
     pub cluster: u64,
     /// The id of the responding node.
     pub node: u64,
@@ -319,7 +319,7 @@ pub struct ClusterMember {
 pub enum MemberState {
     /// The node has joined, but is not assigned partitions yet.
     Joining,
-    /// It takes its part.
+    /// The node participates normally.
     Active,
     /// The node's partitions are being moved to other nodes.
     Draining,
@@ -328,13 +328,13 @@ pub enum MemberState {
 /// The health of a node, as another node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MemberHealth {
-    /// Nothing yet.
+    /// The node's health is not known yet.
     Unknown,
     /// The node is responding.
     Alive,
-    /// It does not answer.
+    /// The node does not respond.
     Silent,
-    /// Its process has ended.
+    /// The node's process has exited.
     Gone,
 }
 
@@ -361,7 +361,7 @@ pub struct ListReplicas {
 /// The locations of a log's replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogReplicas {
-    /// The log.
+    /// The log id.
     pub log: LogId,
     /// The log's partitions, ordered by number.
     pub partitions: Vec<PartitionReplicas>,
@@ -370,7 +370,7 @@ pub struct LogReplicas {
 /// The locations of a partition's replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionReplicas {
-    /// Its number within the log.
+    /// The partition's number within the log.
     pub partition: PartitionId,
     /// The Raft group that chooses the partition's leader.
     pub group: u32,
@@ -389,7 +389,7 @@ pub struct PartitionReplicas {
 pub struct ReplicaStatus {
     /// The node that hosts the replica.
     pub node: u64,
-    /// Offset after its last record.
+    /// The offset after the last record.
     pub end: Offset,
     /// The offset after the replica's last record that has reached the log's durability.
     pub reached: Offset,
@@ -400,14 +400,14 @@ pub struct ReplicaStatus {
 pub struct DescribePartition {
     /// Name of the log.
     pub name: String,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
 }
 
 /// The state of a partition, and of each replica as reported by its node.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionDescription {
-    /// The log.
+    /// The log id.
     pub log: LogId,
     /// The Raft group that chooses the partition's leader, or 0 if the log is not replicated.
     pub group: u32,
@@ -426,11 +426,11 @@ pub struct PartitionDescription {
 /// The state of one node's replica of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicaDescription {
-    /// The node.
+    /// The id of the node.
     pub node: u64,
     /// The start of each epoch that has records, in ascending order.
     pub epochs: Vec<EpochBegan>,
-    /// Oldest offset.
+    /// The oldest readable offset.
     pub low: Offset,
     /// The commit point known to the node. Every record below this offset is committed.
     pub committed: Offset,
@@ -460,7 +460,7 @@ pub struct SetReplicas {
 pub struct MoveLeader {
     /// Name of the log.
     pub name: String,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The new leader, or `None` to let the cluster choose.
     pub to: Option<u64>,
@@ -469,7 +469,7 @@ pub struct MoveLeader {
 /// Changes the membership state of a node. The response is the new [`ClusterDescription`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ChangeMember {
-    /// The node.
+    /// The id of the node.
     pub node: u64,
     /// The change to apply.
     pub change: MemberChange,

@@ -9,7 +9,7 @@ use crate::limits::{
     COUNTER_BLOCK_DEFAULT, COUNTER_BLOCK_MAX, COUNTER_INTERVAL_MS_DEFAULT, COUNTER_INTERVAL_MS_MAX,
 };
 
-/// What a counter does before a number leaves it.
+/// The durability mode of a counter, which determines what it persists before it issues a number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub enum CounterMode {
     /// Numbers are issued from a durable reservation. No number repeats, and a crash skips at most one block.
@@ -93,7 +93,7 @@ pub struct CreateCounter {
     /// The name of the counter. It follows the rules for log names, and has at most
     /// [`crate::limits::COUNTER_NAME_BYTES_MAX`] bytes.
     pub name: String,
-    /// How it works.
+    /// The configuration of the counter.
     pub config: CounterConfig,
 }
 
@@ -156,9 +156,9 @@ pub struct CounterPage {
 /// The state of a counter at the time of the response.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CounterInfo {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// How it works.
+    /// The configuration of the counter.
     pub config: CounterConfig,
     /// The index of the owning shard.
     pub shard: u16,

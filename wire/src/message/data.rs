@@ -12,9 +12,9 @@ use crate::raw::OptionalLevel;
 /// The payload is one or more unsealed batches, each padded to 64 bytes (`docs/reference/formats.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Append {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The durability that the acknowledgement must guarantee. `None` uses the log's durability.
     #[rkyv(with = OptionalLevel)]
@@ -81,9 +81,9 @@ pub enum FetchFrom {
 /// Reads batches from one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Fetch {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The start position. The response starts with the batch that *contains* this position.
     pub from: FetchFrom,
@@ -120,9 +120,9 @@ pub struct Fetched {
 /// Requests the offset of a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FindOffset {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The position to resolve.
     pub at: FetchFrom,
@@ -161,7 +161,7 @@ pub struct CoordinatorAnswered {}
 /// The response has no batch if the offset is not committed yet, or if retention has deleted it. Then `low` shows which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FetchBatch {
-    /// The log.
+    /// The log id.
     pub log: LogId,
     /// The partition within the log.
     pub partition: PartitionId,

@@ -19,7 +19,7 @@ pub struct WrappedKey {
 /// Creates an encrypted log with a new key.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CreateEncryptedLog {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The settings of the log.
     pub options: LogOptions,
@@ -55,9 +55,9 @@ pub struct KeyDescription {
 /// Reads batches without decrypting them, for a backup. It does not wait for records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FetchEncrypted {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The first offset.
     pub from: Offset,

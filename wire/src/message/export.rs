@@ -44,7 +44,7 @@ pub struct CatalogExport {
 pub struct ExportedLog {
     /// The description of the log, without the state of its partitions.
     pub description: LogDescription,
-    /// Its configuration as a key-value space, if it is one.
+    /// The configuration of the log's key-value space, if it is one.
     pub space: Option<SpaceConfig>,
     /// The number of replicas that each partition has, or will get once a restored server has been joined by more
     /// nodes.
@@ -58,7 +58,7 @@ pub struct ExportedLog {
 /// A counter in a [`CatalogExport`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ExportedCounter {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The configuration of the counter.
     pub config: CounterConfig,

@@ -8,7 +8,7 @@ use crate::message::data::FetchFrom;
 /// Commits a member's offsets and keeps the member in its consumer group. The first heartbeat joins the group.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupHeartbeat {
-    /// Name of the group.
+    /// The name of the consumer group.
     pub group: String,
     /// Name of the log that the member reads.
     pub name: String,
@@ -44,7 +44,7 @@ pub enum MemberIntent {
 /// The offset at which a consumer group resumes reading a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupPosition {
-    /// The partition.
+    /// The partition id.
     pub partition: PartitionId,
     /// The offset of the next record to read.
     pub next: Offset,

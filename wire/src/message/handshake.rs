@@ -29,9 +29,9 @@ pub struct Welcome {
     pub shard: u16,
     /// [`crate::limits::fingerprint`] of the server.
     pub limits_fingerprint: u32,
-    /// Identity of the node.
+    /// The id of the node.
     pub node: u64,
-    /// Identity of the cluster.
+    /// The id of the cluster.
     pub cluster: u64,
     /// The server's time when it responded.
     pub server_time: Timestamp,

@@ -9,7 +9,7 @@ use crate::message::data::ReadLevel;
 /// Reads the newest record with a given key from one partition of a log that has a key index.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FetchKey {
-    /// The log.
+    /// The log id.
     pub log: LogId,
     /// The partition that the producer's partitioner chose for the key.
     pub partition: PartitionId,

@@ -31,9 +31,9 @@ pub struct Routes {
 pub struct LogRoute {
     /// The id of the log. A log that is deleted and recreated with the same name gets a new id.
     pub id: LogId,
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Its configuration.
+    /// The configuration of the log.
     pub config: LogConfig,
     /// The owning shard of each partition, indexed by partition.
     pub shards: Vec<u16>,
@@ -43,9 +43,9 @@ pub struct LogRoute {
 /// replica](crate::message::ReadLevel::is_for_replicas) may serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FindReplicas {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
 }
 
@@ -59,9 +59,9 @@ pub struct ReplicasFound {
 /// Requests the server's file that contains a record, so that a program on the same host can read the file directly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FindFile {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The offset of the record.
     pub offset: Offset,
@@ -79,7 +79,7 @@ pub struct FileFound {
     pub position: u64,
     /// The offset of the record at `position`. It is at or before the requested offset.
     pub offset: Offset,
-    /// The offset after the last record to be read there.
+    /// The offset after the last record that may be read from the file.
     pub end: Offset,
 }
 
@@ -88,7 +88,7 @@ pub struct FileFound {
 pub struct CreateLog {
     /// The name of the log. See [`crate::name`] for the rules.
     pub name: String,
-    /// Its configuration.
+    /// The configuration of the log.
     pub config: LogConfig,
 }
 
@@ -163,9 +163,9 @@ pub struct Deleted {
 /// Deletes the records of a partition before an offset, which becomes the partition's start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TruncateLog {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The first offset to keep. It must not exceed the high watermark. If it is below the low watermark, nothing
     /// changes.
@@ -184,11 +184,11 @@ pub struct Truncated {
 pub struct LogDescription {
     /// The id of the log, which is never reused.
     pub id: LogId,
-    /// When it was created.
+    /// The time at which the log was created.
     pub created: Timestamp,
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Its configuration.
+    /// The configuration of the log.
     pub config: LogConfig,
     /// The log's partitions, ordered by number. The list is empty in listings.
     pub partitions: Vec<PartitionInfo>,
@@ -197,7 +197,7 @@ pub struct LogDescription {
 /// The state of a partition at the time of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionInfo {
-    /// Its number within the log.
+    /// The partition's number within the log.
     pub partition: PartitionId,
     /// The index of the owning shard.
     pub shard: u16,
@@ -206,11 +206,11 @@ pub struct PartitionInfo {
     pub failed: bool,
     /// The number of segments, or 0 for an in-memory partition.
     pub segments: u32,
-    /// Oldest offset.
+    /// The oldest readable offset.
     pub low: Offset,
     /// The offset after the last committed record. Readers see the records before it.
     pub high: Offset,
-    /// Offset after the last record taken.
+    /// The offset after the last accepted record.
     pub end: Offset,
     /// The size in bytes of the partition's files, or of its batches if it is in memory.
     pub bytes: u64,
@@ -229,13 +229,13 @@ pub struct PartitionInfo {
 pub struct CompactionInfo {
     /// The time at which the last compaction run ended, or 0 before the first. It persists across restarts.
     pub ran: Timestamp,
-    /// The records below it are compacted.
+    /// The offset below which records are compacted.
     pub clean: Offset,
-    /// Bytes of the closed segments that may be compacted, as of the last look.
+    /// The size in bytes of the closed segments that are eligible for compaction, as of the last check.
     pub bytes: u64,
-    /// Bytes of those that are new since the last run.
+    /// The size in bytes of the eligible segments that are new since the last run.
     pub dirty_bytes: u64,
-    /// Records removed because there were later ones.
+    /// The number of records removed because a newer record has the same key.
     pub removed_records: u64,
     /// Tombstones removed.
     pub removed_tombstones: u64,
@@ -246,11 +246,11 @@ pub struct CompactionInfo {
 pub struct StoreInfo {
     /// The number of segments in the object store.
     pub segments: u32,
-    /// Bytes of them.
+    /// The total size in bytes.
     pub bytes: u64,
     /// The number of segments in the object store whose local file was deleted.
     pub remote_only_segments: u32,
-    /// Bytes of those.
+    /// The size of the segments that exist only in the object store, in bytes.
     pub remote_only_bytes: u64,
     /// The number of closed segments that have not been uploaded yet.
     pub waiting_segments: u32,
@@ -261,9 +261,9 @@ pub struct StoreInfo {
 /// The progress of a partition's Merkle tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TreeInfo {
-    /// Batches that were hashed.
+    /// The number of batches that have been hashed.
     pub batches: u64,
-    /// Records on stable storage that were not hashed yet.
+    /// The number of records on stable storage that have not been hashed yet.
     pub lag_records: u64,
     /// The offset after the last record that the newest tree checkpoint covers, or 0 if there is no checkpoint.
     pub checkpoint_end: Offset,

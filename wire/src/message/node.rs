@@ -28,7 +28,7 @@ pub struct Stats {}
 /// The response to a [`Stats`], with the statistics since the node started.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeStats {
-    /// Identity of the node.
+    /// The id of the node.
     pub node: u64,
     /// The server's current time.
     pub server_time: Timestamp,

@@ -9,9 +9,9 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// Requests the newest Merkle tree checkpoint of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GetCheckpoint {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
 }
 
@@ -21,9 +21,9 @@ pub struct CheckpointGot {
     /// The checkpoint in the format of `docs/reference/formats.md`. It has 224 bytes if it is signed, and only the
     /// 128-byte statement if the log is not signed. It is empty if there is no checkpoint yet.
     pub checkpoint: Vec<u8>,
-    /// Offset after the last record that was hashed.
+    /// The offset after the last hashed record.
     pub hashed: Offset,
-    /// Records on stable storage that were not hashed yet.
+    /// The number of records on stable storage that have not been hashed yet.
     pub lag_records: u64,
     /// The reason why the tree has stopped advancing, or empty if it has not.
     pub fault: String,
@@ -32,9 +32,9 @@ pub struct CheckpointGot {
 /// Requests a proof that the batch containing an offset is included in the Merkle tree of a given size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ProveRecord {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The offset of any record in the batch.
     pub offset: Offset,
@@ -45,9 +45,9 @@ pub struct ProveRecord {
 /// Requests a proof that the Merkle tree of one size is a prefix of the tree of another size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ProveConsistency {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The size of the smaller tree, in batches.
     pub first: u64,
@@ -65,9 +65,9 @@ pub struct Proven {
 /// Requests consecutively numbered nodes of a partition's Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReadTree {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The number of the first tree node.
     pub from_node: u64,
@@ -81,7 +81,7 @@ pub struct ReadTree {
 /// ends first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TreeRead {
-    /// Batches of the newest checkpoint.
+    /// The number of batches that the newest checkpoint covers.
     pub tree_size: u64,
 }
 
@@ -106,9 +106,9 @@ impl fmt::Debug for KeyHandedOver {
 /// replica's stable storage.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct KeepCheckpoint {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The epoch that the sender leads.
     pub epoch: Epoch,
@@ -126,9 +126,9 @@ pub struct CheckpointKept {
 /// Requests consecutively numbered nodes of a replica's Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CopyTree {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
     /// The number of the first tree node.
     pub from_node: u64,

@@ -6,18 +6,18 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// Reads and verifies every closed segment of a partition that has a local file on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Scrub {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition within it.
+    /// The partition within the log.
     pub partition: PartitionId,
 }
 
 /// The response to a [`Scrub`]. It is sent after every segment has been read once.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Scrubbed {
-    /// Segments that were read.
+    /// The number of segments that were read.
     pub segments: u64,
-    /// Bytes that were read.
+    /// The number of bytes that were read.
     pub bytes: u64,
     /// The number of corrupt ranges in the segments.
     pub damaged_ranges: u64,
@@ -28,11 +28,11 @@ pub struct Scrubbed {
 /// A range of records in a segment that cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DamagedRange {
-    /// Base offset of the segment, as in its file name.
+    /// The base offset of the segment, as in its file name.
     pub segment: Offset,
     /// The offset of the first corrupt record. If only commit marks between records are corrupt, it is the offset of
     /// the following record.
     pub first: Offset,
-    /// Offset after the last record.
+    /// The offset after the last record that the checksums cover.
     pub next: Offset,
 }

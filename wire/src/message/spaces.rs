@@ -77,7 +77,7 @@ impl SpaceConfig {
 /// Creates a key-value space.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CreateSpace {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The number of partitions. 0 creates one per core.
     pub partitions: u32,
@@ -102,7 +102,7 @@ impl CreateSpace {
 /// Replaces the configuration of a key-value space.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AlterSpace {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The complete new configuration.
     pub config: SpaceConfig,
@@ -122,9 +122,9 @@ pub struct SpaceList {
 /// The catalog entry of a key-value space.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SpaceInfo {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Its log.
+    /// The log that the partition belongs to.
     pub log: LogId,
     /// The number of partitions.
     pub partitions: u32,

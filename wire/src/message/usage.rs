@@ -23,9 +23,9 @@ pub struct LogsMeasured {
 /// The usage statistics of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionUsage {
-    /// Its log.
+    /// The log that the partition belongs to.
     pub log: LogId,
-    /// Its number within the log.
+    /// The partition's number within the log.
     pub partition: PartitionId,
     /// The number of readable records.
     pub records: u64,

@@ -29,8 +29,14 @@ const PREFIX_BYTES: usize = HEADER_BYTES + 128;
 pub(super) const EMPTY_BYTES: usize = PREFIX_BYTES + (COLUMNS - 1) * ALIGNMENT + 5 * 4;
 
 const _: () = assert!(HEADER_BYTES + LENGTH_BYTES + DIRECTORY_BYTES_MAX == PREFIX_BYTES);
-const _: () = assert!(PREFIX_BYTES.is_multiple_of(ALIGNMENT), "the value bytes must start at an aligned position");
-const _: () = assert!(PREFIX_BYTES + RECORD_BYTES_MAX <= BATCH_BYTES_MAX, "a record of the maximum size must fit in a batch");
+const _: () = assert!(
+    PREFIX_BYTES.is_multiple_of(ALIGNMENT),
+    "the value bytes must start at an aligned position"
+);
+const _: () = assert!(
+    PREFIX_BYTES + RECORD_BYTES_MAX <= BATCH_BYTES_MAX,
+    "a record of the maximum size must fit in a batch"
+);
 
 /// A borrowed record to be appended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -149,8 +155,14 @@ impl RowsBuilder {
     #[must_use]
     pub fn new(config: BuilderConfig) -> Self {
         let (bytes, records) = (config.batch_bytes_max, config.records_max);
-        assert!(bytes <= BATCH_BYTES_MAX, "batch_bytes_max is {bytes}, but the limit is {BATCH_BYTES_MAX}");
-        assert!(records <= RECORDS_PER_BATCH_MAX, "records_max is {records}, which exceeds the limit");
+        assert!(
+            bytes <= BATCH_BYTES_MAX,
+            "batch_bytes_max is {bytes}, but the limit is {BATCH_BYTES_MAX}"
+        );
+        assert!(
+            records <= RECORDS_PER_BATCH_MAX,
+            "records_max is {records}, which exceeds the limit"
+        );
         assert!(records > 0, "records_max must be at least 1");
         let mut builder = Self {
             config,
@@ -255,7 +267,12 @@ impl RowsBuilder {
         let plain = &mut self.values.bytes;
         extents.write(&mut plain[HEADER_BYTES..PREFIX_BYTES]);
         complete(header, &mut self.compressor, plain, out);
-        debug_assert!(out.len() <= self.bytes, "the batch has {} bytes, more than its upper bound of {}", out.len(), self.bytes);
+        debug_assert!(
+            out.len() <= self.bytes,
+            "the batch has {} bytes, more than its upper bound of {}",
+            out.len(),
+            self.bytes
+        );
         self.clear();
         Ok(())
     }
@@ -271,7 +288,8 @@ impl RowsBuilder {
 
     /// Records the offset of the most recently pushed record, relative to the base offset of the batch.
     pub(super) fn note_delta(&mut self, delta: u32) {
-        let (deltas, offset_count) = self.thinned.as_mut().expect("`thin` was called for this batch");
+        let (deltas, offset_count) =
+            self.thinned.as_mut().expect("`thin` was called for this batch");
         deltas.extend_from_slice(&delta.to_le_bytes());
         *offset_count = delta.saturating_add(1).max(*offset_count);
     }
@@ -314,7 +332,8 @@ impl RowsBuilder {
     /// Returns the batch header, without the lengths and checksum.
     fn describe(&self, session: Option<Session>) -> BatchHeader {
         let span = self.create_times.span.unwrap_or_default();
-        let record_count = u32::try_from(self.len).expect("the record count is at most RECORDS_PER_BATCH_MAX");
+        let record_count =
+            u32::try_from(self.len).expect("the record count is at most RECORDS_PER_BATCH_MAX");
         let offset_count = self.thinned.as_ref().map_or(record_count, |(_, count)| *count);
         BatchHeader {
             header_crc: 0,

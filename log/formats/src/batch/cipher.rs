@@ -124,7 +124,8 @@ impl SecretKey {
     fn seal(&self, bytes: &mut Vec<u8>, start: usize, bound: &[u8], salt: Salt) {
         let (key, nonce) = self.for_salt(&salt);
         let tag = key.seal_in_place_separate_tag(nonce, Aad::from(bound), &mut bytes[start..]);
-        bytes.extend_from_slice(tag.expect("the input is far below GCM's limit of 64 GiB").as_ref());
+        bytes
+            .extend_from_slice(tag.expect("the input is far below GCM's limit of 64 GiB").as_ref());
         bytes.extend(salt);
     }
 
@@ -137,7 +138,8 @@ impl SecretKey {
     /// Derives the key for `salt`. The key encrypts only one message, so its nonce can be zero.
     fn for_salt(&self, salt: &Salt) -> (LessSafeKey, Nonce) {
         let key = blake3::Hasher::new_keyed(&self.0).update(b"s").update(salt).finalize();
-        let key = UnboundKey::new(&AES_256_GCM, key.as_bytes()).expect("an AES-256 key has 32 bytes");
+        let key =
+            UnboundKey::new(&AES_256_GCM, key.as_bytes()).expect("an AES-256 key has 32 bytes");
         (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
     }
 }

@@ -204,7 +204,11 @@ impl CreateTimes {
 }
 
 /// Returns `time - first` modulo 2^32.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the result is intentionally modulo 2^32")]
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the result is intentionally modulo 2^32"
+)]
 const fn modular(time: Timestamp, first: Timestamp) -> u32 {
     time.get().wrapping_sub(first.get()) as u32
 }

@@ -146,7 +146,11 @@ impl Extents {
         let directory = Directory { present, extents };
         let archive = rkyv::api::high::to_bytes_in::<_, Failure>(&directory, Vec::new());
         let archive = archive.expect("writing to a Vec cannot fail");
-        assert!(archive.len() <= DIRECTORY_BYTES_MAX, "a directory of {} bytes exceeds the limit", archive.len());
+        assert!(
+            archive.len() <= DIRECTORY_BYTES_MAX,
+            "a directory of {} bytes exceeds the limit",
+            archive.len()
+        );
         let len = u32::try_from(archive.len()).expect("the length is at most DIRECTORY_BYTES_MAX");
         room[..LENGTH_BYTES].copy_from_slice(&len.to_le_bytes());
         room[LENGTH_BYTES..LENGTH_BYTES + archive.len()].copy_from_slice(&archive);

@@ -203,8 +203,11 @@ impl fmt::Display for BatchError {
             }
             Self::Magic { found } => write!(formatter, "not a batch: it starts with {found:#010x}"),
             Self::Version { expected, found } => {
-                write!(formatter, "unsupported batch format version {found}: this program supports version \
-                     {expected}")
+                write!(
+                    formatter,
+                    "unsupported batch format version {found}: this program supports version \
+                     {expected}"
+                )
             }
             Self::Codec { found } => write!(formatter, "unknown codec {found}"),
             Self::BodyKind { found } => write!(formatter, "unexpected body kind {found}"),
@@ -217,37 +220,57 @@ impl fmt::Display for BatchError {
             }
             Self::Empty => formatter.write_str("the batch has no records"),
             Self::Gap { base, gap } => {
-                write!(formatter, "the batch declares an impossible gap of {gap} offsets before offset {base}")
+                write!(
+                    formatter,
+                    "the batch declares an impossible gap of {gap} offsets before offset {base}"
+                )
             }
             Self::Length { expected, found } => {
                 write!(formatter, "the uncompressed body has {found} bytes instead of {expected}")
             }
             Self::CreateTimes { base, max } => {
-                write!(formatter, "the smallest create time ({base} us) is greater than the largest ({max} us)")
+                write!(
+                    formatter,
+                    "the smallest create time ({base} us) is greater than the largest ({max} us)"
+                )
             }
             Self::Overflow { what, first, count } => {
                 write!(formatter, "{count} {what} starting at {first} would overflow")
             }
-            Self::Sessionless => {
-                formatter.write_str("the batch has a sequence number or session epoch, but no session id")
-            }
+            Self::Sessionless => formatter
+                .write_str("the batch has a sequence number or session epoch, but no session id"),
             Self::HeaderChecksum { expected, found } => {
-                write!(formatter, "header checksum mismatch: computed {found:#010x}, expected {expected:#010x}")
+                write!(
+                    formatter,
+                    "header checksum mismatch: computed {found:#010x}, expected {expected:#010x}"
+                )
             }
             Self::BodyChecksum { expected, found } => {
-                write!(formatter, "body checksum mismatch: computed {found:#010x}, expected {expected:#010x}")
+                write!(
+                    formatter,
+                    "body checksum mismatch: computed {found:#010x}, expected {expected:#010x}"
+                )
             }
-            Self::CodecFailed { codec } => write!(formatter, "{codec} failed to process the batch body"),
+            Self::CodecFailed { codec } => {
+                write!(formatter, "{codec} failed to process the batch body")
+            }
             Self::CodecMissing { codec } => write!(
                 formatter,
                 "the batch is compressed with {codec}: build this program with the feature `{codec}` of pyralog-client"
             ),
-            Self::Directory => formatter.write_str("the column directory of the batch body is invalid"),
+            Self::Directory => {
+                formatter.write_str("the column directory of the batch body is invalid")
+            }
             Self::Column { column, fault } => write!(formatter, "column {column}: {fault}"),
             Self::Misaligned { found } => {
-                write!(formatter, "the buffer is misaligned: it starts {found} bytes after a multiple of 64")
+                write!(
+                    formatter,
+                    "the buffer is misaligned: it starts {found} bytes after a multiple of 64"
+                )
             }
-            Self::Arrow => formatter.write_str("internal error: Arrow rejected columns that passed validation"),
+            Self::Arrow => {
+                formatter.write_str("internal error: Arrow rejected columns that passed validation")
+            }
         }
     }
 }
@@ -255,14 +278,18 @@ impl fmt::Display for BatchError {
 impl fmt::Display for ColumnFault {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Presence => formatter.write_str("missing, or present without the columns that it requires"),
+            Self::Presence => {
+                formatter.write_str("missing, or present without the columns that it requires")
+            }
             Self::Place { offset, len } => {
                 write!(formatter, "invalid position: {len} bytes at byte {offset}")
             }
             Self::Length { expected, found } => {
                 write!(formatter, "the length is {found} bytes instead of {expected}")
             }
-            Self::Offset { index, found } => write!(formatter, "invalid offset {found} at index {index}"),
+            Self::Offset { index, found } => {
+                write!(formatter, "invalid offset {found} at index {index}")
+            }
             Self::NullWithBytes { index } => write!(formatter, "null entry {index} is not empty"),
             Self::Utf8 { position } => write!(formatter, "invalid UTF-8 after byte {position}"),
             Self::TooLarge { index, max, found } => {

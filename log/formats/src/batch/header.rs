@@ -302,7 +302,11 @@ pub fn seal_behind_gap(batch: &mut [u8], owner: Owner, gap_before: u64) {
     assert_eq!(u32_at(line, 0), BATCH_MAGIC, "cannot seal bytes that are not a batch");
     let count = u64::from(u32_at(line, RECORD_COUNT)) + u64::from(u32_at(line, REMOVED));
     let end = owner.base_offset.checked_add(count);
-    assert!(end.is_some(), "{count} records from offset {} do not fit in the offset range", owner.base_offset);
+    assert!(
+        end.is_some(),
+        "{count} records from offset {} do not fit in the offset range",
+        owner.base_offset
+    );
     put(line, BASE_OFFSET, owner.base_offset.get().to_le_bytes());
     put(line, EPOCH, owner.epoch.get().to_le_bytes());
     put(line, APPEND_TIME, owner.append_time.get().to_le_bytes());

@@ -180,7 +180,11 @@ impl<'a> KafkaBatch<'a> {
                 Record { key: found.key, value: found.value, create_time, headers: &headers };
             take(found.delta, found.unfit.map_or(Ok(&record), |unfit| Err(unfit.into())))?;
         }
-        if rest.0.is_empty() { Ok(()) } else { Err(corrupt("there are extra bytes after its last record").into()) }
+        if rest.0.is_empty() {
+            Ok(())
+        } else {
+            Err(corrupt("there are extra bytes after its last record").into())
+        }
     }
 
     fn attributes(&self) -> i16 {
@@ -235,7 +239,10 @@ impl From<Unfit> for BadRecords {
 /// strict as the strictest client, because clients receive exactly these bytes.
 struct Fields<'a>(&'a [u8]);
 
-#[expect(clippy::inline_always, reason = "without inlining, each record takes three times as long to parse")]
+#[expect(
+    clippy::inline_always,
+    reason = "without inlining, each record takes three times as long to parse"
+)]
 impl<'a> Fields<'a> {
     /// Reads the next record and stores its headers in `headers`.
     #[inline(always)]

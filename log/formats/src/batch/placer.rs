@@ -82,7 +82,8 @@ impl Placer {
     }
 
     fn note(&mut self, offset: Offset) {
-        let delta = u32::try_from(offset.since(self.base)).expect("the delta is below RECORDS_PER_BATCH_MAX");
+        let delta = u32::try_from(offset.since(self.base))
+            .expect("the delta is below RECORDS_PER_BATCH_MAX");
         self.builder.note_delta(delta);
     }
 
@@ -100,7 +101,9 @@ impl Placer {
         if self.builder.is_empty() {
             return;
         }
-        self.builder.finish_into(&mut self.batch, None).expect("the batch has records and no session");
+        self.builder
+            .finish_into(&mut self.batch, None)
+            .expect("the batch has records and no session");
         let owner = Owner { base_offset: self.base, ..Owner::default() };
         seal_behind_gap(&mut self.batch, owner, self.base.since(self.end));
         let header = BatchHeader::parse(&self.batch).expect("it was just created");

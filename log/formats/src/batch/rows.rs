@@ -50,9 +50,12 @@ impl<'a> Rows<'a> {
         let values = Binary::of(VALUES, column).expect("the value column is always present");
         let headers = column(ColumnKind::HeaderOffsets).map(|offsets| HeaderColumns {
             offsets,
-            keys: column(ColumnKind::HeaderKeyBytes).expect("all header columns are present together"),
-            key_offsets: column(ColumnKind::HeaderKeyOffsets).expect("all header columns are present together"),
-            values: Binary::of(HEADER_VALUES, column).expect("all header columns are present together"),
+            keys: column(ColumnKind::HeaderKeyBytes)
+                .expect("all header columns are present together"),
+            key_offsets: column(ColumnKind::HeaderKeyOffsets)
+                .expect("all header columns are present together"),
+            values: Binary::of(HEADER_VALUES, column)
+                .expect("all header columns are present together"),
         });
         let (keys, create_times) = (Binary::of(KEYS, column), column(ColumnKind::CreateTimes));
         let offset_deltas = column(ColumnKind::OffsetDeltas);
@@ -155,7 +158,8 @@ impl<'a> HeaderColumns<'a> {
     /// Returns header `index`, counted across the whole batch.
     fn get(self, index: usize) -> (&'a str, Option<&'a [u8]>) {
         let key = &self.keys[range_at(self.key_offsets, index)];
-        let key = std::str::from_utf8(key).expect("the key was validated when the rows were opened");
+        let key =
+            std::str::from_utf8(key).expect("the key was validated when the rows were opened");
         (key, self.values.get(index))
     }
 }

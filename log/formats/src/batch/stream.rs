@@ -12,7 +12,8 @@ pub const MARK_MAGIC: u32 = u32::from_le_bytes(*b"PYM1");
 /// Length of a commit mark in bytes.
 pub const MARK_BYTES: usize = 64;
 
-const _: () = assert!(MARK_BYTES.is_multiple_of(ALIGNMENT), "the item after a commit mark must be aligned");
+const _: () =
+    assert!(MARK_BYTES.is_multiple_of(ALIGNMENT), "the item after a commit mark must be aligned");
 
 /// One item of a stream.
 #[derive(Clone, Copy, Debug)]

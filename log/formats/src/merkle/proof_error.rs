@@ -33,12 +33,20 @@ pub enum ProofError {
 impl fmt::Display for ProofError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Malformed => formatter.write_str("the length of the proof does not match its number of steps"),
+            Self::Malformed => {
+                formatter.write_str("the length of the proof does not match its number of steps")
+            }
             Self::Beyond { offset, end } => {
-                write!(formatter, "offset {offset} is not in the tree, which ends before offset {end}")
+                write!(
+                    formatter,
+                    "offset {offset} is not in the tree, which ends before offset {end}"
+                )
             }
             Self::Steps { found } => {
-                write!(formatter, "the proof has {found} steps, which does not match a tree of that size")
+                write!(
+                    formatter,
+                    "the proof has {found} steps, which does not match a tree of that size"
+                )
             }
             Self::Counts => formatter.write_str("the record counts do not fit the tree"),
             Self::Size => formatter.write_str("the sizes of the trees are impossible"),

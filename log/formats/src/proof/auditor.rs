@@ -287,9 +287,7 @@ impl Auditor {
             for leaf in leaves {
                 let next = Offset::new(self.frontier.records().saturating_add(leaf.records));
                 if leaf.records == 0 || next > end {
-                    return gone(
-                        "the records are missing, and their Merkle leaves are invalid",
-                    );
+                    return gone("the records are missing, and their Merkle leaves are invalid");
                 }
                 if next > low || self.frontier.size() == size {
                     return Ok(None);
@@ -522,7 +520,10 @@ fn follows(
     match entry {
         Err(problem) => Err(Alarm::new(Kind::Changed(Change::Altered), here, problem.clone())),
         Ok(_) if offsets.start < expected => {
-            let what = format!("the batch at this position has the base offset {} in its header", offsets.start);
+            let what = format!(
+                "the batch at this position has the base offset {} in its header",
+                offsets.start
+            );
             Err(Alarm::new(Kind::Changed(Change::Altered), here, what))
         }
         Ok(entry) => Ok(*entry),

@@ -103,9 +103,8 @@ impl fmt::Display for ReceiptError {
             Self::Record(error) => write!(formatter, "the record is not proven: {error}"),
             Self::Commitment => formatter
                 .write_str("the record holds another commitment than the receipt describes"),
-            Self::Before => {
-                formatter.write_str("the receipt's earlier checkpoint does not belong to this receipt")
-            }
+            Self::Before => formatter
+                .write_str("the receipt's earlier checkpoint does not belong to this receipt"),
             Self::Consistency(error) => {
                 write!(
                     formatter,

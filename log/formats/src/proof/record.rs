@@ -184,7 +184,9 @@ impl RecordProof {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let inclusion = self.inclusion.encode();
-        let number = |len: usize| u32::try_from(len).expect("the length of a proof fits in u32").to_le_bytes();
+        let number = |len: usize| {
+            u32::try_from(len).expect("the length of a proof fits in u32").to_le_bytes()
+        };
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&self.offset.get().to_le_bytes());
         bytes.extend_from_slice(&number(inclusion.len()));

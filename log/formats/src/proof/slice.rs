@@ -83,10 +83,15 @@ type Run = Range<usize>;
 /// out of bounds. These arguments are never untrusted input.
 #[must_use]
 pub fn disclose(content: &[u8], ranges: &[Range<usize>]) -> Vec<u8> {
-    assert!((1..=BATCH_BYTES_MAX).contains(&content.len()), "invalid content length: {} bytes", content.len());
+    assert!(
+        (1..=BATCH_BYTES_MAX).contains(&content.len()),
+        "invalid content length: {} bytes",
+        content.len()
+    );
     let runs = runs_of(content.len(), ranges);
-    let number =
-        |value: usize| u32::try_from(value).expect("the value is below BATCH_BYTES_MAX").to_le_bytes();
+    let number = |value: usize| {
+        u32::try_from(value).expect("the value is below BATCH_BYTES_MAX").to_le_bytes()
+    };
     let mut out = Vec::new();
     out.extend_from_slice(&number(content.len()));
     out.extend_from_slice(&number(runs.len()));
@@ -101,7 +106,10 @@ pub fn disclose(content: &[u8], ranges: &[Range<usize>]) -> Vec<u8> {
 /// Returns the sorted, non-adjacent runs of chunks that contain `ranges`.
 fn runs_of(len: usize, ranges: &[Range<usize>]) -> Vec<Run> {
     let chunks = ranges.iter().map(|range| {
-        assert!(range.start < range.end && range.end <= len, "invalid range {range:?} for content of {len} bytes");
+        assert!(
+            range.start < range.end && range.end <= len,
+            "invalid range {range:?} for content of {len} bytes"
+        );
         range.start / CHUNK_LEN..range.end.div_ceil(CHUNK_LEN)
     });
     let mut sorted: Vec<Run> = chunks.collect();
@@ -138,8 +146,8 @@ fn shown(place: &Range<usize>, runs: &[Run]) -> Shown {
 
 /// Splits a subtree of more than one chunk into its left and right halves.
 fn halves(place: &Range<usize>) -> (Range<usize>, Range<usize>) {
-    let left =
-        usize::try_from(left_subtree_len(place.len() as u64)).expect("the left half is smaller than the subtree");
+    let left = usize::try_from(left_subtree_len(place.len() as u64))
+        .expect("the left half is smaller than the subtree");
     let middle = place.start + left;
     (place.start..middle, middle..place.end)
 }

@@ -85,7 +85,10 @@ struct Pushed {
     position: u32,
 }
 
-const _: () = assert!(size_of::<Pushed>() == 40, "the documentation of `Options::bytes_max` states this size");
+const _: () = assert!(
+    size_of::<Pushed>() == 40,
+    "the documentation of `Options::bytes_max` states this size"
+);
 
 /// Builds a map. The file depends only on the entries of each source and their order within that source.
 #[derive(Debug)]

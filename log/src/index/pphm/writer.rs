@@ -53,10 +53,18 @@ impl Writer {
         out: &mut Vec<u8>,
     ) -> Result<(), BuildError> {
         let (number, start) = (self.parts.len(), out.len());
-        assert!(entries.is_sorted_by(|one, other| one.hash < other.hash), "the hashes must be strictly increasing");
+        assert!(
+            entries.is_sorted_by(|one, other| one.hash < other.hash),
+            "the hashes must be strictly increasing"
+        );
         let ours = |entry: &Entry<'_>| partition_of(entry.hash, self.header.partition_bits);
         for entry in [entries.first(), entries.last()].into_iter().flatten() {
-            assert_eq!(ours(entry), number, "the hash {:#018x} belongs to another partition", entry.hash);
+            assert_eq!(
+                ours(entry),
+                number,
+                "the hash {:#018x} belongs to another partition",
+                entry.hash
+            );
         }
         blob::encode(self.header.mode, entries, out)?;
         let bytes = &out[start..];

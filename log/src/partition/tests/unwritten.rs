@@ -80,7 +80,10 @@ fn a_partition_that_bursts_leaves_room_for_the_others_of_its_core() {
     let late = burst(&mut second, Durability::Memory);
     assert!(late >= 4, "{late} MiB for the late one");
     drain(&mut first);
-    assert!(burst(&mut second, Durability::Memory) > 4 * late, "the second partition uses the memory that the first released");
+    assert!(
+        burst(&mut second, Durability::Memory) > 4 * late,
+        "the second partition uses the memory that the first released"
+    );
 }
 
 #[test]

@@ -57,7 +57,10 @@ impl Shell {
         }
         let Written { closed, index } = written;
         let (first, end) = (closed.base, closed.end);
-        assert!(group.is_empty() || bounds(group) == (first..end), "the new segment must cover exactly the offsets that it replaces");
+        assert!(
+            group.is_empty() || bounds(group) == (first..end),
+            "the new segment must cover exactly the offsets that it replaces"
+        );
         let swap = Swap { first, end, generation: closed.generation };
         let is_named = files.manifest.update(|manifest| {
             // An uploaded segment must not be swapped, or the manifest would list the old object as a copy of the new

@@ -423,7 +423,10 @@ fn a_place_in_a_file_that_was_replaced_is_none_in_the_new_one() {
             let second = partition.fetch(first.next_offset, 1).await.unwrap();
             partition.compact(&policy(1000, Duration::ZERO), &unpaced()).await.unwrap();
             let third = partition.fetch(second.next_offset, 1).await.unwrap();
-            assert!(!third.is_ahead, "the read-ahead block came from the replaced file and must not be used");
+            assert!(
+                !third.is_ahead,
+                "the read-ahead block came from the replaced file and must not be used"
+            );
             partition.read(third.next_offset, 1).await.unwrap();
             partition.close().await;
         }

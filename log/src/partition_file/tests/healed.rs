@@ -111,7 +111,10 @@ fn a_local_file_that_rots_stays_while_the_store_does_not_have_it() {
         });
         let read = partition.read(Offset::ZERO, 1).await;
         let Err(ReadError::Damaged { offsets }) = read else { panic!("{read:?}") };
-        assert!(file::exists(&path).await.unwrap(), "the file is the only copy of its intact records");
+        assert!(
+            file::exists(&path).await.unwrap(),
+            "the file is the only copy of its intact records"
+        );
         assert!(partition.read(offsets.end, 1).await.is_ok());
         // The next tiering round repairs the recorded corruption, so it is not reported after a restart either.
         store.heal();

@@ -39,7 +39,11 @@ fn batches_that_name_their_offsets_get_them_once_and_in_order() {
             assert_eq!(refused, Err(AppendError::OutOfTurn { expected }));
         }
         let next = bench.append(&partition, &unsealed(1, 10, 1, None), Durability::Synced).await;
-        assert_eq!(next.unwrap().base_offset, expected, "ordinary appends continue after the mirrored batches");
+        assert_eq!(
+            next.unwrap().base_offset,
+            expected,
+            "ordinary appends continue after the mirrored batches"
+        );
         partition.close().await;
     });
 }

@@ -231,10 +231,17 @@ fn a_partition_with_replicas_waits_for_its_role_from_the_start() {
             let (partition, _) = with_replicas.open().await;
             let refused = bench.append(&partition, &batch, Durability::Synced).await;
             assert_eq!(refused, Err(AppendError::NotLeader));
-            assert_eq!(partition.committed().get(), records, "records from before replication count as committed");
+            assert_eq!(
+                partition.committed().get(),
+                records,
+                "records from before replication count as committed"
+            );
             partition.seal(Epoch::ZERO).await.unwrap();
             let is_told = file::exists(with_replicas.dir().join(MANIFEST_NAME)).await.unwrap();
-            assert!(!is_told, "no manifest is needed while the configuration implies the replica's state");
+            assert!(
+                !is_told,
+                "no manifest is needed while the configuration implies the replica's state"
+            );
             partition.close().await;
             if records == 0 {
                 let mut alone = with_replicas.clone();

@@ -319,7 +319,11 @@ fn a_segment_that_is_in_the_object_store_is_not_missing() {
         file::remove_file(bench.dir().join(segment_name(Offset::new(all[1])))).await.unwrap();
         let (partition, report) = bench.open().await;
         assert_eq!((report.low.get(), &report.damaged), (0, &vec![]));
-        assert_eq!(bases(bench.dir()).await, all[2..], "the files of remote-only segments were deleted");
+        assert_eq!(
+            bases(bench.dir()).await,
+            all[2..],
+            "the files of remote-only segments were deleted"
+        );
         let local: Vec<bool> = {
             let files = partition.shell.files.as_ref().unwrap();
             files.manifest.get().remote.iter().map(|remote| remote.is_local).collect()

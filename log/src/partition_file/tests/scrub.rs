@@ -49,7 +49,10 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_is_new_once(
         let read = partition.read(Offset::ZERO, 1 << 20).await;
         let Err(ReadError::Damaged { offsets }) = read else { panic!("{read:?}") };
         assert_eq!(offsets, damage.offsets, "readers are told");
-        assert!(partition.read(Offset::new(2), 1).await.is_ok(), "the records after the corruption are readable");
+        assert!(
+            partition.read(Offset::new(2), 1).await.is_ok(),
+            "the records after the corruption are readable"
+        );
 
         let again = partition.scrub(&pace).await.unwrap();
         assert_eq!((&again.damaged, again.new_records), (&first.damaged, 0));

@@ -114,7 +114,10 @@ async fn live_until_a_sync_fails(bench: Bench, broken: Broken) {
     let content = file::read_small(path, SMALL_FILE_BYTES_MAX).await.unwrap();
     let checkpoint = Checkpoint::decode(&content).unwrap();
     assert!(!checkpoint.clean, "a poisoned partition is not closed cleanly");
-    assert!(checkpoint.start.offset.get() <= 3, "the checkpoint must not cover unsynced records: {checkpoint:?}");
+    assert!(
+        checkpoint.start.offset.get() <= 3,
+        "the checkpoint must not cover unsynced records: {checkpoint:?}"
+    );
 }
 
 pub(super) fn at_level(level: Durability) -> impl Fn(Bench) -> Bench + Copy {
@@ -288,7 +291,10 @@ fn a_directory_whose_name_was_not_durable_is_made_so_before_anything_is_in_it() 
             async move {
                 broken.at("here"); // Fail the sync of the parent directory.
                 assert!(matches!(bench.try_open().await, Err(OpenError::Io(_))));
-                assert!(file::exists(bench.dir()).await.unwrap(), "the directory exists but is not durable yet");
+                assert!(
+                    file::exists(bench.dir()).await.unwrap(),
+                    "the directory exists but is not durable yet"
+                );
             }
         }));
         assert!(host.live(|bench, _| {

@@ -194,7 +194,11 @@ fn a_log_that_does_not_grow_is_stated_again_for_who_asks() {
         assert!(second.checkpoint.time > first.checkpoint.time);
         partition.close().await;
         let (partition, _) = bench.open().await;
-        assert_eq!(published(&partition, 20).await, Ok(second), "the checkpoint was durable before it was published");
+        assert_eq!(
+            published(&partition, 20).await,
+            Ok(second),
+            "the checkpoint was durable before it was published"
+        );
         partition.close().await;
     });
 }
@@ -221,7 +225,11 @@ fn a_root_that_is_gone_or_wrong_is_made_again() {
         file::write_small_atomic(path, other.encode(wrong.generation)).await.unwrap();
         let (partition, _) = bench.open().await;
         assert_eq!(root_of(&bench, gone).await, first, "the next life makes it");
-        assert_eq!(read_root(bench.dir(), wrong).await, Some(other), "the incorrect root has not been checked yet");
+        assert_eq!(
+            read_root(bench.dir(), wrong).await,
+            Some(other),
+            "the incorrect root has not been checked yet"
+        );
         let damaged = partition.scrub(&Pace::new(1 << 40)).await.unwrap().damaged;
         assert_eq!(damaged, [], "every batch is that of the tree");
         assert_eq!(read_root(bench.dir(), wrong).await, Some(second));
@@ -267,7 +275,10 @@ fn what_was_truncated_is_still_the_beginning_of_what_is_proven() {
             assert_eq!(*old.node.hash.as_bytes(), then.root);
             assert_eq!(proof.verify(&old, &root), Ok(()));
         }
-        assert!(partition.prove(Offset::ZERO, after.tree_size).await.is_ok(), "the leaf of a deleted record still exists");
+        assert!(
+            partition.prove(Offset::ZERO, after.tree_size).await.is_ok(),
+            "the leaf of a deleted record still exists"
+        );
         // The nodes cannot be rebuilt without the records.
         partition.close().await;
         change(&bench.dir().join(TREE_NAME), |bytes| bytes.truncate(4096));

@@ -89,7 +89,10 @@ fn the_next_leader_goes_on_behind_the_newest_checkpoint_in_records_and_time() {
         append(&here, &one, 5).await;
         ship(&one, &two, FIRST).await;
         append(&here, &one, 7).await;
-        assert!(!one.tree_status().unwrap().is_open, "the leader has not yet learned which checkpoint was published before");
+        assert!(
+            !one.tree_status().unwrap().is_open,
+            "the leader has not yet learned which checkpoint was published before"
+        );
         one.lead_checkpoints(FIRST, None).unwrap();
         let before = tell_all(&one, &two, FIRST).await;
         assert_eq!(before.end_offset.get(), 5, "what is final");

@@ -103,8 +103,16 @@ fn a_mark_without_records_is_written_again_until_another_follows_it() {
     let idle = segment.position;
     segment.group(&[], MarkFlags::IDLE);
     let (vouched, pieces) = found(&segment, subject(&segment));
-    assert_eq!(vouched, (segment.offset.get(), idle), "the idle mark shows that the last group was synced");
-    assert_eq!(pieces, blocks(idle, segment.position), "nothing shows that the idle mark itself was synced");
+    assert_eq!(
+        vouched,
+        (segment.offset.get(), idle),
+        "the idle mark shows that the last group was synced"
+    );
+    assert_eq!(
+        pieces,
+        blocks(idle, segment.position),
+        "nothing shows that the idle mark itself was synced"
+    );
     // The next incarnation rewrote the idle mark before it wrote its opening mark.
     let opening = segment.position;
     segment.incarnation = Incarnation::new(2);

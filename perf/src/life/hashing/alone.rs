@@ -212,7 +212,9 @@ async fn load(
                 acks.down_to(acks.waiting.get() - 1).await?;
             }
             AppendNow::Refused(error) => return Err(error.into()),
-            AppendNow::Done(_) => anyhow::bail!("a synced append unexpectedly completed immediately"),
+            AppendNow::Done(_) => {
+                anyhow::bail!("a synced append unexpectedly completed immediately")
+            }
         }
         pyralog_runtime::yield_if_needed().await;
     }

@@ -89,7 +89,10 @@ impl Snapshots {
         bytes.extend_from_slice(&encode(&snapshot));
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         if bytes.len() > SNAPSHOT_BYTES_MAX {
-            let text = format!("the Raft snapshot has {} bytes, but the limit is {SNAPSHOT_BYTES_MAX}", bytes.len());
+            let text = format!(
+                "the Raft snapshot has {} bytes, but the limit is {SNAPSHOT_BYTES_MAX}",
+                bytes.len()
+            );
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }
         let _turn = self.writing.take().await;

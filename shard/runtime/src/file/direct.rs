@@ -183,7 +183,7 @@ impl DirectFile {
         if let Some(opened) = opened
             && let Err(error) = opened.close().await
         {
-            tracing::debug!(%error, "a file that rests did not close well");
+            tracing::debug!(%error, "cannot close an idle file");
         }
     }
 
@@ -286,13 +286,16 @@ impl DirectFile {
     /// # Panics
     /// Panics if `len` exceeds [`READ_BYTES_MAX`].
     pub async fn read(&self, position: u64, len: usize) -> Result<Slice, IoError> {
-        assert!(len <= READ_BYTES_MAX, "a read of {len} bytes exceeds the maximum of {READ_BYTES_MAX}");
+        assert!(
+            len <= READ_BYTES_MAX,
+            "a read of {len} bytes exceeds the maximum of {READ_BYTES_MAX}"
+        );
         if len == 0 {
             return Ok(Slice::empty());
         }
         // Extend the range to block boundaries, because backends only read whole blocks.
         let start = position - position % ALIGNMENT;
-        let skip = usize::try_from(position - start).expect("less than a block");
+        let skip = usize::try_from(position - start).expect("the length is less than one block");
         let blocks = (skip + len).next_multiple_of(ALIGNMENT_BYTES);
         let mut tries = 0;
         let opened = self.opened().await?;

@@ -96,7 +96,7 @@ impl HostFile {
         }
     }
 
-    /// Length in bytes.
+    /// Returns the file length in bytes.
     pub(crate) fn len(&self) -> io::Result<u64> {
         match self {
             Self::System(file) => file.metadata().map(|meta| meta.len()),

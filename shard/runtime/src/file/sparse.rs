@@ -96,7 +96,10 @@ impl SparseFile {
     /// Returns the length in bytes, as found when the file was opened or as last set. The length is durable if the last
     /// [`extend`](Self::extend) or [`sync`](Self::sync) succeeded. Its durability is unknown for a newly opened file.
     #[must_use]
-    #[expect(clippy::len_without_is_empty, reason = "the length stores a number; the file has no content")]
+    #[expect(
+        clippy::len_without_is_empty,
+        reason = "the length stores a number; the file has no content"
+    )]
     pub fn len(&self) -> u64 {
         self.len
     }
@@ -110,11 +113,17 @@ impl SparseFile {
     /// # Panics
     /// Panics if `len` is less than [`len`](Self::len), because the file must not shrink.
     pub fn extend(&mut self, len: u64) -> Result<(), ExtendError> {
-        assert!(len >= self.len, "invalid length change of {} from {} to {len}", self.path.display(), self.len);
+        assert!(
+            len >= self.len,
+            "invalid length change of {} from {} to {len}",
+            self.path.display(),
+            self.len
+        );
         let failed = |operation, error| IoError::new(operation, Some(&self.path), error);
         let found = self.file.len().map_err(|error| ExtendError::Refused(failed("stat", error)))?;
         if found > len {
-            let text = format!("another program has extended the file to {found} bytes, more than {len}");
+            let text =
+                format!("another program has extended the file to {found} bytes, more than {len}");
             let error = failed("lengthen", io::Error::other(text));
             return Err(ExtendError::Refused(error));
         }
@@ -133,7 +142,12 @@ impl SparseFile {
     /// # Panics
     /// Panics if `len` is greater than [`len`](Self::len).
     pub fn shorten(self, len: u64) -> Result<(), IoError> {
-        assert!(len <= self.len, "invalid length change of {} from {} to {len}", self.path.display(), self.len);
+        assert!(
+            len <= self.len,
+            "invalid length change of {} from {} to {len}",
+            self.path.display(),
+            self.len
+        );
         let cut = self.file.set_len(len).and_then(|()| self.file.sync_data());
         cut.map_err(|error| IoError::new("shorten", Some(&self.path), error))
     }

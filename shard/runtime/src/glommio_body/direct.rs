@@ -85,7 +85,7 @@ impl DirectFile {
         file.write_rc_at(piece, position).await.map_err(error_of)
     }
 
-    /// Reads at most `len` bytes at `position`, both multiples of 4 KiB, in one transfer.
+    /// Reads at most `len` bytes at `position` in one transfer. Both values must be multiples of 4 KiB.
     pub(crate) async fn read_once(&self, position: u64, len: usize) -> io::Result<ReadBytes> {
         // glommio's unaligned read returns the requested length instead of the length actually read.
         let result = self.plain.read_at_aligned(position, len).await.map_err(error_of)?;
@@ -104,13 +104,13 @@ impl DirectFile {
         Ok((stat.st_dev, stat.st_ino))
     }
 
-    /// Reserves the blocks of `0..len` and makes the file at least that long.
+    /// Allocates the blocks of `0..len`, and extends the file to at least that length.
     pub(crate) async fn preallocate(&self, len: u64) -> io::Result<()> {
         self.off_core(move |file| rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len))
             .await
     }
 
-    /// Cuts or extends the file to `len` bytes.
+    /// Truncates or extends the file to `len` bytes.
     pub(crate) async fn set_len(&self, len: u64) -> io::Result<()> {
         self.off_core(move |file| rustix::fs::ftruncate(file, len)).await
     }
@@ -159,9 +159,9 @@ async fn open_held(held: &File, flags: OFlags) -> io::Result<DmaFile> {
     options.read(true).write(true).custom_flags(flag_bits(flags));
     match options.dma_open(&name).await.map_err(error_of) {
         // The file exists, so `NotFound` refers to `/proc`. The caller must not conclude that the file is missing.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(io::Error::other("files are opened through /proc, which is not available: mount /proc"))
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::Error::other(
+            "files are opened through /proc, which is not available: mount /proc",
+        )),
         result => result,
     }
 }

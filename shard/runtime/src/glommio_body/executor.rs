@@ -68,12 +68,12 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    /// Cancels and waits until the future is dropped.
+    /// Cancels the task, and waits until its future has been dropped.
     pub(crate) async fn cancel(self) {
         self.task.cancel().await;
     }
 
-    /// Lets it run.
+    /// Detaches the task, which keeps running.
     pub(crate) fn forget(self) {
         drop(self.task.detach());
     }

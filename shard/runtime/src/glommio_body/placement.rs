@@ -63,7 +63,9 @@ pub(crate) fn seats(
             Err(invalid(format!("{} cpus listed for {shards} shards", list.len())))
         }
         Pin::List(list) => match list.iter().find(|cpu| !cpus.contains(cpu)) {
-            Some(cpu) => Err(invalid(format!("cpu {cpu} is not among the cpus that this process may use: {cpus:?}"))),
+            Some(cpu) => Err(invalid(format!(
+                "cpu {cpu} is not among the cpus that this process may use: {cpus:?}"
+            ))),
             None => Ok(list[..shards].iter().map(|cpu| Seat::Fixed(*cpu)).collect()),
         },
     }

@@ -107,7 +107,7 @@ impl Stream {
         retry(|| Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, bytes))
     }
 
-    /// Sends as much of `parts` as the socket takes now; waits if it takes nothing.
+    /// Sends as much of `parts` as the socket accepts now, and waits if it accepts nothing.
     pub(crate) fn poll_write(
         &self,
         context: &mut Context<'_>,

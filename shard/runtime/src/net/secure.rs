@@ -81,7 +81,9 @@ impl Stream {
             }
             Ok(Err(error)) => Err(explain(address, identity, &error)),
             Err(_elapsed) => {
-                let text = format!("{address} did not complete the TLS handshake within {SECURE_TIME_MAX:?}");
+                let text = format!(
+                    "{address} did not complete the TLS handshake within {SECURE_TIME_MAX:?}"
+                );
                 Err(IoError::with_kind(IoErrorKind::TimedOut, OPERATION, None, &text))
             }
         }
@@ -409,9 +411,12 @@ fn explain(address: SocketAddr, identity: &NodeIdentity, error: &io::Error) -> I
             let text = format!("does not accept the key of this node, {}", identity.public());
             failed(IoErrorKind::Untrusted, &text)
         }
-        Some(Error::InvalidMessage(_)) => {
-            failed(IoErrorKind::Other, "does not speak TLS: is this the port for traffic between nodes?")
+        Some(Error::InvalidMessage(_)) => failed(
+            IoErrorKind::Other,
+            "does not speak TLS: is this the port for traffic between nodes?",
+        ),
+        Some(error) => {
+            failed(IoErrorKind::Other, &format!("failed the TLS handshake with this node: {error}"))
         }
-        Some(error) => failed(IoErrorKind::Other, &format!("failed the TLS handshake with this node: {error}")),
     }
 }

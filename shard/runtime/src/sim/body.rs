@@ -286,7 +286,7 @@ impl DirectFile {
         .await
     }
 
-    /// Length in bytes.
+    /// Returns the file length in bytes.
     pub(crate) fn len(&self) -> io::Result<u64> {
         self.node().disk.borrow_mut().len(self.file)
     }
@@ -306,7 +306,7 @@ impl DirectFile {
         Ok((self.node as u64, number))
     }
 
-    /// Cuts or extends the file to `len` bytes.
+    /// Truncates or extends the file to `len` bytes.
     pub(crate) async fn set_len(&self, len: u64) -> io::Result<()> {
         let (node, file) = (self.node, self.file);
         operate(node, self.nanos(BLOCKING, 0), move |universe| {
@@ -315,7 +315,7 @@ impl DirectFile {
         .await
     }
 
-    /// Puts what was written on stable storage.
+    /// Flushes the written data to stable storage.
     pub(crate) async fn sync_data(&self) -> io::Result<()> {
         let id = self.node().disk.borrow_mut().begin_sync(self.file);
         let took = self.nanos(SYNC, 0);

@@ -410,7 +410,10 @@ impl Disk {
             let nth = content::index(self.rng.below(writes.len() as u64));
             let write = writes.swap_remove(nth);
             let seq = self.next_seq();
-            let file = self.files.get_mut(&write.inode).expect("a file exists while an operation on it is in flight");
+            let file = self
+                .files
+                .get_mut(&write.inode)
+                .expect("a file exists while an operation on it is in flight");
             match crash {
                 Crash::Process => file.scatter(write, seq, &mut self.rng),
                 Crash::Power => file.take(&write, seq),

@@ -18,7 +18,9 @@ fn noted<R>(
     act: impl FnOnce(&mut Disk) -> io::Result<R>,
 ) -> Option<io::Result<R>> {
     let universe = universe::try_current()?;
-    let index = universe.here_index().expect("file operations need a current node: see Simulation::on_node");
+    let index = universe
+        .here_index()
+        .expect("file operations need a current node: see Simulation::on_node");
     let result = act(&mut universe.node(index).disk.borrow_mut());
     universe.trace_disk(index);
     let kind = match call {
@@ -32,7 +34,9 @@ fn noted<R>(
 /// Runs a read-only query on the disk without recording a trace event.
 fn asked<R>(act: impl FnOnce(&Disk) -> R) -> Option<R> {
     let universe = universe::try_current()?;
-    let index = universe.here_index().expect("file operations need a current node: see Simulation::on_node");
+    let index = universe
+        .here_index()
+        .expect("file operations need a current node: see Simulation::on_node");
     let result = act(&universe.node(index).disk.borrow());
     Some(result)
 }

@@ -109,7 +109,8 @@ impl Network {
     pub(crate) fn advance(&mut self, now: u64) -> Vec<Waker> {
         let Self { medium, hosts, connections, .. } = self;
         while let Some((number, due)) = medium.pop_due(now) {
-            let connection = connections.get_mut(&number).expect("a removed connection has no scheduled events");
+            let connection =
+                connections.get_mut(&number).expect("a removed connection has no scheduled events");
             match due {
                 Due::Arrival(sender) => connection.arrived(medium, hosts, sender),
                 Due::HeldTooLong(sender) => {

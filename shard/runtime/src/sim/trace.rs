@@ -113,7 +113,7 @@ pub enum TraceKind {
     },
     /// A write to a direct file finished.
     Write {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
         /// The byte offset in the file.
         position: u64,
@@ -137,7 +137,7 @@ pub enum TraceKind {
     },
     /// A read from a direct file finished.
     Read {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
         /// The byte offset in the file.
         position: u64,
@@ -159,7 +159,7 @@ pub enum TraceKind {
     DiskFault {
         /// The kind of disk fault.
         fault: DiskFault,
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
     },
     /// A network fault was injected.

@@ -119,7 +119,11 @@ fn device_that_always_reads_short_is_called_broken() {
         assert!(text.ends_with(" of 65536 bytes"), "{text}");
     }
     let faults = DiskFaults { short_read: 1_000_000, ..DiskFaults::default() };
-    assert_eq!(struck(1, faults, u64::MAX, read), 8, "the read fails after 8 short transfers in a row");
+    assert_eq!(
+        struck(1, faults, u64::MAX, read),
+        8,
+        "the read fails after 8 short transfers in a row"
+    );
 }
 
 /// Writes two blocks and expects the write to fail.

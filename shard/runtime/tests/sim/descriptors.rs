@@ -26,7 +26,7 @@ fn on_narrow_core<F: Future<Output = ()> + 'static>(limit: usize, main: impl Fn(
             ended.set(true);
         }
     });
-    assert!(world.run_until(Duration::from_mins(1), || !world.is_running(node)), "it hangs");
+    assert!(world.run_until(Duration::from_mins(1), || !world.is_running(node)), "timed out");
     assert!(has_ended.get(), "the core came to its end");
 }
 

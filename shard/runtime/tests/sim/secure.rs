@@ -318,7 +318,7 @@ fn a_bad_network_changes_nothing_and_breaks_nothing_but_the_connection() {
                 // If the buffer has room for whole records, they are decrypted directly in the caller's buffer.
                 let serving = spawn(exchange(server, 5000));
                 let both = async { exchange(client, 50_000).await & serving.await.unwrap() };
-                done.set(time::timeout(Duration::from_mins(1), both).await.expect("it hangs"));
+                done.set(time::timeout(Duration::from_mins(1), both).await.expect("timed out"));
             }
         });
         complete += usize::from(done.get());

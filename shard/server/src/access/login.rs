@@ -161,7 +161,8 @@ impl<'a> Attempt<'a> {
             None => {}
         }
         let hashing = time::timeout_at(self.deadline, logins.hashing.take()).await;
-        let _hashing = hashing.map_err(|_elapsed| busy("too many logins are waiting for password verification"))?;
+        let _hashing = hashing
+            .map_err(|_elapsed| busy("too many logins are waiting for password verification"))?;
         if known() == Some(fingerprint) {
             return Ok(true);
         }

@@ -115,7 +115,9 @@ impl Meter {
             shard.metrics.add(Counter::QuotaWaits, 1);
             if time::now() >= deadline {
                 let ms = u64::try_from(debt.as_millis()).unwrap_or(u64::MAX).max(1);
-                let text = format!("the user has exceeded the rate limit of its quota: try again in {ms} ms");
+                let text = format!(
+                    "the user has exceeded the rate limit of its quota: try again in {ms} ms"
+                );
                 let busy = ErrorReply::new(ErrorCode::Busy, text);
                 return Err(busy.with_detail(ErrorDetail::RetryAfter { ms }));
             }

@@ -123,13 +123,15 @@ impl Visitor {
                 let account = pyralog_wire::name::MACHINE_ACCOUNT.to_owned();
                 (Rights { account, ..Rights::of_everybody() }, Some(*until))
             }
-            Some(Proof::Certificate(name)) => accounts
-                .rights(name)
-                .ok_or_else(|| ended(format!("the certificate is for {name:?}, but no such user exists")))?,
+            Some(Proof::Certificate(name)) => accounts.rights(name).ok_or_else(|| {
+                ended(format!("the certificate is for {name:?}, but no such user exists"))
+            })?,
             Some(Proof::Password(name, salt)) => accounts
                 .rights(name)
                 .filter(|_| accounts.verifier(name).is_some_and(|now| now.salt == *salt))
-                .ok_or_else(|| ended(format!("the account {name} was removed, or its password was changed")))?,
+                .ok_or_else(|| {
+                    ended(format!("the account {name} was removed, or its password was changed"))
+                })?,
         };
         let meter = shard.access.meters.of(accounts, &rights.account);
         let mut seat = self.seat.borrow_mut();

@@ -93,7 +93,8 @@ impl Accounts {
         if self.all.keys().filter_map(|other| get(other)).chain(after).any(is_admin) {
             return Ok(());
         }
-        Err("no admin would be left: at least one user without an expiry must have admin:server".to_owned())
+        Err("no admin would be left: at least one user without an expiry must have admin:server"
+            .to_owned())
     }
 
     /// Applies a change that has passed `check`.
@@ -155,7 +156,9 @@ impl Accounts {
                 return Err(format!("an account called {name} already exists"));
             }
             (ChangeAccount::Add(..), None) if self.all.len() >= ACCOUNTS_MAX => {
-                return Err(format!("the limit of {ACCOUNTS_MAX} accounts is reached: remove some"));
+                return Err(format!(
+                    "the limit of {ACCOUNTS_MAX} accounts is reached: remove some"
+                ));
             }
             (ChangeAccount::Add(account, verifier), None) => {
                 Entry { account: account.clone(), verifier: verifier.clone() }
@@ -204,7 +207,9 @@ impl Accounts {
         let Account { name, kind, grants, roles, quota, expires } = account;
         let is = |name: &str, kind| self.get(name).is_some_and(|it| it.kind == kind);
         if let Some(role) = roles.iter().find(|role| !is(role, AccountKind::Role)) {
-            return Err(format!("there is no role called {role}: create it with `pyralog role add`"));
+            return Err(format!(
+                "there is no role called {role}: create it with `pyralog role add`"
+            ));
         }
         let (user, is_plain) = (user_of(name), roles.is_empty() && *quota == Quota::default());
         match kind {

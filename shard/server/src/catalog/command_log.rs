@@ -193,7 +193,8 @@ async fn replay(partition: &Partition) -> Result<Replayed, String> {
             .await
             .map_err(|error| format!("the catalog cannot be read at offset {next}: {error}"))?;
         for slice in &read.slices {
-            let problem = |error| format!("the catalog cannot be replayed after offset {next}: {error}");
+            let problem =
+                |error| format!("the catalog cannot be replayed after offset {next}: {error}");
             for item in Items::new(slice) {
                 if let Item::Batch(batch) = item.map_err(|error| problem(error.to_string()))? {
                     replayed.take(&batch).map_err(problem)?;
@@ -219,8 +220,12 @@ pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
         |log: &LogId| *log != CATALOG_LOG && catalog.has_dealt(*log) && catalog.get(*log).is_none();
     for log in logs.into_iter().filter(is_deleted) {
         match deleted_logs::remove_folder(shard, log, &log_folder(data, log)).await {
-            Ok(()) => tracing::info!(log = log.get(), "removed the leftover files of a deleted log"),
-            Err(error) => tracing::warn!(log = log.get(), %error, "cannot remove the leftover files of a deleted log"),
+            Ok(()) => {
+                tracing::info!(log = log.get(), "removed the leftover files of a deleted log")
+            }
+            Err(error) => {
+                tracing::warn!(log = log.get(), %error, "cannot remove the leftover files of a deleted log")
+            }
         }
     }
 }

@@ -45,7 +45,9 @@ impl Catalog {
             .creation(LogId::new(self.next_id))
             .filter(|_| is_log && self.spaces.len() < SPACES_MAX);
         let (entry, _) = entry.ok_or_else(|| {
-            Refusal::Space(format!("the limit of {SPACES_MAX} key-value spaces is reached: delete some first"))
+            Refusal::Space(format!(
+                "the limit of {SPACES_MAX} key-value spaces is reached: delete some first"
+            ))
         })?;
         self.check(creation)?;
         self.check_space(&entry, config, true)

@@ -112,7 +112,7 @@ pub enum MalformedCommand {
     UnknownNumber {
         /// The name of the field.
         field: &'static str,
-        /// The number.
+        /// The number that was found.
         found: u8,
     },
     /// The bytes after the version are not a valid command archive.

@@ -372,7 +372,9 @@ impl Cluster {
         let (mut until, snapshots) = (self.shard.config.ids.not_before_unix_ms, snapshots.await?);
         for ids in snapshots {
             if !ids.problem.is_empty() {
-                return Err(busy("a core of this node cannot issue ids, so the node cannot admit new members"));
+                return Err(busy(
+                    "a core of this node cannot issue ids, so the node cannot admit new members",
+                ));
             }
             until = until.max(ids.high_water_unix_ms);
         }
@@ -404,7 +406,8 @@ impl Cluster {
             return Ok(self.describe());
         }
         if self.shard.directory().members().get(node).is_none() {
-            let text = format!("node {node} is not a member: `pyralog cluster status` lists the members");
+            let text =
+                format!("node {node} is not a member: `pyralog cluster status` lists the members");
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
         let refused = |text: String| ErrorReply::new(ErrorCode::InvalidConfig, text);

@@ -187,7 +187,9 @@ pub(crate) async fn copy_tree(shard: &Shard, replica: &Partition, key: Partition
         let PartitionKey { log, partition } = key;
         let copy = CopyTree { log, partition, from_node, count };
         let reply = links.call(from, copy.into(), Vec::new()).await;
-        let reply = reply.inspect_err(|error| tracing::debug!(%key, %from, %error, "cannot fetch Merkle tree nodes"));
+        let reply = reply.inspect_err(
+            |error| tracing::debug!(%key, %from, %error, "cannot fetch Merkle tree nodes"),
+        );
         let reply = reply.ok()?; // The error is logged above, and the copy is retried.
         let nodes = reply.payload.as_chunks::<NODE_BYTES>().0.iter().map(Node::decode).collect();
         Some((decode(&reply.response).ok()??, nodes)) // The copy is also retried after a decoding error.

@@ -84,8 +84,7 @@ impl Directory {
     /// applied it.
     pub(crate) fn change_members(&self, command: &[u8]) {
         let applied = self.members.borrow_mut().apply(command);
-        applied
-            .expect("cannot apply a membership change: run the same release as the other nodes");
+        applied.expect("cannot apply a membership change: run the same release as the other nodes");
     }
 
     /// Records the placement of a new log's partitions.
@@ -93,10 +92,9 @@ impl Directory {
     /// # Panics
     /// Panics if this release cannot decode the placement, for the same reason as [`Directory::change_members`].
     pub(crate) fn place(&self, log: LogId, place: &[u8]) {
-        self.members
-            .borrow_mut()
-            .put(log, place)
-            .expect("cannot decode the placement of a log: run the same release as the other nodes");
+        self.members.borrow_mut().put(log, place).expect(
+            "cannot decode the placement of a log: run the same release as the other nodes",
+        );
     }
 
     /// Returns whether this node stores the partition, as a replica or as the only copy.

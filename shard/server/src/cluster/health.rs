@@ -318,7 +318,7 @@ impl Shard {
         Err(busy("the node is starting and has not reached the other members yet"))
     }
 
-    /// Routes by this view from now on.
+    /// Installs a new health view, by which this core routes requests from now on.
     pub(crate) fn take_health(self: &Rc<Self>, view: HealthView) {
         let directory = self.directory();
         let before = directory.replace_view(view);

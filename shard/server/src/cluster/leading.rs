@@ -112,7 +112,7 @@ impl Shard {
                 self.coordinator.look();
             }
             Err(error) => {
-                tracing::error!(partition = %key, %epoch, %error, "cannot lead");
+                tracing::error!(partition = %key, %epoch, %error, "cannot become the partition's leader");
                 self.report(key, epoch, false);
             }
         }

@@ -72,9 +72,10 @@ impl StateMachine for Global {
     /// Panics if this release does not support the command. The node must not continue, because the other nodes have
     /// applied it.
     fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, Self::Outcome> {
-        let parts = part::decode(command)
-            .expect("cannot decode a command of the global Raft group: run the same release as the \
-                 other nodes");
+        let parts = part::decode(command).expect(
+            "cannot decode a command of the global Raft group: run the same release as the \
+                 other nodes",
+        );
         Box::pin(async move {
             if let [Part::Counters(command)] = &parts[..] {
                 return self.change_counters(command);

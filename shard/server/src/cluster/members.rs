@@ -481,8 +481,10 @@ impl Cluster {
         let writes = if writes == 0 { replicas / 2 + 1 } else { writes };
         let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
         members.find_place(log, partitions, (replicas, writes), &unavailable).map_err(|nodes| {
-            let text = format!("{replicas} replicas were requested, but only {nodes} nodes can hold one: add \
-                 nodes, or use fewer replicas");
+            let text = format!(
+                "{replicas} replicas were requested, but only {nodes} nodes can hold one: add \
+                 nodes, or use fewer replicas"
+            );
             ErrorReply::new(ErrorCode::InvalidConfig, text)
         })
     }
@@ -508,8 +510,10 @@ fn unfit(members: &Members, info: &NodeInfo) -> Option<String> {
             theirs.batch_bytes, theirs.partitions, limits.batch_bytes, limits.partitions
         )
     };
-    Some(format!("the release of the node is too old: {problem}. Install the release that the other nodes \
-         run"))
+    Some(format!(
+        "the release of the node is too old: {problem}. Install the release that the other nodes \
+         run"
+    ))
 }
 
 fn info_of(node: &ClusterNode, abilities: NodeAbilities) -> NodeInfo {

@@ -41,7 +41,8 @@ pub(crate) struct ReplicaCount {
 pub(crate) fn encode(counts: &[ReplicaCount]) -> Vec<u8> {
     let mut text = String::new();
     for ReplicaCount { log, replicas, quorum, applied } in counts {
-        writeln!(text, "{log} {replicas} {quorum} {applied}").expect("a string takes all");
+        writeln!(text, "{log} {replicas} {quorum} {applied}")
+            .expect("writing to a String cannot fail");
     }
     text.into_bytes()
 }

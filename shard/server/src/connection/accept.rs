@@ -75,9 +75,10 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: Port, refusing: &Rc<Cell<usize
     refusing.set(refusing.get() + 1);
     let (shard, refusing) = (Rc::clone(shard), Rc::clone(refusing));
     spawn(async move {
-        let text =
-            format!("this shard has reached its limit of {most} connections: wait, or share \
-                 connections");
+        let text = format!(
+            "this shard has reached its limit of {most} connections: wait, or share \
+                 connections"
+        );
         if let Some(stream) = tls::accept(&shard, stream, port).await {
             refuse(stream, &ErrorReply::new(ErrorCode::TooManyConnections, text)).await;
         }

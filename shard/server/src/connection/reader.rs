@@ -77,7 +77,10 @@ impl Reader {
                 Some(Ok(0)) => {
                     if !self.buffer.filled().is_empty() || self.skip > 0 {
                         self.shard.metrics.add(Counter::ConnectionsFailed, 1);
-                        tracing::debug!(peer = self.connection.peer(), "the client disconnected in the middle of a frame");
+                        tracing::debug!(
+                            peer = self.connection.peer(),
+                            "the client disconnected in the middle of a frame"
+                        );
                     }
                     return false;
                 }

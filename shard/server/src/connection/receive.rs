@@ -62,9 +62,16 @@ impl ReceiveBuffer {
     /// Returns the free space to receive into, which is never empty. Ensures that `at_least` bytes fit, counted from
     /// the first unconsumed byte.
     pub(crate) fn room(&mut self, at_least: usize) -> &mut [u8] {
-        assert!(self.fits(at_least), "{at_least} bytes do not fit in the buffer of {}", self.bytes.len());
+        assert!(
+            self.fits(at_least),
+            "{at_least} bytes do not fit in the buffer of {}",
+            self.bytes.len()
+        );
         let filled = self.end - self.start;
-        assert!(filled < at_least, "{filled} bytes are already received, and only {at_least} are needed");
+        assert!(
+            filled < at_least,
+            "{filled} bytes are already received, and only {at_least} are needed"
+        );
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
         }

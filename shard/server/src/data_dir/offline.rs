@@ -40,7 +40,9 @@ impl fmt::Display for OfflineError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DataDir(error) => error.fmt(formatter),
-            Self::Core(problem) => write!(formatter, "cannot run a core for the operation: {problem}"),
+            Self::Core(problem) => {
+                write!(formatter, "cannot run a core for the operation: {problem}")
+            }
         }
     }
 }
@@ -96,7 +98,7 @@ impl CatalogReader {
 /// The result of repairing one partition.
 #[derive(Debug)]
 pub struct Repaired {
-    /// Its log.
+    /// The log that the partition belongs to.
     pub log: LogId,
     /// The partition's number within its log.
     pub partition: PartitionId,

@@ -70,7 +70,9 @@ impl Link {
         let number = self.enqueue(WaitingCall { request, payload, sender });
         let _forgotten = Forgotten(self, number);
         self.send();
-        receiver.await.unwrap_or_else(|_dropped| Err(LinkError::Lost("the core is shutting down".into())))
+        receiver
+            .await
+            .unwrap_or_else(|_dropped| Err(LinkError::Lost("the core is shutting down".into())))
     }
 
     fn enqueue(&self, call: WaitingCall) -> u64 {
@@ -129,7 +131,7 @@ impl Link {
         };
         let watching = async {
             select(pin!(self.watch(silence)), cut).await;
-            "it does not answer".to_owned()
+            "the follower does not respond".to_owned()
         };
         let problem = select(pin!(working), pin!(watching)).await.factor_first().0;
         write.shutdown(Shutdown::Write).ok(); // An error means that the connection is already broken.

@@ -63,11 +63,11 @@ pub struct ShardSnapshot {
 /// A snapshot of a partition's state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartitionSnapshot {
-    /// Its log.
+    /// The log that the partition belongs to.
     pub log: LogId,
     /// The name of the partition's log.
     pub name: String,
-    /// Its number within the log.
+    /// The partition's number within the log.
     pub partition: PartitionId,
     /// The core that owns the partition.
     pub shard: usize,

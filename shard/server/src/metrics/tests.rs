@@ -104,8 +104,11 @@ fn every_metric_is_on_the_page_of_metrics() {
         std::fs::write(path, page()).unwrap();
     }
     let kept = std::fs::read_to_string(path).unwrap();
-    assert!(kept == page(), "docs/reference/metrics.md does not match the exported metrics: regenerate it with \
-         UPDATE_GOLDEN=1");
+    assert!(
+        kept == page(),
+        "docs/reference/metrics.md does not match the exported metrics: regenerate it with \
+         UPDATE_GOLDEN=1"
+    );
 }
 
 #[test]

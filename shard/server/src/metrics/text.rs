@@ -118,7 +118,8 @@ fn encode_histograms(encoder: &mut DescriptorEncoder, all: &Histograms) -> Encod
     let help = "Time from the start of a fetch to its response, excluding the wait for new records";
     let metric = encoder.encode_descriptor("read_latency", help, unit, MetricType::Histogram)?;
     encode_latency(metric, &all.read_latency_us)?;
-    let help = "Time from the arrival of a request to its response, including the wait for new records";
+    let help =
+        "Time from the arrival of a request to its response, including the wait for new records";
     let mut metric =
         encoder.encode_descriptor("request_duration", help, unit, MetricType::Histogram)?;
     for (kind, histogram) in Kind::ALL.iter().zip(&all.request_us) {
@@ -160,7 +161,10 @@ fn encode_histogram(
     metric.encode_histogram::<NoLabelSet>(sum, histogram.len(), &buckets, None)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a histogram is only accurate to one percent anyway")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a histogram is only accurate to one percent anyway"
+)]
 fn float(value: u64) -> f64 {
     value as f64
 }
@@ -307,9 +311,11 @@ fn encode_tier(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enco
         ("tier_deleted_objects", "Objects deleted", |tier| tier.deleted),
         ("tier_orphans", "Unused objects deleted", |tier| tier.orphans),
         ("tier_errors", "Calls to the object store that failed", |tier| tier.errors),
-        ("tier_unsound", "Responses from the object store whose data differs from what was written", |tier| {
-            tier.unsound
-        }),
+        (
+            "tier_unsound",
+            "Responses from the object store whose data differs from what was written",
+            |tier| tier.unsound,
+        ),
         ("tier_cache_hits", "Blocks of objects read from memory", |tier| tier.cache_hits),
         ("tier_cache_misses", "Blocks of objects read from the store", |tier| tier.cache_misses),
     ];
@@ -367,9 +373,11 @@ fn encode_sequencers(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -
     let gauges: [Series<ShardSnapshot>; 5] = [
         ("counters_owned", "Counters on this core", |shard| shard.sequencers.owned),
         ("counters_open", "Open counters", |shard| shard.sequencers.open),
-        ("counters_failed", "Counters that issue no numbers until an operator intervenes", |shard| {
-            shard.sequencers.failed.len() as u64
-        }),
+        (
+            "counters_failed",
+            "Counters that issue no numbers until an operator intervenes",
+            |shard| shard.sequencers.failed.len() as u64,
+        ),
         ("ids_slots", "Id slots of this core", |shard| shard.ids.slots),
         ("ids_ahead_ms", "Milliseconds by which ids are ahead of the clock", |shard| {
             shard.ids.ahead_ms
@@ -461,7 +469,9 @@ fn encode_partitions(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -
         ("partition_low_offset", "Oldest offset", |p| p.low.get()),
         ("partition_high_offset", "Offset after the last committed record", |p| p.high.get()),
         ("partition_bytes", "Bytes of batches", |p| p.bytes),
-        ("partition_failed", "Whether the partition has failed and rejects appends", |p| u64::from(p.failed.is_some())),
+        ("partition_failed", "Whether the partition has failed and rejects appends", |p| {
+            u64::from(p.failed.is_some())
+        }),
     ];
     for (name, help, read) in gauges {
         let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;

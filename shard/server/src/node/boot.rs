@@ -85,7 +85,10 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
     let changes = changes::serve(shard, log);
     for to in 1..shard.shards {
         if shard.ask(to, Question::Serve(told.clone())).await.is_none() {
-            return Err(StartError::Shard { shard: to, problem: "it does not answer".into() });
+            return Err(StartError::Shard {
+                shard: to,
+                problem: "the follower does not respond".into(),
+            });
         }
     }
     serve(shard, told);
@@ -159,7 +162,7 @@ async fn boot_all(shard: &Rc<Shard>, order: Boot) -> Result<Vec<Booted>, StartEr
             }
             match shard.ask_within(to, Question::Boot(order), BOOT_WAIT).await {
                 Some(Answer::Booted(outcome)) => outcome,
-                _ => Err("it does not answer".into()),
+                _ => Err("the follower does not respond".into()),
             }
         }
     });

@@ -47,7 +47,7 @@ pub enum StartError {
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error message.
         problem: String,
     },
     /// The object store cannot be used.
@@ -64,7 +64,7 @@ pub enum StartError {
     Shard {
         /// The index of the shard.
         shard: usize,
-        /// What it said.
+        /// The underlying error message.
         problem: String,
     },
 }

@@ -63,7 +63,10 @@ async fn drain_others(shard: &Rc<Shard>) {
             _ => None,
         };
         if !until_drained(shard.tell(to, Question::Drain), left).await {
-            tracing::error!(shard = to, "a shard is making no progress with its writes during shutdown");
+            tracing::error!(
+                shard = to,
+                "a shard is making no progress with its writes during shutdown"
+            );
         }
     });
     join_all(draining).await;
@@ -126,7 +129,11 @@ async fn finish_connections(shard: &Shard) {
         return;
     }
     let left = shard.connections.borrow().len();
-    tracing::warn!(shard = shard.index, left, "connections did not read their last responses in time");
+    tracing::warn!(
+        shard = shard.index,
+        left,
+        "connections did not read their last responses in time"
+    );
     for connection in shard.connections.borrow().iter() {
         connection.cut();
     }

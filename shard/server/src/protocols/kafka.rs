@@ -95,7 +95,10 @@ impl Here {
 }
 
 impl Core for Here {
-    #[expect(clippy::async_yields_async, reason = "the outer future submits the request, and the inner one awaits the response")]
+    #[expect(
+        clippy::async_yields_async,
+        reason = "the outer future submits the request, and the inner one awaits the response"
+    )]
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
         let (shard, visitor, term) = (Rc::clone(&self.shard), self.visitor.clone(), self.term);
         Box::pin(async move {
@@ -264,9 +267,7 @@ async fn throttle(shard: &Shard, visitor: &Visitor, request: &[u8]) -> Result<()
         quota::pace(shard, visitor, cost).filter(|_| shard.phase() < Phase::Quiet)
     {
         if left.is_zero() {
-            return Err(format!(
-                "the user has exceeded a rate quota for {THROTTLE_MAX:?}"
-            ));
+            return Err(format!("the user has exceeded a rate quota for {THROTTLE_MAX:?}"));
         }
         unless(shard.phase_changed(), time::sleep(debt.min(left))).await;
         left = left.saturating_sub(debt);

@@ -42,8 +42,10 @@ pub(crate) fn read_error(error: &ReadError) -> ErrorReply {
     match error {
         ReadError::OutOfRange { low, high } => ErrorReply::new(
             ErrorCode::OffsetOutOfRange,
-            format!("the offset is out of range: the partition starts at {low}, and its next offset \
-                 is {high}"),
+            format!(
+                "the offset is out of range: the partition starts at {low}, and its next offset \
+                 is {high}"
+            ),
         )
         .with_detail(ErrorDetail::OffsetOutOfRange { low: *low, high: *high }),
         ReadError::Damaged { offsets } => ErrorReply::new(

@@ -114,7 +114,7 @@ pub(super) async fn read_batch(pending: &PendingRequest, owned: &Owned, offset: 
     Ok(CoreReply { response: Response::FetchBatch(fetched), payload, held: Some(hold) })
 }
 
-/// The offset of a position, if the partition has it.
+/// Resolves a position to an offset. Fails if the offset is outside the partition's range.
 pub(super) async fn find_offset(
     pending: &PendingRequest,
     owned: &Owned,

@@ -167,7 +167,8 @@ pub(super) async fn keep_checkpoint(
         let key = PartitionKey { log: owned.log(), partition: owned.number() };
         begin_to_copy(shard, &partition, key);
     }
-    let kept = kept.map_err(|_elapsed| busy("the replica has not yet hashed all records of the checkpoint"))?;
+    let kept = kept
+        .map_err(|_elapsed| busy("the replica has not yet hashed all records of the checkpoint"))?;
     let checkpoint = encode(kept.map_err(|error| refused(&error))?.as_ref());
     Ok(Response::KeepCheckpoint(CheckpointKept { checkpoint }))
 }

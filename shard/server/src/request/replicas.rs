@@ -377,7 +377,7 @@ fn position(response: &Response) -> Result<Position, FollowError> {
         Response::FollowLeader(at) | Response::Replicate(at) => {
             Ok(Position { end: at.end, reached: at.reached })
         }
-        _ => Err(FollowError::Refused("it answers another question".into())),
+        _ => Err(FollowError::Refused("the response does not match the request".into())),
     }
 }
 

@@ -26,7 +26,8 @@ fn count_of(take: &TakeNumbers) -> NonZeroU64 {
 
 /// Builds the response for a range of numbers. Users see counters start at one, while an obelisk starts at zero.
 fn taken(dealt: Range<u64>) -> Response {
-    let count = u32::try_from(dealt.end - dealt.start).expect("the range has the requested length, which fits in 32 bits");
+    let count = u32::try_from(dealt.end - dealt.start)
+        .expect("the range has the requested length, which fits in 32 bits");
     Response::TakeNumbers(NumbersTaken { first: dealt.start + 1, count })
 }
 

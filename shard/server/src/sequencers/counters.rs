@@ -86,7 +86,7 @@ enum State {
 enum Opening {
     /// Creates the counter in this mode if it does not exist.
     Create(Mode),
-    /// It must be there.
+    /// Opening fails unless the target already exists.
     Existing,
     /// Opens the counter in whatever state it is, and continues above this value. The operator guarantees that the
     /// value is safe.

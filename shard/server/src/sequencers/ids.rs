@@ -33,7 +33,10 @@ use crate::metrics::IdsSnapshot;
 use crate::service::busy;
 use crate::shard::Shard;
 
-const _: () = assert!(READY_COUNT_MAX >= APPEND_RECORDS_MAX, "the mint can supply an id for every record of the largest append");
+const _: () = assert!(
+    READY_COUNT_MAX >= APPEND_RECORDS_MAX,
+    "the mint can supply an id for every record of the largest append"
+);
 
 /// The id generator of a core.
 #[derive(Debug, Default)]

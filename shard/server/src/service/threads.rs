@@ -99,7 +99,9 @@ impl ThreadService {
     fn send(&self, mut request: Request, payload: Vec<u8>) -> Result<Sent, ErrorReply> {
         request.admit(payload.len(), &ProtocolConfig::default().limits)?;
         let share = self.under_way.enter(payload.len());
-        let share = share.ok_or_else(|| busy("the server has reached its limit of in-flight requests from other clients"))?;
+        let share = share.ok_or_else(|| {
+            busy("the server has reached its limit of in-flight requests from other clients")
+        })?;
         // Shard 0 is the default, because it is the first to learn of a new log.
         let owner = Subject::of(&request).owner(self.cores.shards()).unwrap_or(CATALOG_SHARD);
         let number = self.under_way.next.fetch_add(1, Ordering::Relaxed);

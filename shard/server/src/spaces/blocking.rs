@@ -37,7 +37,9 @@ pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec
     };
     let reason = match ended {
         Ok(Ok(reply)) if reply.payload.pieces().next() == Some(LEASE_LAPSED) => {
-            return pending.refuse(busy("the command's lease expired because the leader received no renewal from this node"));
+            return pending.refuse(busy(
+                "the command's lease expired because the leader received no renewal from this node",
+            ));
         }
         Ok(outcome) => return pending.answer(outcome),
         Err(reason) => reason,

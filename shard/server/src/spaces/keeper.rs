@@ -36,7 +36,10 @@ pub(super) fn superseded() -> ErrorReply {
 }
 
 fn foreign(error: impl std::fmt::Display) -> ErrorReply {
-    ErrorReply::new(ErrorCode::StorageFailed, format!("the key-value space cannot be loaded: {error}"))
+    ErrorReply::new(
+        ErrorCode::StorageFailed,
+        format!("the key-value space cannot be loaded: {error}"),
+    )
 }
 
 /// Loads and maintains a table, and appends its changes, until the table is dropped.

@@ -48,7 +48,7 @@ fn every_core_knows_a_log_as_soon_as_its_creation_is_answered() {
         for peer in &mut others {
             let names = vec![name.clone(), "none".into()];
             let Ok(Response::Metadata(routes)) = peer.ask(Metadata { names }, &[]) else {
-                panic!("no routes")
+                panic!("failed to get the routes")
             };
             assert_eq!(routes.logs.iter().map(|log| log.id).collect::<Vec<_>>(), [id]);
             assert_eq!(routes.unknown, ["none"]);

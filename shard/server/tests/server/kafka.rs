@@ -215,7 +215,11 @@ fn with_ports_of_their_own_cores_are_brokers_that_lead_what_they_own() {
     }
     measured.sort();
     let led = told.topics[0].partitions.iter().map(|it| (it.partition_index, it.leader_id));
-    assert_eq!(measured, led.collect::<Vec<_>>(), "each broker reports only the partitions that it leads");
+    assert_eq!(
+        measured,
+        led.collect::<Vec<_>>(),
+        "each broker reports only the partitions that it leads"
+    );
 }
 
 #[test]

@@ -57,7 +57,10 @@ fn a_log_that_is_altered_loses_its_oldest_segments_and_readers_are_told_the_rang
     peer.ask(AlterLog { name: "a".into(), changes }, &[]).unwrap();
     assert_eq!(low_beyond(&mut peer, "a", 59), 60, "time-based retention also empties an idle log");
     let held = peer.describe("a").unwrap().partitions[0].bytes;
-    assert!(held < 1 << 20, "{held} bytes: records that are still in memory must not be counted twice");
+    assert!(
+        held < 1 << 20,
+        "{held} bytes: records that are still in memory must not be counted twice"
+    );
     let (_, metrics) = super::admin::get(&server, "/metrics");
     assert!(metrics.contains("pyralog_retention_records_total 60"), "{metrics}");
     server.shutdown().unwrap();

@@ -122,7 +122,10 @@ fn a_counter_is_one_for_all_shards_and_goes_on_in_the_next_life() {
         }
         assert_eq!(describe(&mut peers[1], name).last, next - 1);
     }
-    assert!(create(&mut peers[2], "orders", CounterMode::Reserve).is_ok(), "it is there already");
+    assert!(
+        create(&mut peers[2], "orders", CounterMode::Reserve).is_ok(),
+        "the block already exists"
+    );
     assert_refused(create(&mut peers[2], "orders", CounterMode::Group), ErrorCode::CounterExists);
     server.shutdown().unwrap();
 

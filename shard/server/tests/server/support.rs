@@ -124,7 +124,7 @@ impl Peer {
                     return Some(received);
                 }
                 Decoded::NeedMore { .. } => {}
-                Decoded::Bad(error) => panic!("the server sent no frame: {error}"),
+                Decoded::Bad(error) => panic!("the server sent an invalid frame: {error}"),
             }
             let mut chunk = vec![0; 1 << 20];
             match self.socket.read(&mut chunk) {

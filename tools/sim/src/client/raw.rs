@@ -28,9 +28,9 @@ use crate::record::{Made, Recipe};
 /// The parameters of a raw append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawAppend {
-    /// The log.
+    /// The log id.
     pub log: LogId,
-    /// The partition.
+    /// The partition id.
     pub partition: PartitionId,
     /// The target shard. With `None`, any shard receives the append and forwards it.
     pub shard: Option<u16>,

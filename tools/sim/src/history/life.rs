@@ -69,7 +69,7 @@ pub struct CheckpointSeen {
     pub place: Place,
     /// The cluster id in the checkpoint.
     pub cluster: u64,
-    /// Batches in the tree.
+    /// The number of batches in the tree.
     pub tree_size: u64,
     /// The offset after the last record that the tree covers.
     pub end: u64,

@@ -16,7 +16,7 @@ pub enum Level {
 /// The storage type of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Storage {
-    /// In files.
+    /// The log is stored in files.
     Durable,
     /// Records are kept in memory only, and are lost when the process exits.
     Memory,
@@ -68,21 +68,21 @@ pub struct Refusal {
 pub enum CatalogAsk {
     /// Creates a log.
     Create {
-        /// Its name.
+        /// The name of the log.
         name: String,
         /// The settings of the new log.
         settings: LogSettings,
     },
     /// Changes the settings of a log.
     Alter {
-        /// Its name.
+        /// The name of the log.
         name: String,
         /// The settings to change.
         changes: LogChanges,
     },
     /// Deletes a log.
     Delete {
-        /// Its name.
+        /// The name of the log.
         name: String,
     },
 }

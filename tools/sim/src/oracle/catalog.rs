@@ -168,7 +168,7 @@ impl<'a, 'h> Judge<'a, 'h> {
                 self.say([answer, event], format!("id {id} was allocated after id {before}"));
             }
             if let Some(other) = dealt.insert(id, event) {
-                self.say([other, event], format!("id {id} was dealt twice"));
+                self.say([other, event], format!("id {id} was allocated twice"));
             }
         }
     }
@@ -249,7 +249,10 @@ impl<'a, 'h> Judge<'a, 'h> {
             if self.is_known_to_all(window, id)
                 && let Some(born) = self.must_exist(window, id)
             {
-                self.say([born, window.until], format!("log {name} (id {id}) is gone, but no client deleted it"));
+                self.say(
+                    [born, window.until],
+                    format!("log {name} (id {id}) is gone, but no client deleted it"),
+                );
             }
         }
     }
@@ -312,7 +315,8 @@ impl<'a, 'h> Judge<'a, 'h> {
             (CatalogAnswer::Refused(refusal), CatalogAsk::Create { name, .. })
                 if refusal.code == LOG_EXISTS && !self.may_exist(window, name) =>
             {
-                let what = format!("the name {name} was refused as taken, but no such log can exist");
+                let what =
+                    format!("the name {name} was refused as taken, but no such log can exist");
                 self.say([ask.asked, event], what);
             }
             (
@@ -323,7 +327,10 @@ impl<'a, 'h> Judge<'a, 'h> {
             }
             (CatalogAnswer::Done { log }, CatalogAsk::Alter { .. } | CatalogAsk::Delete { .. }) => {
                 if let Some(deleted) = self.is_deleted(window, log) {
-                    self.say([deleted, event], format!("log {log} was changed, but was deleted earlier"));
+                    self.say(
+                        [deleted, event],
+                        format!("log {log} was changed, but was deleted earlier"),
+                    );
                 }
             }
             _ => {}
@@ -345,7 +352,10 @@ impl<'a, 'h> Judge<'a, 'h> {
         if self.is_ours(window)
             && let Some(deleted) = self.is_deleted(window, place.log)
         {
-            self.say([deleted, window.until], format!("{place} served a request, but was deleted earlier"));
+            self.say(
+                [deleted, window.until],
+                format!("{place} served a request, but was deleted earlier"),
+            );
         }
     }
 
@@ -358,14 +368,19 @@ impl<'a, 'h> Judge<'a, 'h> {
             && self.is_known_to_all(window, place.log)
             && let Some(born) = self.must_exist(window, place.log)
         {
-            self.say([born, window.until], format!("log {} was reported as unknown, but must exist", place.log));
+            self.say(
+                [born, window.until],
+                format!("log {} was reported as unknown, but must exist", place.log),
+            );
         }
         let settings = self.evidence.logs.settings((self.life, place.log));
         if code == UNKNOWN_PARTITION
             && let Some(settings) = settings.filter(|known| place.partition < known.partitions)
         {
-            let what =
-                format!("{place} was reported as unknown, but its log has {} partitions", settings.partitions);
+            let what = format!(
+                "{place} was reported as unknown, but its log has {} partitions",
+                settings.partitions
+            );
             self.say([window.until], what);
         }
     }

@@ -66,14 +66,16 @@ impl Tree {
         if let Some((known, size)) = before.checked_sub(1).map(|at| self.largest[at])
             && tree_size < size
         {
-            let what =
-                format!("the Merkle tree of {place} has {tree_size} batches, and had {size} before");
+            let what = format!(
+                "the Merkle tree of {place} has {tree_size} batches, and had {size} before"
+            );
             return Some((known, what));
         }
         let (known, known_end, known_root) =
             *self.by_size.entry(tree_size).or_insert((event, end, root));
         if (known_end, known_root) != (end, root) {
-            let what = format!("partition {place} has two trees of {tree_size} batches that differ");
+            let what =
+                format!("partition {place} has two trees of {tree_size} batches that differ");
             return Some((known, what));
         }
         let smaller = self.by_size.range(..tree_size).next_back();

@@ -31,8 +31,10 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
                 if refusal.code == CLOCK_ASTRAY && most - least < LEAST_US =>
             {
                 let moved = (most - least) / 1_000;
-                let what = format!("the server returned `ClockAstray`, but its clock was moved by {moved} ms at \
-                     most");
+                let what = format!(
+                    "the server returned `ClockAstray`, but its clock was moved by {moved} ms at \
+                     most"
+                );
                 violations.push(violation("clock_astray", evidence, [event], what));
             }
             _ => {}

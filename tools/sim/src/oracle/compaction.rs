@@ -290,7 +290,8 @@ impl<'a, 'h> Judge<'a, 'h> {
         let Missing { fact, offset, .. } = missing;
         let record = self.evidence.appends[fact.append].records
             [usize::try_from(offset - fact.base).unwrap_or(0)];
-        let what = format!("record {record} at {offset} of {} is gone, {wrong}", self.partition.place);
+        let what =
+            format!("record {record} at {offset} of {} is gone, {wrong}", self.partition.place);
         let events = [fact.event(), reading.window.until];
         violation("compaction", self.evidence, events, what)
     }

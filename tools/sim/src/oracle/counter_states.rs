@@ -43,8 +43,10 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
                 say([window.until; 2], what);
             }
             if Some(state.mode) != counter.mode && window.until < struck {
-                let what =
-                    format!("{name} was first reported with mode {:?}, but now has {:?}", counter.mode, state.mode);
+                let what = format!(
+                    "{name} was first reported with mode {:?}, but now has {:?}",
+                    counter.mode, state.mode
+                );
                 say([window.until; 2], what);
             }
             if state.mode.is_strict() && state.durable < state.last {
@@ -59,8 +61,10 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
             if let Some((before, known)) = known.max_by_key(|(_, last)| *last)
                 && *known > state.last
             {
-                let what =
-                    format!("{name} reports {} as its last number, but had reached {known}", state.last);
+                let what = format!(
+                    "{name} reports {} as its last number, but had reached {known}",
+                    state.last
+                );
                 say([before.until, window.until], what);
             }
         }
@@ -72,7 +76,8 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
                 && taken.first <= state.last
             {
                 let (name, first, last) = (counter.name, taken.first, state.last);
-                let what = format!("{name} issued {first} after reporting {last} as its last number");
+                let what =
+                    format!("{name} issued {first} after reporting {last} as its last number");
                 say([window.until, taken.event()], what);
             }
         }
@@ -87,7 +92,8 @@ fn behind(evidence: &Evidence<'_>, counter: &Counter<'_>) -> Option<Violation> {
         .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
     let struck = strikes.map_or(usize::MAX, |(event, _)| event);
     let event = counter.behind.iter().find(|event| **event < struck)?;
-    let what = format!("{} returned `CounterBehind`, but its files were not corrupted", counter.name);
+    let what =
+        format!("{} returned `CounterBehind`, but its files were not corrupted", counter.name);
     Some(violation("counter_states", evidence, [*event], what))
 }
 
@@ -136,7 +142,8 @@ mod tests {
                 story.end(End::Power);
             }
             story.counter_state(Always, 2, 3);
-            story.assert_guilty("counter_states", "reports 2 as its last number, but had reached 3");
+            story
+                .assert_guilty("counter_states", "reports 2 as its last number, but had reached 3");
             story.assert_guilty_only("counter_states");
         }
     }

@@ -382,7 +382,10 @@ impl<'h> Evidence<'h> {
                 found.client == start.client && found.sequence + run.len > start.sequence
             });
             if taken.is_some() {
-                self.malformed(event, format!("{start} or a later record is already in another append"));
+                self.malformed(
+                    event,
+                    format!("{start} or a later record is already in another append"),
+                );
             }
             self.runs.insert(start, Run { append, first, len });
             first += len;

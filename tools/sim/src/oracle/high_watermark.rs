@@ -50,9 +50,10 @@ fn ends(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
         let Some(partition) = evidence.partitions.get(&(life, *place)) else { continue };
         let least = partition.certain.least(window, &partition.cuts).max(*high);
         if *end < least {
-            let what =
-                format!("the end offset of {place} is {end}, although everything below {least} was \
-                     taken");
+            let what = format!(
+                "the end offset of {place} is {end}, although everything below {least} was \
+                     taken"
+            );
             violations.push(violation("high_watermark", evidence, [event], what));
         }
     }

@@ -123,7 +123,10 @@ fn gone(
             explained = range.low;
             continue;
         }
-        let what = format!("{} begins at {}, not at {explained}: records were lost", partition.place, range.low);
+        let what = format!(
+            "{} begins at {}, not at {explained}: records were lost",
+            partition.place, range.low
+        );
         violations.push(violation("low_watermark", evidence, [range.window.until], what));
     }
 }

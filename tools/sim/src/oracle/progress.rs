@@ -201,8 +201,8 @@ mod tests {
     #[test]
     fn a_probe_that_fails_is_a_violation() {
         let mut story = calm();
-        story.probe(Err("it does not answer".to_owned()));
-        story.assert_guilty("progress", "it does not answer");
+        story.probe(Err("the follower does not respond".to_owned()));
+        story.assert_guilty("progress", "the follower does not respond");
     }
 
     #[test]

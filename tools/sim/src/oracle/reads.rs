@@ -139,7 +139,10 @@ mod tests {
     fn records_that_are_left_out_are_a_violation() {
         guilty(|read| drop(read.records.remove(1)), "has 4 where 3 belongs");
         guilty(|read| drop(read.records.remove(0)), "has 3 where 2 belongs");
-        guilty(|read| drop(read.records.pop()), "ends at offset 5, but reports 6 as the next offset");
+        guilty(
+            |read| drop(read.records.pop()),
+            "ends at offset 5, but reports 6 as the next offset",
+        );
     }
 
     #[test]

@@ -35,7 +35,8 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Creates the administrator through the loopback address.
 pub(super) async fn create_root(clients: &Clients) {
     let local = clients.shared.client_of(&[(Ipv4Addr::LOCALHOST, PORT).into()], REMOVER + 1).await;
-    add_user(&local.expect("the client retries until it connects"), ROOT, Grant::everything()).await;
+    add_user(&local.expect("the client retries until it connects"), ROOT, Grant::everything())
+        .await;
 }
 
 /// Creates the other users. Resolves when every node has their accounts.

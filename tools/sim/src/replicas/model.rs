@@ -39,7 +39,9 @@ impl Model {
     pub(super) fn read(&mut self, replica: usize, batches: BTreeMap<Offset, Vec<u8>>) {
         for (offset, batch) in batches {
             if *self.finals.entry(offset).or_insert_with(|| batch.clone()) != batch {
-                self.complain(format!("replica {replica} has a different committed batch at {offset}"));
+                self.complain(format!(
+                    "replica {replica} has a different committed batch at {offset}"
+                ));
             }
         }
     }
@@ -60,7 +62,9 @@ impl Model {
             self.cut[replica].remove(&batch);
         }
         if epoch <= self.sealed[replica] {
-            self.complain(format!("replica {replica} accepted records of the sealed epoch {epoch}"));
+            self.complain(format!(
+                "replica {replica} accepted records of the sealed epoch {epoch}"
+            ));
         }
     }
 

@@ -150,8 +150,10 @@ impl Cluster {
             !self.mesh.is_calm() && quorums.len() < QUORUMS_MAX && self.mesh.below(4) == 0;
         let newest = if changes { self.some_replicas() } else { quorums.last()?.clone() };
         let epoch = last.next()?;
-        note(format!("{leader} was chosen to lead epoch {epoch} with {newest:?}; sealed replicas: \
-             {sealed:?}"));
+        note(format!(
+            "{leader} was chosen to lead epoch {epoch} with {newest:?}; sealed replicas: \
+             {sealed:?}"
+        ));
         Some(Leadership { epoch, leader, life: 0, quorums: vec![newest], low: Offset::ZERO })
     }
 
@@ -256,7 +258,9 @@ impl Cluster {
         let mut value = vec![0; usize::try_from(len).expect("some thousands")];
         Rng::with_seed(number).fill(&mut value);
         let mut builder = RowsBuilder::new(BuilderConfig::default());
-        builder.push(&Record { value: Some(&value), ..Record::default() }).expect("the record fits in a batch");
+        builder
+            .push(&Record { value: Some(&value), ..Record::default() })
+            .expect("the record fits in a batch");
         let batch = builder.finish(None).expect("a record");
         let cluster = Rc::clone(self);
         let taken = self.ask_soon(at, move |process| {
@@ -287,8 +291,10 @@ impl Cluster {
                     let Ok(read) = partition.read(next, READ_BYTES).await else { return };
                     let model = &mut *cluster.model.borrow_mut();
                     if read.next_offset == next {
-                        let what = format!("replica {at} has committed up to {high}, but returns nothing at \
-                             {next}");
+                        let what = format!(
+                            "replica {at} has committed up to {high}, but returns nothing at \
+                             {next}"
+                        );
                         model.complain(what);
                         return;
                     }
@@ -365,7 +371,8 @@ fn batches_read(read: &Read) -> BTreeMap<Offset, Vec<u8>> {
 /// Splits `stream` into its stored batches, each with its base offset.
 pub(super) fn batches_of(stream: &[u8]) -> Vec<(Offset, Vec<u8>)> {
     let batches = Items::new(stream).batches().map(|batch| {
-        let batch = batch.expect("a read returns whole batches").verify().expect("the batches are valid");
+        let batch =
+            batch.expect("a read returns whole batches").verify().expect("the batches are valid");
         (batch.header().owner.base_offset, batch.bytes().to_vec())
     });
     batches.collect()

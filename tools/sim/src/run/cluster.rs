@@ -151,7 +151,8 @@ impl Run {
             answered.replace(Some(take_node(&client, &token, &info).await));
         });
         self.administered("a node joins the cluster");
-        let joined = answer.take().expect("the cluster accepts the node before fault injection starts");
+        let joined =
+            answer.take().expect("the cluster accepts the node before fault injection starts");
         let finished = self.sim.on_node(node, || joining.finish(&joined));
         finished.expect("fault injection has not started yet");
     }
@@ -398,7 +399,9 @@ async fn differences(client: &SimClient, log: &str) -> Result<(), String> {
         let high = latest.map_err(|error| error.to_string())?.high;
         let is_same = |replica: &ReplicaStatus| (replica.end, replica.reached) == (high, high);
         if partition.replicas.len() < 3 || !partition.replicas.iter().all(is_same) {
-            return Err(format!("the replicas of {partition:?} are too few or do not end at {high}"));
+            return Err(format!(
+                "the replicas of {partition:?} are too few or do not end at {high}"
+            ));
         }
         let described = client.describe_partition(log, partition.partition).await;
         let described = described.map_err(|error| error.to_string())?;

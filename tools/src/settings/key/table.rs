@@ -23,7 +23,9 @@ pub(crate) const KEYS: &[Key] = &[
         name: "server.node_name",
         kind: Kind::Text { bytes_min: 1, bytes_max: 255 },
         default: "pyralog",
-        doc: &["Human-readable name of this node. It appears in logs, metrics and `pyralog status`."],
+        doc: &[
+            "Human-readable name of this node. It appears in logs, metrics and `pyralog status`.",
+        ],
     },
     Key {
         name: "server.node_id",
@@ -71,7 +73,9 @@ pub(crate) const KEYS: &[Key] = &[
         name: "server.max_memory",
         kind: Kind::Size { min: wire::MEMORY_BYTES_MIN, max: wire::MEMORY_BYTES_MAX },
         default: "4GiB",
-        doc: &["Bytes of records that a memory-only server keeps before it drops the oldest records."],
+        doc: &[
+            "Bytes of records that a memory-only server keeps before it drops the oldest records.",
+        ],
     },
     Key {
         name: "server.listen",
@@ -95,10 +99,8 @@ pub(crate) const KEYS: &[Key] = &[
         name: "server.insecure",
         kind: Kind::Flag,
         default: "false",
-        doc: &[
-            "Serve other hosts without accounts and TLS, including over HTTP and the Kafka \
-             protocol.",
-        ],
+        doc: &["Serve other hosts without accounts and TLS, including over HTTP and the Kafka \
+             protocol."],
     },
     Key {
         name: "server.shards",
@@ -166,10 +168,8 @@ pub(crate) const KEYS: &[Key] = &[
         name: "http.listen",
         kind: Kind::Address { off: true },
         default: "127.0.0.1:7480",
-        doc: &[
-            "Address for metrics, health (/metrics /healthz /readyz /status) and /logs, or \
-             \"off\".",
-        ],
+        doc: &["Address for metrics, health (/metrics /healthz /readyz /status) and /logs, or \
+             \"off\"."],
     },
     Key {
         name: "kafka.listen",
@@ -237,7 +237,9 @@ pub(crate) const KEYS: &[Key] = &[
         name: "tls.certificate",
         kind: Kind::File,
         default: "",
-        doc: &["PEM file with the certificate and its chain. Empty = the one from `pyralog tls init`."],
+        doc: &[
+            "PEM file with the certificate and its chain. Empty = the one from `pyralog tls init`.",
+        ],
     },
     Key {
         name: "tls.key",
@@ -258,13 +260,17 @@ pub(crate) const KEYS: &[Key] = &[
         name: "encryption.keys",
         kind: Kind::File,
         default: "",
-        doc: &["Directory with one file per master key. Keep it separate from the data and backups."],
+        doc: &[
+            "Directory with one file per master key. Keep it separate from the data and backups.",
+        ],
     },
     Key {
         name: "encryption.command",
         kind: Kind::File,
         default: "",
-        doc: &["Alternative to encryption.keys: a program that prints the key named by its argument."],
+        doc: &[
+            "Alternative to encryption.keys: a program that prints the key named by its argument.",
+        ],
     },
     Key {
         name: "encryption.default",
@@ -340,8 +346,10 @@ pub(crate) const KEYS: &[Key] = &[
         name: "limits.outbox_bytes_max",
         kind: Kind::Size { min: OUTBOX_BYTES_MIN, max: 1 << 32 },
         default: "36MiB",
-        doc: &["Bytes of responses that may be queued for one connection before its requests must \
-             wait."],
+        doc: &[
+            "Bytes of responses that may be queued for one connection before its requests must \
+             wait.",
+        ],
     },
     Key {
         name: "limits.handshake_timeout",
@@ -381,10 +389,8 @@ pub(crate) const KEYS: &[Key] = &[
         name: "cluster.advertised",
         kind: Kind::Host,
         default: "",
-        doc: &[
-            "Host name or IP address that other nodes connect to. Empty = the host of \
-             cluster.listen.",
-        ],
+        doc: &["Host name or IP address that other nodes connect to. Empty = the host of \
+             cluster.listen."],
     },
     Key {
         name: "cluster.seeds",
@@ -486,7 +492,9 @@ pub(crate) const KEYS: &[Key] = &[
         name: "compaction.dirty_percent",
         kind: Kind::Integer { min: 0, max: 100 },
         default: "50",
-        doc: &["Percentage of the closed segments that must be new before a partition is compacted."],
+        doc: &[
+            "Percentage of the closed segments that must be new before a partition is compacted.",
+        ],
     },
     Key {
         name: "logs.partitions",
@@ -520,8 +528,10 @@ pub(crate) const KEYS: &[Key] = &[
         name: "observability.log_format",
         kind: Kind::Choice(&["text", "json"]),
         default: "text",
-        doc: &["Log format: \"text\" (human-readable) or \"json\" (one object per line, for a log \
-             collector)."],
+        doc: &[
+            "Log format: \"text\" (human-readable) or \"json\" (one object per line, for a log \
+             collector).",
+        ],
     },
     Key {
         name: "client.servers",
@@ -539,8 +549,10 @@ pub(crate) const KEYS: &[Key] = &[
         name: "client.tls",
         kind: Kind::Flag,
         default: "false",
-        doc: &["Use TLS with the system's trusted CAs. Any of the next three settings also enables \
-             TLS."],
+        doc: &[
+            "Use TLS with the system's trusted CAs. Any of the next three settings also enables \
+             TLS.",
+        ],
     },
     Key {
         name: "client.ca",
@@ -588,6 +600,8 @@ pub(crate) const KEYS: &[Key] = &[
         name: "query.max_queries",
         kind: Kind::Integer { min: 1, max: 1024 },
         default: "4",
-        doc: &["Maximum concurrent queries of `pyralog sql --serve`. Each may use query.max_memory."],
+        doc: &[
+            "Maximum concurrent queries of `pyralog sql --serve`. Each may use query.max_memory.",
+        ],
     },
 ];

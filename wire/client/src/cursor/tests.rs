@@ -160,11 +160,7 @@ fn overtaken(policy: OnOutOfRange, stop: Stop, low: u64) -> (Cursor, Next) {
 fn a_reader_that_retention_overtakes_gets_the_range_and_can_go_on_at_its_beginning() {
     let (mut cursor, next) = overtaken(OnOutOfRange::Error, Stop::Never, 6);
     assert_eq!(next, Next::OutOfRange { low: offset(6), high: offset(12) });
-    assert_eq!(
-        cursor.offset(),
-        Some(offset(4)),
-        "the cursor keeps its position until a seek"
-    );
+    assert_eq!(cursor.offset(), Some(offset(4)), "the cursor keeps its position until a seek");
     cursor.seek(StartFrom::Offset(offset(6)));
     assert!(!cursor.wants((offset(4), offset(6))));
     assert!(cursor.wants((offset(5), offset(8))), "the first batch may begin before the range");
@@ -176,7 +172,10 @@ fn a_reader_that_retention_overtakes_gets_the_range_and_can_go_on_at_its_beginni
 fn a_reader_that_retention_overtakes_goes_on_by_itself_if_it_may_and_keeps_its_end() {
     let (mut cursor, next) = overtaken(OnOutOfRange::Earliest, Stop::AtEnd, 6);
     assert_eq!((next, cursor.from()), (Next::Retry(Duration::ZERO), FetchFrom::Earliest));
-    assert!(cursor.wants((offset(6), offset(8))), "the remaining records before the end offset are wanted");
+    assert!(
+        cursor.wants((offset(6), offset(8))),
+        "the remaining records before the end offset are wanted"
+    );
     assert_eq!(cursor.fetched(&fetched(6, 8, 12)), Next::Finish, "the end is that of its start");
     let (mut cursor, _) = overtaken(OnOutOfRange::Earliest, Stop::AtEnd, 9);
     assert!(!cursor.wants((offset(9), offset(12))), "all that it was to read is gone");

@@ -145,7 +145,10 @@ impl World {
         for command in commands {
             self.obey(command);
         }
-        assert!(self.machine.due().is_none_or(|due| due > self.now), "a timer that is already due would cause a busy loop");
+        assert!(
+            self.machine.due().is_none_or(|due| due > self.now),
+            "a timer that is already due would cause a busy loop"
+        );
     }
 
     fn obey(&mut self, command: Command) {
@@ -167,7 +170,11 @@ impl World {
             Command::Resolve { partition, ordinal, outcome } => {
                 let made = &mut self.made[index(partition)][usize::try_from(ordinal.0).unwrap()];
                 let deadline = made.sealed.opened + DELIVERY;
-                assert!(self.now <= deadline, "{outcome:?} at {:?}, after the deadline {deadline:?}", self.now);
+                assert!(
+                    self.now <= deadline,
+                    "{outcome:?} at {:?}, after the deadline {deadline:?}",
+                    self.now
+                );
                 assert_eq!(made.outcome.replace(outcome), None, "a batch was resolved twice");
             }
             Command::Reset { shard } => self.break_wire(shard),
@@ -346,14 +353,21 @@ impl World {
                 let ordinal = made.sealed.ordinal.0;
                 match &made.outcome {
                     Some(Outcome::Appended(appended)) => {
-                        let stored = places.get(&ordinal).expect("an acknowledged batch is in the log");
+                        let stored =
+                            places.get(&ordinal).expect("an acknowledged batch is in the log");
                         assert_eq!(stored.base, appended.base_offset.get());
-                        assert!(stored.base >= end, "batch {ordinal} is stored before an earlier batch");
+                        assert!(
+                            stored.base >= end,
+                            "batch {ordinal} is stored before an earlier batch"
+                        );
                         end = stored.base + u64::from(stored.records);
                     }
                     Some(Outcome::Failed(
                         Failure::TimedOut { maybe_appended: false, .. } | Failure::Refused(_),
-                    )) => assert!(!places.contains_key(&ordinal), "batch {ordinal} is in the log although it was reported as not appended"),
+                    )) => assert!(
+                        !places.contains_key(&ordinal),
+                        "batch {ordinal} is in the log although it was reported as not appended"
+                    ),
                     Some(Outcome::Failed(_)) | None => {}
                 }
             }
@@ -428,5 +442,8 @@ fn every_batch_has_one_outcome_and_every_record_is_there_at_most_once() {
     for end in ["appended", "duplicate", "unknown", "refused", "timed out"] {
         assert!(ends.contains_key(end), "no batch had the outcome {end}: {ends:?}");
     }
-    assert!(ends["appended"] > ends.values().sum::<u32>() / 2, "most batches should be appended: {ends:?}");
+    assert!(
+        ends["appended"] > ends.values().sum::<u32>() / 2,
+        "most batches should be appended: {ends:?}"
+    );
 }

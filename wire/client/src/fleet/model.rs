@@ -107,7 +107,10 @@ impl World {
         for command in commands {
             self.obey(command);
         }
-        assert!(self.fleet.due().is_none_or(|due| due > self.now), "a timer that is already due would cause a busy loop");
+        assert!(
+            self.fleet.due().is_none_or(|due| due > self.now),
+            "a timer that is already due would cause a busy loop"
+        );
         let stocking = |lease: &&Lease| lease.purpose == Purpose::Stock;
         assert!(self.fleet.leases.iter().filter(stocking).count() <= 1);
         assert_eq!(
@@ -169,7 +172,10 @@ impl World {
         assert!(self.dealt.contains(&(slot, from, block.count())), "no node issued {block:?}");
         let handed = self.handed.entry(slot).or_default();
         let before = handed.range(..to).next_back();
-        assert!(before.is_none_or(|(_, end)| *end <= from), "{block:?} overlaps the earlier range {before:?}");
+        assert!(
+            before.is_none_or(|(_, end)| *end <= from),
+            "{block:?} overlaps the earlier range {before:?}"
+        );
         handed.insert(from, to);
         self.note("blocks");
     }

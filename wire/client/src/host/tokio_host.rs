@@ -106,7 +106,9 @@ async fn dial_any(host: &dyn Host, addresses: Vec<SocketAddr>) -> io::Result<Tcp
         // "Connection refused" is more useful to the user than an error about missing local IPv6 support.
         let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         let telling = errors.iter().position(is_refusal).unwrap_or(0);
-        let none = || io::Error::new(io::ErrorKind::NotFound, "the host name does not resolve to any address");
+        let none = || {
+            io::Error::new(io::ErrorKind::NotFound, "the host name does not resolve to any address")
+        };
         if errors.is_empty() { none() } else { errors.swap_remove(telling) }
     })?;
     stream.set_nodelay(true)?;

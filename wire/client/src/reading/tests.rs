@@ -95,7 +95,11 @@ fn reading_from_a_time_begins_with_the_first_record_of_it() {
     let mut reading = reading(StartFrom::Time(Timestamp::new(50)));
     let rng = &mut Rng::with_seed(1);
     let (batches, _) = reading.answered(answer(&[timed(0, &[49, 50]), timed(2, &[20, 60])]), rng);
-    assert_eq!(offsets(&batches), [(1, 2), (2, 4)], "later records are read even if their create time is earlier");
+    assert_eq!(
+        offsets(&batches),
+        [(1, 2), (2, 4)],
+        "later records are read even if their create time is earlier"
+    );
 }
 
 #[test]

@@ -271,7 +271,11 @@ fn what_no_checkpoint_covers_is_held_back_until_one_does() {
         step = verifier.step().unwrap();
     }
     assert_eq!((step, verifier.due_from()), (Step::Wait, Some(Offset::new(5))));
-    assert_eq!(verifier.step(), Ok(Step::Wait), "the verifier sends no new request until `again` is called");
+    assert_eq!(
+        verifier.step(),
+        Ok(Step::Wait),
+        "the verifier sends no new request until `again` is called"
+    );
     server.state();
     verifier.again();
     assert_eq!(settle(&mut verifier, &mut server), Ok(()));

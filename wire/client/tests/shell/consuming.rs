@@ -292,7 +292,10 @@ fn a_consumer_that_takes_nothing_stops_the_fetching() {
                 client.ping().await.unwrap();
             }
             let (asked, ahead) = (fake.fetches().await, 3);
-            assert!(asked <= taken + ahead, "{asked} fetches after {taken} responses were consumed");
+            assert!(
+                asked <= taken + ahead,
+                "{asked} fetches after {taken} responses were consumed"
+            );
         }
     });
 }
@@ -304,7 +307,11 @@ fn a_fetch_ahead_of_damage_is_forgotten() {
         let (fake, client) = filled(Manners { fetch_faults, ..Manners::default() }).await;
         let small = ConsumerConfig { bytes_max: 1, ..to_the_end() };
         assert_eq!(consume(&client, small).await, numbers(0..100));
-        assert_eq!(fake.fetches().await, 12, "the corrupt fetch and its prefetch were both repeated");
+        assert_eq!(
+            fake.fetches().await,
+            12,
+            "the corrupt fetch and its prefetch were both repeated"
+        );
     });
 }
 

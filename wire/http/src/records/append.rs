@@ -178,7 +178,9 @@ impl<'r> Upload<'r> {
             match piece {
                 Some(Ok(piece)) => lines.push(&piece),
                 Some(Err(error)) => {
-                    return Err(Refusal::invalid(format!("failed to read the request body: {error}")));
+                    return Err(Refusal::invalid(format!(
+                        "failed to read the request body: {error}"
+                    )));
                 }
                 None => break,
             }
@@ -235,7 +237,8 @@ impl<'r> Upload<'r> {
         let filled = self.batches.iter_mut().filter(|(_, batch)| !batch.is_empty());
         let appends = filled.map(|(&partition, batch)| {
             let count = batch.len();
-            let batch = batch.finish(None).expect("the batch is not empty and has no producer session");
+            let batch =
+                batch.finish(None).expect("the batch is not empty and has no producer session");
             async move { (partition, count, put(records, log, partition, batch).await) }
         });
         let outcomes = join_all(appends).await;
@@ -308,7 +311,9 @@ impl<'r> Upload<'r> {
                     last + 1
                 )
             }
-            (_, []) => "the lines listed in `lines_in_log` were appended: resend the others".to_owned(),
+            (_, []) => {
+                "the lines listed in `lines_in_log` were appended: resend the others".to_owned()
+            }
             _ => "the lines listed in `lines_uncertain` may have been appended: check the log \
                  before you resend them"
                 .to_owned(),

@@ -113,15 +113,16 @@ impl Question {
 }
 
 fn from(text: &str) -> Result<From, String> {
-    let expected = || "expected the unmodified Pyralog-Next header of a previous response".to_owned();
+    let expected =
+        || "expected the unmodified Pyralog-Next header of a previous response".to_owned();
     if let Some(member) = text.strip_prefix("member:") {
         return Member::parse(member).map(From::Member).ok_or_else(expected);
     }
     let Some(place) = text.strip_prefix("next:") else {
         return match text.parse()? {
-            Start::Last(count) if count > LAST_RECORDS_MAX => {
-                Err(format!("at most the last {LAST_RECORDS_MAX} records can be requested over HTTP"))
-            }
+            Start::Last(count) if count > LAST_RECORDS_MAX => Err(format!(
+                "at most the last {LAST_RECORDS_MAX} records can be requested over HTTP"
+            )),
             start => Ok(From::Start(start)),
         };
     };
@@ -215,8 +216,7 @@ impl<'s> Reader<'s> {
         match &question.from {
             From::Next(ended) => reader.go_on(ended).await?,
             From::Member(_) => {
-                let text =
-                    "from: the value belongs to a consumer group member: POST it to \
+                let text = "from: the value belongs to a consumer group member: POST it to \
                      /logs/{log}/groups/{group}";
                 return Err(Refusal::invalid(text));
             }
@@ -253,7 +253,8 @@ impl<'s> Reader<'s> {
                 break;
             }
         }
-        let next = HeaderValue::from_str(&self.next(&self.places)).expect("a cursor is printable ASCII");
+        let next =
+            HeaderValue::from_str(&self.next(&self.places)).expect("a cursor is printable ASCII");
         let mut response = answer(StatusCode::OK, "application/x-ndjson", text);
         response.headers_mut().insert(NEXT, next);
         Ok(response)
@@ -266,7 +267,9 @@ impl<'s> Reader<'s> {
             return Err(replaced(&self.log));
         }
         if offsets.len() > self.partitions.len() {
-            return Err(Refusal::invalid("from: the value has more offsets than there are partitions"));
+            return Err(Refusal::invalid(
+                "from: the value has more offsets than there are partitions",
+            ));
         }
         self.places = offsets.iter().copied().map(Offset::new).collect();
         for index in offsets.len()..self.partitions.len() {
@@ -315,7 +318,9 @@ impl<'s> Reader<'s> {
             _ => return refusal,
         };
         let next = self.next(&places);
-        refusal.saying("to skip these records, continue with the value of `next` as `from`").with("next", next)
+        refusal
+            .saying("to skip these records, continue with the value of `next` as `from`")
+            .with("next", next)
     }
 
     /// Returns the offset of the first record created at or after `time`, scanning from the batch at `from`.
@@ -382,7 +387,8 @@ impl<'s> Reader<'s> {
         // rates the plain sum would skip a partition forever.
         let read = self.places.iter().fold(0_u64, |sum, place| sum.wrapping_add(place.get()));
         let mixed = read.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        let turn = usize::try_from((mixed * unread.len() as u64) >> 32).expect("the result is less than a length");
+        let turn = usize::try_from((mixed * unread.len() as u64) >> 32)
+            .expect("the result is less than a length");
         unread.rotate_left(turn);
         while !unread.is_empty() && *left > 0 && text.len() < ANSWER_BYTES {
             let share = (ANSWER_BYTES - text.len()).div_ceil(unread.len());
@@ -486,8 +492,9 @@ impl<'s> Reader<'s> {
                     Ok(rows) => rows,
                     Err(error) => {
                         // The producer wrote a malformed batch.
-                        let text =
-                            format!("records {base} to {next} (exclusive) cannot be decoded: {error}");
+                        let text = format!(
+                            "records {base} to {next} (exclusive) cannot be decoded: {error}"
+                        );
                         let reply = ErrorReply::new(ErrorCode::DataDamaged, text);
                         let detail = ErrorDetail::DataDamaged { first: base, next };
                         return Err(self.unreadable(index, reply.with_detail(detail)));

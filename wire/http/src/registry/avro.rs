@@ -77,9 +77,9 @@ impl Schema {
     /// Checks that each default value matches the type of its field. Registries have not always required this.
     pub(super) fn check_defaults(&self) -> Result<(), String> {
         match self.defaults.iter().find(|(_, kind, value)| !self.fits(kind, value)) {
-            Some((field, _, value)) => {
-                Err(format!("the default value {value} of field {field} does not match the field's type"))
-            }
+            Some((field, _, value)) => Err(format!(
+                "the default value {value} of field {field} does not match the field's type"
+            )),
             None => Ok(()),
         }
     }
@@ -100,7 +100,10 @@ impl Schema {
                 let mut labels = HashSet::new();
                 for branch in &branches {
                     if matches!(branch, Type::Union(_)) || !labels.insert(self.label(branch)) {
-                        return Err(format!("a union contains {} twice, or contains another union", self.label(branch)));
+                        return Err(format!(
+                            "a union contains {} twice, or contains another union",
+                            self.label(branch)
+                        ));
                     }
                 }
                 Ok(Type::Union(branches))
@@ -147,7 +150,9 @@ impl Schema {
                 self.define(object, space, shape).map(|(index, _)| Type::Named(index))
             }
             Some("fixed") => {
-                let size = inner("size")?.as_u64().ok_or("the size of a fixed type is not a non-negative integer")?;
+                let size = inner("size")?
+                    .as_u64()
+                    .ok_or("the size of a fixed type is not a non-negative integer")?;
                 let shape = Shape::Fixed { size, decimal: decimal(object) };
                 self.define(object, space, shape).map(|(index, _)| Type::Named(index))
             }
@@ -283,7 +288,10 @@ impl Resolution<'_> {
                         break;
                     }
                 }
-                Err(format!("no branch of the reader's union can read {}", self.writer.label(writer)))
+                Err(format!(
+                    "no branch of the reader's union can read {}",
+                    self.writer.label(writer)
+                ))
             }
             (Type::Array(writer), Type::Array(reader)) | (Type::Map(writer), Type::Map(reader)) => {
                 self.check(writer, reader, depth + 1)
@@ -377,10 +385,11 @@ fn full(name: &str, space: &str) -> String {
 }
 
 fn names(list: &Value) -> Result<Vec<String>, String> {
-    let names = list.as_array().ok_or(format!("{list} is not a list of names"))?.iter().map(|name| {
-        let name = name.as_str().ok_or(format!("{name} is not a valid name"))?;
-        check_name(name).map(|()| name.to_owned())
-    });
+    let names =
+        list.as_array().ok_or(format!("{list} is not a list of names"))?.iter().map(|name| {
+            let name = name.as_str().ok_or(format!("{name} is not a valid name"))?;
+            check_name(name).map(|()| name.to_owned())
+        });
     names.collect()
 }
 
@@ -389,8 +398,10 @@ fn check_name(name: &str) -> Result<(), String> {
     if name.starts_with(is_start) && name.chars().all(|c| is_start(c) || c.is_ascii_digit()) {
         Ok(())
     } else {
-        Err(format!("{name:?} is not a valid name: use letters, digits and _, and do not start with a \
-             digit"))
+        Err(format!(
+            "{name:?} is not a valid name: use letters, digits and _, and do not start with a \
+             digit"
+        ))
     }
 }
 

@@ -108,7 +108,10 @@ fn check(schema: &Value) -> Result<(), String> {
     for (keyword, value) in object {
         match (keyword.as_str(), value) {
             ("type", _) if types_of(value).is_none() => {
-                return Err(format!("{value} is not a valid type: expected one of {}", TYPES.join(", ")));
+                return Err(format!(
+                    "{value} is not a valid type: expected one of {}",
+                    TYPES.join(", ")
+                ));
             }
             (
                 "properties" | "patternProperties" | "definitions" | "$defs",
@@ -159,7 +162,9 @@ impl<'s> Comparison<'s> {
             let writer = self.writer.follow(writer.0, reference)?;
             return self.check(writer, reader, depth);
         }
-        let Some(keywords) = reader.1.as_object() else { return Err("the reader's schema allows no value".into()) };
+        let Some(keywords) = reader.1.as_object() else {
+            return Err("the reader's schema allows no value".into());
+        };
         let mut outcome =
             keywords.iter().try_for_each(|keyword| self.follows(writer, reader, keyword, depth));
         if outcome.is_err() {

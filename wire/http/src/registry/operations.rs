@@ -185,7 +185,8 @@ fn register(state: &State, asked: &Asked, subject: &str) -> Result<Outcome, Fail
             (id, number.filter(|number| *number > 0))
         }
         (_, Some(_)) => {
-            let text = format!("a schema id can be specified only while the mode of {subject} is IMPORT");
+            let text =
+                format!("a schema id can be specified only while the mode of {subject} is IMPORT");
             return Err(Failure::unprocessable(42205, text));
         }
         (_, None) => (known.unwrap_or(state.highest_id + 1), None),
@@ -237,8 +238,10 @@ fn delete_subject(state: &State, asked: &Asked, subject: &str) -> Result<Outcome
     let current: Vec<_> = versions.iter().filter(|(_, it)| !it.is_deleted).collect();
     if asked.wants("permanent") {
         if !current.is_empty() {
-            let text = format!("subject {subject:?} must be soft-deleted before it can be deleted with \
-                 permanent=true");
+            let text = format!(
+                "subject {subject:?} must be soft-deleted before it can be deleted with \
+                 permanent=true"
+            );
             return Err(missing(40405, text));
         }
         let mut changes: Vec<_> =
@@ -247,8 +250,10 @@ fn delete_subject(state: &State, asked: &Asked, subject: &str) -> Result<Outcome
         return Ok(Outcome::Changed(changes, json!(versions.keys().collect::<Vec<_>>())));
     }
     let Some((last, _)) = current.last() else {
-        let text = format!("subject {subject:?} is already soft-deleted: use permanent=true to delete it \
-             permanently");
+        let text = format!(
+            "subject {subject:?} is already soft-deleted: use permanent=true to delete it \
+             permanently"
+        );
         return Err(missing(40404, text));
     };
     for (number, _) in &current {
@@ -476,7 +481,8 @@ fn find<'s>(
         return listed(versions, asked).last().ok_or_else(|| no_subject(subject));
     }
     let wanted = u32::from_str(number).ok().filter(|number| *number > 0).ok_or_else(|| {
-        let text = format!("{number:?} is not a valid version: expected a positive integer or latest");
+        let text =
+            format!("{number:?} is not a valid version: expected a positive integer or latest");
         Failure::unprocessable(42202, text)
     })?;
     let found = listed(versions, asked).find(|(number, _)| *number == wanted);
@@ -549,8 +555,10 @@ fn check_unreferenced(state: &State, subject: &str, version: u32) -> Result<(), 
 
 fn check_room(state: &State, schema: &Schema, versions: usize) -> Result<(), Failure> {
     let text = if versions >= SCHEMA_VERSIONS_MAX {
-        format!("the subject has reached the limit of {versions} versions: permanently delete some \
-             versions")
+        format!(
+            "the subject has reached the limit of {versions} versions: permanently delete some \
+             versions"
+        )
     } else if state.bytes + schema.weight() > REGISTRY_BYTES_MAX {
         let bytes = state.bytes;
         format!("the registry is full ({bytes} bytes): permanently delete some subjects")

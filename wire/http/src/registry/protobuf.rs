@@ -138,12 +138,16 @@ fn check_fields(
         let name = field.full_name();
         let Some(written) = writer.get_field(field.number()) else {
             if field.is_required() {
-                return Err(format!("field {name} is required, but is missing from the writer's schema"));
+                return Err(format!(
+                    "field {name} is required, but is missing from the writer's schema"
+                ));
             }
             continue;
         };
         if field.is_required() && !written.is_required() {
-            return Err(format!("field {name} is required, but is not required in the writer's schema"));
+            return Err(format!(
+                "field {name} is required, but is not required in the writer's schema"
+            ));
         }
         if (field.cardinality() == Cardinality::Repeated)
             != (written.cardinality() == Cardinality::Repeated)

@@ -113,7 +113,8 @@ impl Level {
 impl Schema {
     pub(super) fn new(format: Format, text: String, references: Vec<Reference>) -> Self {
         let mut hasher = blake3::Hasher::new();
-        let references_text = serde_json::to_string(&references).expect("strings and numbers always serialize");
+        let references_text =
+            serde_json::to_string(&references).expect("strings and numbers always serialize");
         let plain = plain(format, &text);
         for part in [format!("{format:?}").as_bytes(), references_text.as_bytes(), &plain] {
             hasher.update(&part.len().to_le_bytes()).update(part);
@@ -201,10 +202,14 @@ impl Check {
                 }
             };
             if backward && let Err(why) = new.reads(&old) {
-                problems.push(format!("the new schema cannot read data written with version {version}: {why}"));
+                problems.push(format!(
+                    "the new schema cannot read data written with version {version}: {why}"
+                ));
             }
             if forward && let Err(why) = old.reads(&new) {
-                problems.push(format!("version {version} cannot read data written with the new schema: {why}"));
+                problems.push(format!(
+                    "version {version} cannot read data written with the new schema: {why}"
+                ));
             }
         }
         Ok(problems)

@@ -172,7 +172,8 @@ impl State {
             self.subjects.remove(subject);
         }
         self.bytes -= schema.weight();
-        let listed = self.schemas.get_mut(&schema.id).expect("the schema of every version is in the map");
+        let listed =
+            self.schemas.get_mut(&schema.id).expect("the schema of every version is in the map");
         listed.versions -= 1;
         if listed.versions == 0 {
             self.schemas.remove(&schema.id);

@@ -150,7 +150,8 @@ pub async fn refuse_plain(
 ) -> Result<Response, Refusal> {
     let is_probe = matches!(request.uri().path(), "/healthz" | "/readyz");
     if !peer.is_encrypted && !is_probe && certificates.are_required_of(peer.address.ip()) {
-        let text = "this server requires TLS for clients on other hosts: use https:// with the same port";
+        let text =
+            "this server requires TLS for clients on other hosts: use https:// with the same port";
         return Err(Refusal::new(StatusCode::FORBIDDEN, "TlsRequired", text));
     }
     Ok(next.run(request).await)

@@ -180,7 +180,10 @@ impl Groups {
             return Err((error::GROUP_ID_NOT_FOUND, text));
         }
         if group.members.len() >= MEMBERS_MAX && !group.members.contains_key(id) {
-            return Err((error::GROUP_IS_FULL, format!("{name} has reached the limit of {MEMBERS_MAX} members")));
+            return Err((
+                error::GROUP_IS_FULL,
+                format!("{name} has reached the limit of {MEMBERS_MAX} members"),
+            ));
         }
         Ok(group)
     }
@@ -302,8 +305,10 @@ impl ModernGroup {
         if epoch == member.epoch || epoch == LEAVES || epoch == PAUSES || is_behind {
             return Ok(());
         }
-        let text =
-            format!("the member is in epoch {}, not {epoch}: it must rejoin the group", member.epoch);
+        let text = format!(
+            "the member is in epoch {}, not {epoch}: it must rejoin the group",
+            member.epoch
+        );
         Err((error::FENCED_MEMBER_EPOCH, text))
     }
 
@@ -378,7 +383,8 @@ impl ModernGroup {
     /// whether its assignment has changed.
     fn follow(&mut self, id: &str, owned: Option<&BTreeSet<Place>>, now: Duration) -> bool {
         let group_epoch = self.epoch;
-        let mut member = self.members.remove(id).expect("the member that sent the heartbeat exists");
+        let mut member =
+            self.members.remove(id).expect("the member that sent the heartbeat exists");
         let before = member.epoch;
         let holds = |places: &BTreeSet<Place>| {
             !places.is_empty() && owned.is_none_or(|owned| !owned.is_disjoint(places))
@@ -545,7 +551,9 @@ impl Pattern {
         }
         let refuse = |problem| (error::INVALID_REGULAR_EXPRESSION, problem);
         if text.len() > PATTERN_BYTES_MAX {
-            return Err(refuse(format!("the regular expression is longer than {PATTERN_BYTES_MAX} bytes")));
+            return Err(refuse(format!(
+                "the regular expression is longer than {PATTERN_BYTES_MAX} bytes"
+            )));
         }
         // As in Kafka, the pattern must match the whole name.
         let mut builder = RegexBuilder::new(&format!("^(?:{text})$"));

@@ -94,7 +94,9 @@ impl Broker {
             let key = key.encode();
             let create_time = Timestamp::new(0);
             let record = Record { key: Some(&key), value: None, create_time, headers: &[] };
-            let full = |_| ErrorReply::new(ErrorCode::Internal, "the group has too many committed offsets");
+            let full = |_| {
+                ErrorReply::new(ErrorCode::Internal, "the group has too many committed offsets")
+            };
             builder.push(&record).map_err(full)?;
         }
         // `finish` fails only if there is nothing to delete.

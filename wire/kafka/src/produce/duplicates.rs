@@ -56,7 +56,8 @@ impl RecordChecksums {
             let next = fetched.next_offset.max(fetched.low);
             let stored = for_readers(&stored).ok().filter(|_| next > offset);
             if !self.matches(base, &stored.ok_or_else(unreadable)?.joined()) {
-                let text = "other records have these sequence numbers: use a new producer";
+                let text =
+                    "different records already have these sequence numbers: use a new producer";
                 return Err((error::OUT_OF_ORDER_SEQUENCE, text.to_owned()));
             }
             offset = next;

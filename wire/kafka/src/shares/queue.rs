@@ -236,7 +236,9 @@ impl Queue {
             |one: &Open, next: &Open| one.offset + 1 == next.offset && one.failed == next.failed;
         for run in self.open.chunk_by(follows) {
             bytes.extend(run[0].offset.to_le_bytes());
-            bytes.extend(u16::try_from(run.len()).expect("the window size fits in u16").to_le_bytes());
+            bytes.extend(
+                u16::try_from(run.len()).expect("the window size fits in u16").to_le_bytes(),
+            );
             bytes.extend(run[0].failed.to_le_bytes());
         }
         bytes

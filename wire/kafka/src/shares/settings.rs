@@ -76,8 +76,9 @@ impl Settings {
         }
         let lock_max = u64::try_from(SHARE_LOCK_MAX.as_millis()).unwrap_or(u64::MAX);
         Ok(Self {
-            begin: begin
-                .ok_or(format!("{RESET} must be earliest, latest, or a duration such as by_duration:PT12H"))?,
+            begin: begin.ok_or(format!(
+                "{RESET} must be earliest, latest, or a duration such as by_duration:PT12H"
+            ))?,
             lock: Duration::from_millis(number(set, LOCK, 1000..=lock_max)?),
             attempts: number(set, ATTEMPTS, 1..=SHARE_ATTEMPTS_MAX)?,
             window: number(set, WINDOW, 1..=SHARE_WINDOW_MAX)?,

@@ -100,6 +100,8 @@ impl TransactionStatus {
         let answer: InitProducerIdResponse =
             Head::of(&api::INIT_PRODUCER_ID).read_answer(answer)?;
         let is_done = answer.error_code == error::NONE;
-        is_done.then_some(()).ok_or(Malformed("the transaction is currently being ended: try again"))
+        is_done
+            .then_some(())
+            .ok_or(Malformed("the transaction is currently being ended: try again"))
     }
 }

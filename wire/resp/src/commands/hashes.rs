@@ -160,7 +160,9 @@ pub(super) fn sample_size(words: Words<'_>, option: &str) -> Result<(Option<i64>
     let has_values = !option.is_empty() && options.take(option);
     options.end()?;
     if count.is_some_and(|count| count < 0 && size(count) > WORDS_MAX) {
-        return exceed(format_args!("value is out of range: a negative count may request at most {WORDS_MAX} elements"));
+        return exceed(format_args!(
+            "value is out of range: a negative count may request at most {WORDS_MAX} elements"
+        ));
     }
     Ok((count, has_values))
 }

@@ -113,7 +113,9 @@ fn config(call: &mut Call<'_>, words: Words<'_>) -> Done {
             return Ok(());
         }
         _ if !call.asked.may_write => {
-            return Err(Refusal::of("NOPERM this command modifies data, but the user has only read permission"));
+            return Err(Refusal::of(
+                "NOPERM this command modifies data, but the user has only read permission",
+            ));
         }
         (b"set", (pairs @ [_, ..], [])) => {
             pairs.iter().try_for_each(|[name, value]| set(call.settings, name, value))?;

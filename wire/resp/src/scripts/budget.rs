@@ -42,7 +42,9 @@ impl ScriptBudget {
     pub(super) fn check(&self) -> mlua::Result<()> {
         let is_late = self.deadline.get().is_some_and(|deadline| (self.clock)() > deadline);
         if is_late || self.exceeded.borrow().is_some() {
-            let text = format_args!("the script was ended after reaching its time limit of {SCRIPT_TIME_MAX:?}");
+            let text = format_args!(
+                "the script was ended after reaching its time limit of {SCRIPT_TIME_MAX:?}"
+            );
             return Err(self.exceed(Refusal::exceeded(text)));
         }
         Ok(())

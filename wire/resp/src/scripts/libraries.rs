@@ -75,7 +75,9 @@ pub(super) fn all(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table> {
     cmsgpack
         .set("unpack", lua.create_function(move |lua, text| unpack(lua, &text, &unpacking))?)?;
     let word = |number: f64| {
-        i32::from_le_bytes(*whole(number).to_le_bytes().first_chunk().expect("an i64 has eight bytes"))
+        i32::from_le_bytes(
+            *whole(number).to_le_bytes().first_chunk().expect("an i64 has eight bytes"),
+        )
     };
     let folds: [(&str, Fold); 7] = [
         ("tobit", |a, _| a),

@@ -165,7 +165,7 @@ impl Session {
             ("longest_step_us", stats.longest_step_us),
         ];
         for (name, number) in numbers {
-            write!(text, "{name}:{number}\r\n").expect("a string takes all");
+            write!(text, "{name}:{number}\r\n").expect("writing to a String cannot fail");
         }
         let (keys, expiring) = (stats.keys, stats.expiring_keys);
         let keyspace = if keys > 0 {

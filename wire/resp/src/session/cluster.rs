@@ -106,9 +106,9 @@ impl Topology {
                 if node.is_alive { ("", "connected") } else { (",fail", "disconnected") };
             let (id, RedisNode { host, port, .. }) = (node.id(), node);
             write!(text, "{id} {host}:{port}@0 {own}{role}{failed} {master} 0 0 1 {link}")
-                .expect("a string takes all");
+                .expect("writing to a String cannot fail");
             for ([first, last], _) in self.led_by(at) {
-                write!(text, " {first}-{last}").expect("a string takes all");
+                write!(text, " {first}-{last}").expect("writing to a String cannot fail");
             }
             text.push('\n');
         }

@@ -56,7 +56,7 @@ impl Session {
                     found.bulk(key);
                 }
                 if found.is_too_long() {
-                    return refuse("there are too many such keys for one reply: use SCAN");
+                    return refuse("too many keys match for one reply: use SCAN");
                 }
                 cursor = integer(next)?.unsigned_abs();
                 if cursor == 0 || partition_of_cursor(cursor) != partition {

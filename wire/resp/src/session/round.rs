@@ -133,7 +133,8 @@ impl Round {
             match turn {
                 Turn::Here(reply) => out.bytes.extend_from_slice(&reply),
                 Turn::There(partition, count) => {
-                    let group = self.groups.get_mut(&partition).expect("the partition has queued commands");
+                    let group =
+                        self.groups.get_mut(&partition).expect("the partition has queued commands");
                     group.fill(core).await;
                     let (replies, taken) = group.take(count);
                     out.bytes.extend_from_slice(replies);

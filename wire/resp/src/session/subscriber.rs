@@ -67,7 +67,10 @@ impl Session {
     pub(super) async fn subscribe(&mut self, name: &str, wanted: Words<'_>) -> Done {
         let joins = !name.ends_with("unsubscribe");
         let prefix = name.trim_end_matches("unsubscribe").trim_end_matches("subscribe");
-        let kind = KINDS.iter().position(|kind| *kind == prefix).expect("the command is a subscribe or unsubscribe command");
+        let kind = KINDS
+            .iter()
+            .position(|kind| *kind == prefix)
+            .expect("the command is a subscribe or unsubscribe command");
         let mut names: Vec<_> = wanted.iter().map(|name| name.to_vec()).collect();
         if names.is_empty() {
             names.extend(self.subscriber.names[kind].iter().cloned());

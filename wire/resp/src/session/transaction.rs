@@ -28,7 +28,10 @@ impl Session {
             return Err(SPREAD);
         }
         if transaction.commands.len() + bytes.len() > COMMAND_BYTES_MAX / 2 {
-            return refuse(format_args!("a transaction must not exceed {} bytes", COMMAND_BYTES_MAX / 2));
+            return refuse(format_args!(
+                "a transaction must not exceed {} bytes",
+                COMMAND_BYTES_MAX / 2
+            ));
         }
         transaction.commands.extend_from_slice(bytes);
         self.round.here(self.out.is_resp3, |out| out.status("QUEUED"));

@@ -64,7 +64,10 @@ pub(super) struct Cells {
 
 impl Place {
     fn new(class: usize, number: usize) -> Self {
-        Self(u32::try_from(class << NUMBER_BITS | number).expect("there are fewer than 64 size classes"))
+        Self(
+            u32::try_from(class << NUMBER_BITS | number)
+                .expect("there are fewer than 64 size classes"),
+        )
     }
 
     fn parts(self) -> (usize, usize) {
@@ -161,7 +164,11 @@ impl Cells {
 
     pub(super) fn head(&self, place: Place) -> Head {
         let cell = self.cell(place);
-        let word = |at: usize| u64::from_le_bytes(*cell[at..].first_chunk().expect("the field is within the cell header"));
+        let word = |at: usize| {
+            u64::from_le_bytes(
+                *cell[at..].first_chunk().expect("the field is within the cell header"),
+            )
+        };
         Head {
             version: word(0) & u64::MAX >> 8,
             expiry: word(7) & EXPIRY_MAX,

@@ -25,7 +25,9 @@ pub struct Foreign(Option<Offset>);
 impl fmt::Display for Foreign {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(offset) => write!(f, "the record at offset {offset} is not a valid key-value record")?,
+            Some(offset) => {
+                write!(f, "the record at offset {offset} is not a valid key-value record")?
+            }
             None => f.write_str("a collection contains elements of another type")?,
         }
         f.write_str(": run the release that wrote it")

@@ -191,7 +191,7 @@ impl Stream {
             self.bytes += MEMBER_COST + group.len();
             self.groups.insert(group.into(), Group::default());
         }
-        self.groups.get_mut(group).expect("it was just added")
+        self.groups.get_mut(group).expect("an element was just added")
     }
 
     /// Sets the last delivered id and the read count of a consumer group. Creates the group if necessary.

@@ -179,8 +179,9 @@ impl Table {
             current.chain(undo.detached).map(|object| (object.id, object.value)).collect();
         let keeps = std::mem::replace(&mut self.journal.keeps, Keeps::Nothing);
         for (id, inverse) in staged.inverses.into_iter().rev() {
-            let collection =
-                collections.get_mut(&id).expect("no collection is freed before the transaction ends");
+            let collection = collections
+                .get_mut(&id)
+                .expect("no collection is freed before the transaction ends");
             inverse(collection.as_any(), &mut self.journal.elements(&[], id));
         }
         self.journal.keeps = keeps;
@@ -188,9 +189,10 @@ impl Table {
             let Some((head, value)) = saved else { continue };
             let new = match &value {
                 SavedValue::Text(text) => New::Text(text),
-                SavedValue::Collection(id) => {
-                    New::Collection(*id, collections.remove(id).expect("each collection belonged to exactly one key"))
-                }
+                SavedValue::Collection(id) => New::Collection(
+                    *id,
+                    collections.remove(id).expect("each collection belonged to exactly one key"),
+                ),
             };
             self.store.put(None, &key, new, head);
         }

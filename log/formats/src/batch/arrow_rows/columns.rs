@@ -109,7 +109,9 @@ impl ArrowRows {
         let offsets = self.offsets_of(ColumnKind::HeaderOffsets, len);
         let keys = match self.offsets_of(key_offsets, entries) {
             Some(offsets) => {
-                let bytes = self.column(ColumnKind::HeaderKeyBytes).expect("an offsets column always has a bytes column");
+                let bytes = self
+                    .column(ColumnKind::HeaderKeyBytes)
+                    .expect("an offsets column always has a bytes column");
                 StringArray::try_new(offsets, bytes, None).map_err(|_| BatchError::Arrow)?
             }
             None => StringArray::new_null(0),

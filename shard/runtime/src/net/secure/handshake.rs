@@ -142,7 +142,8 @@ fn take<D>(status: UnbufferedStatus<'_, '_, D>, out: &mut Vec<u8>) -> (usize, Re
             let start = out.len();
             if let Err(EncodeError::InsufficientSize(short)) = data.encode(&mut []) {
                 out.resize(start + short.required_size, 0);
-                data.encode(&mut out[start..]).expect("the buffer has the size that rustls requested");
+                data.encode(&mut out[start..])
+                    .expect("the buffer has the size that rustls requested");
             }
             Ok(true)
         }

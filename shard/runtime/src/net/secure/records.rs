@@ -232,7 +232,12 @@ impl Opener {
             (ContentType::Handshake, [update @ .., wants_ours @ 0..=1]) if update == KEY_UPDATE => {
                 Content::KeyChanged { wants_ours: *wants_ours == 1 }
             }
-            _ => return Err(InvalidMessage::UnexpectedMessage("expected application data, an alert or a key update").into()),
+            _ => {
+                return Err(InvalidMessage::UnexpectedMessage(
+                    "expected application data, an alert or a key update",
+                )
+                .into());
+            }
         };
         self.idle_records = match content {
             Content::Data(1..) => 0,
@@ -319,7 +324,11 @@ mod tests {
         server.sealer.renew_key(&mut sealed).unwrap();
         let len = sealed.len();
         server.sealer.renew_key(&mut sealed).unwrap();
-        assert_eq!(sealed.len(), len, "one key update satisfies all requests until the next record");
+        assert_eq!(
+            sealed.len(),
+            len,
+            "one key update satisfies all requests until the next record"
+        );
         server.sealer.seal(&[IoSlice::new(b", new key")], 1, &mut sealed).unwrap();
         assert_eq!(open_all(&mut client.opener, &mut sealed).0, b"old key, new key");
     }

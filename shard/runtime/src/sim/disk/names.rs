@@ -416,7 +416,8 @@ impl Names {
 
     /// Removes a durable entry.
     fn unhold(&mut self, at: &Slot) {
-        let node = self.durable(at).remove(&at.name).expect("changes to one name are applied in order");
+        let node =
+            self.durable(at).remove(&at.name).expect("changes to one name are applied in order");
         self.release(node);
     }
 
@@ -447,11 +448,21 @@ impl Names {
     }
 
     fn entries(&mut self, slot: &Slot) -> &mut BTreeMap<OsString, Inode> {
-        &mut self.node(slot.dir).dir.as_mut().expect("the parent of an entry is a directory").entries
+        &mut self
+            .node(slot.dir)
+            .dir
+            .as_mut()
+            .expect("the parent of an entry is a directory")
+            .entries
     }
 
     fn durable(&mut self, slot: &Slot) -> &mut BTreeMap<OsString, Inode> {
-        &mut self.node(slot.dir).dir.as_mut().expect("the parent of an entry is a directory").durable
+        &mut self
+            .node(slot.dir)
+            .dir
+            .as_mut()
+            .expect("the parent of an entry is a directory")
+            .durable
     }
 
     /// Returns a directory and its ancestors.

@@ -206,7 +206,10 @@ impl Disk {
 
     fn flush(&mut self, flush: &Flush) -> Result<(), Errno> {
         let inode = flush.inode;
-        let file = self.files.get_mut(&inode).expect("a file exists while an operation on it is in flight");
+        let file = self
+            .files
+            .get_mut(&inode)
+            .expect("a file exists while an operation on it is in flight");
         if self.dice.strikes(DiskFault::SyncError, || file.path(&self.names, inode)) {
             file.content.fail_sync(flush.seq);
             return Err(Errno::IO);
@@ -220,7 +223,10 @@ impl Disk {
         let mut taken = self.room(&write)?;
         let seq = self.next_seq();
         let (names, dice, inode) = (&self.names, &mut self.dice, write.inode);
-        let file = self.files.get_mut(&inode).expect("a file exists while an operation on it is in flight");
+        let file = self
+            .files
+            .get_mut(&inode)
+            .expect("a file exists while an operation on it is in flight");
         let strikes = |dice: &mut Dice, fault| dice.strikes(fault, || file.path(names, inode));
         if strikes(dice, DiskFault::WriteError) {
             write.shorten(taken);

@@ -101,7 +101,12 @@ impl End {
 
     /// Fills `bytes`, which must not be longer than the unread data.
     pub(super) fn read(&mut self, mut bytes: &mut [u8]) {
-        assert!(bytes.len() <= self.unread, "cannot read {} bytes: only {} are unread", bytes.len(), self.unread);
+        assert!(
+            bytes.len() <= self.unread,
+            "cannot read {} bytes: only {} are unread",
+            bytes.len(),
+            self.unread
+        );
         self.unread -= bytes.len();
         while !bytes.is_empty() {
             let piece = self.received.front().expect("the receive buffer holds all unread bytes");

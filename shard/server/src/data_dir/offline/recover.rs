@@ -47,7 +47,7 @@ pub struct RecoveryReport {
 /// A log in a [`RecoveryReport`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredLog {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The log's number of replicas.
     pub replicas: usize,

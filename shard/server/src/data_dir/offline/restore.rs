@@ -95,7 +95,7 @@ pub struct RestoreTree {
 /// A counter to restore.
 #[derive(Clone, Debug)]
 pub struct RestoreCounter {
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The configuration of the counter.
     pub config: CounterConfig,

@@ -46,8 +46,7 @@ pub(super) async fn answer(pending: PendingRequest, term: Term, request: Vec<u8>
     let shard = Rc::clone(pending.shard());
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level < LEVEL_OF_TRANSACTIONS && !Transactions::is_about_positions(&request) {
-        let text =
-            "an older node of the cluster would expose uncommitted records: upgrade it";
+        let text = "an older node of the cluster would expose uncommitted records: upgrade it";
         tracing::warn!("a Kafka client requested transactions, but {text}");
         return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
     }

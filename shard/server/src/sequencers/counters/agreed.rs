@@ -71,7 +71,10 @@ pub(crate) async fn ask_issuer(pending: PendingRequest, request: Request) {
 
 /// Returns the error for a request that had no effect because another node issues the numbers.
 pub(crate) fn superseded() -> ErrorReply {
-    ErrorReply::new(ErrorCode::NotOwner, "another node of the cluster issues the numbers now")
+    ErrorReply::new(
+        ErrorCode::NotOwner,
+        "another node of the cluster now issues the counter's numbers",
+    )
 }
 
 impl Shard {

@@ -36,7 +36,7 @@ fn with_core<F: Future<Output = ()> + 'static>(test: fn(Rc<Shard>, ThreadService
         let shard = Shard::simulated(lanes, data);
         let (service, ended) = (ThreadService::new(mesh.outside()), Rc::clone(&ended));
         async move {
-            spawn(inbox::run(Rc::clone(&shard), inbox)).detach(); // ends with the world
+            spawn(inbox::run(Rc::clone(&shard), inbox)).detach(); // Ends with the simulation.
             shard.open_ids().await;
             let (name, config) = ("a".into(), LogConfig::memory());
             let create = Command::Create { name, config, created: Timestamp::ZERO };

@@ -86,7 +86,10 @@ impl Case {
     }
 
     fn is_allowed(&self, answer: &str) -> bool {
-        assert!(!answer.contains("error_code: -1"), "the request is too malformed to test authorization: {answer}");
+        assert!(
+            !answer.contains("error_code: -1"),
+            "the request is too malformed to test authorization: {answer}"
+        );
         match self.shows {
             Some(name) => answer.contains(&format!("{name:?}")),
             None => !REFUSALS.iter().any(|code| {

@@ -8,7 +8,9 @@ use crate::protocols::history::{LoginAttempt, ProtocolHistory};
 pub(super) fn check(history: &ProtocolHistory) -> Vec<String> {
     let violation = |rejected: &LoginAttempt| {
         if history.removals.get(rejected.user).is_none_or(|began| rejected.span.ended < *began) {
-            return Some(format!("the rejected login {rejected:?} precedes the removal of the user"));
+            return Some(format!(
+                "the rejected login {rejected:?} precedes the removal of the user"
+            ));
         }
         let accepted = history.logins.iter().find(|it| {
             it.is_accepted

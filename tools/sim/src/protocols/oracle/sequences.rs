@@ -31,7 +31,9 @@ fn content(sequence: &Sequence, scan: &Scan) -> Result<(), String> {
                 return Err(format!("the acknowledged value {value} is lost"));
             }
             (Outcome::Acknowledged(Some(told)), Some(found)) if told != found => {
-                return Err(format!("{value} was acknowledged at position {told}, but is at {found}"));
+                return Err(format!(
+                    "{value} was acknowledged at position {told}, but is at {found}"
+                ));
             }
             (Outcome::Acknowledged(_), Some(found)) => {
                 writers.entry(append.writer).or_default().insert(value, found);

@@ -68,8 +68,10 @@ pub(in crate::records) async fn read(
     let new = Member { log: log.id, ..Member::default() };
     let (member, from) = match question.from {
         _ if question.partition.is_some() => {
-            return Err(Refusal::invalid("partition: not allowed in a consumer group, because the server assigns the \
-                 partitions"));
+            return Err(Refusal::invalid(
+                "partition: not allowed in a consumer group, because the server assigns the \
+                 partitions",
+            ));
         }
         From::Member(member) if member.log != log.id => return Err(replaced(&log)),
         From::Member(member) => (member, FetchFrom::Earliest),
@@ -96,7 +98,11 @@ pub(in crate::records) async fn read(
     let (assigned, _) = ask!(records.service, GroupHeartbeat, heartbeat).map_err(|error| {
         let is_fenced = error.is(ErrorCode::MemberFenced);
         let refusal = Refusal::from(error);
-        if is_fenced { refusal.saying("to rejoin the group, send a POST without `from`") } else { refusal }
+        if is_fenced {
+            refusal.saying("to rejoin the group, send a POST without `from`")
+        } else {
+            refusal
+        }
     })?;
     if leaves {
         return Ok(StatusCode::NO_CONTENT.into_response());

@@ -394,8 +394,9 @@ pub(super) fn claim_idle(call: &mut Call<'_>, words: Words<'_>) -> Done {
             _ => return Err(SYNTAX),
         }
     }
-    let tries =
-        count.checked_mul(TRIES).ok_or(Refusal::of("ERR COUNT must be > 0, and this value is too large"))?;
+    let tries = count
+        .checked_mul(TRIES)
+        .ok_or(Refusal::of("ERR COUNT must be > 0, and this value is too large"))?;
     let (_, group) = find(call.table, words[1], words[2], "")?;
     let ids: Vec<_> = group.pending.range(first..).take(tries + 1).map(|(id, _)| *id).collect();
     let ([claimed, deleted], next) =
