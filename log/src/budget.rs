@@ -1,10 +1,10 @@
 //! Memory budgets, which track the bytes that each user holds and decide when a request must wait or receive `Busy`.
 //!
-//! Each core's budget is a counter that only that core accesses. Reserved bytes are owned by a [`Hold`], which releases
+//! Each core's budget is a counter that only that core accesses. Reserved bytes are owned by a [`BudgetReservation`], which releases
 //! them when it is dropped, so errors, panics and closed connections cannot leak them.
 //!
 //! Without a limit, each partition would reserve all that it could. Partitions therefore share a budget through
-//! [`Hold::try_share`]: each may hold at most [`SHARE`] times the remaining free bytes. A single partition gets 8/9 of
+//! [`BudgetReservation::try_share`]: each may hold at most [`SHARE`] times the remaining free bytes. A single partition gets 8/9 of
 //! the budget, and two get 8/17 each. Some always remains for the next partition, with no need to count partitions
 //! (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
 
@@ -41,7 +41,7 @@ struct Inner {
 
 /// A reservation of bytes from a [`Budget`]. The bytes are released when it is dropped.
 #[derive(Debug)]
-pub struct Hold {
+pub struct BudgetReservation {
     budget: Budget,
     bytes: u64,
 }
@@ -56,20 +56,20 @@ impl Budget {
     /// Reserves `bytes`, or returns `None` if not enough are free. A budget with no reservations grants any amount, so
     /// a request that exceeds the whole budget waits and then runs alone, instead of never succeeding.
     #[must_use]
-    pub fn try_take(&self, bytes: u64) -> Option<Hold> {
+    pub fn try_take(&self, bytes: u64) -> Option<BudgetReservation> {
         let held = self.inner.held.get();
         let sum = held.checked_add(bytes)?;
         if sum > self.inner.most && held > 0 {
             return None;
         }
         self.inner.held.set(sum);
-        Some(Hold { budget: self.clone(), bytes })
+        Some(BudgetReservation { budget: self.clone(), bytes })
     }
 
     /// Returns an empty reservation that can grow later.
     #[must_use]
-    pub fn nothing(&self) -> Hold {
-        Hold { budget: self.clone(), bytes: 0 }
+    pub fn empty_reservation(&self) -> BudgetReservation {
+        BudgetReservation { budget: self.clone(), bytes: 0 }
     }
 
     /// Returns the number of bytes currently reserved.
@@ -86,12 +86,12 @@ impl Budget {
 
     /// Returns the size of the budget in bytes.
     #[must_use]
-    pub fn most(&self) -> u64 {
+    pub fn capacity_bytes(&self) -> u64 {
         self.inner.most
     }
 }
 
-impl Hold {
+impl BudgetReservation {
     /// Returns the number of reserved bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -115,7 +115,7 @@ impl Hold {
     }
 }
 
-impl Hold {
+impl BudgetReservation {
     /// Reserves `bytes` more if the other users keep their share, and returns whether it did. An empty reservation is
     /// granted any amount, so a request that exceeds a share is delayed instead of never succeeding. Every reservation
     /// may grow to at least `least` bytes.
@@ -138,7 +138,7 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for BudgetReservation {
     fn drop(&mut self) {
         self.resize(0);
     }
@@ -202,9 +202,10 @@ mod tests {
 
     /// Lets the users take turns reserving one more byte until all are rejected. Returns the bytes that each holds.
     fn shared_by(users: usize, budget: &Budget) -> Vec<u64> {
-        let mut holds: Vec<Hold> = (0..users).map(|_| budget.nothing()).collect();
+        let mut holds: Vec<BudgetReservation> =
+            (0..users).map(|_| budget.empty_reservation()).collect();
         while holds.iter_mut().map(|hold| hold.try_share(1, 0)).filter(|took| *took).count() > 0 {}
-        holds.iter().map(Hold::bytes).collect()
+        holds.iter().map(BudgetReservation::bytes).collect()
     }
 
     #[test]
@@ -212,7 +213,7 @@ mod tests {
         assert_eq!(shared_by(1, &Budget::new(900)), [800]);
         assert_eq!(shared_by(2, &Budget::new(1700)), [800, 800]);
         let budget = Budget::new(900);
-        let mut first = budget.nothing();
+        let mut first = budget.empty_reservation();
         assert!(first.try_share(800, 0) && !first.try_share(1, 0));
         assert_eq!(shared_by(1, &budget), [88], "of the hundred that the first has left");
     }
@@ -221,7 +222,7 @@ mod tests {
     fn the_least_is_given_whatever_others_hold() {
         let budget = Budget::new(100);
         let _all = budget.try_take(100).unwrap();
-        let mut late = budget.nothing();
+        let mut late = budget.empty_reservation();
         assert!(late.try_share(6, 10) && !late.may_share(5, 10) && late.try_share(4, 10));
         assert_eq!(budget.held(), 110);
     }

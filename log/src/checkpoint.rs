@@ -10,9 +10,9 @@ use crate::ids::{LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::manifest::Manifest;
 use crate::mark::Incarnation;
-use crate::partition::Closed;
-use crate::recovery::Damage;
-use crate::recovery::scan::Opening;
+use crate::partition::ClosedSegment;
+use crate::recovery::CorruptRange;
+use crate::recovery::scan::IncarnationStart;
 use crate::segment::FilePosition;
 use crate::sessions::Sessions;
 use crate::transactions::Transactions;
@@ -39,23 +39,23 @@ pub(crate) struct Checkpoint {
     pub(crate) partition: PartitionId,
     pub(crate) incarnation: Incarnation,
     /// The position at which the incarnation begins.
-    pub(crate) opening: Opening,
+    pub(crate) opening: IncarnationStart,
     /// Whether the partition was closed cleanly, in which case the newest segment ends with a clean mark.
     pub(crate) clean: bool,
     /// Append time of the last record.
     pub(crate) append_time: Timestamp,
     /// The generation of the newest segment, whose base offset is `start.segment`.
     pub(crate) generation: u64,
-    pub(crate) start: Start,
+    pub(crate) start: RecoveryScanStart,
     /// The segments before the newest segment, in order. See [`Self::closed_of`].
-    pub(crate) closed: Vec<Closed>,
+    pub(crate) closed: Vec<ClosedSegment>,
     pub(crate) sessions: Sessions,
     pub(crate) transactions: Transactions,
 }
 
 /// The point at which a recovery scan starts. Everything before it was on stable storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Start {
+pub(crate) struct RecoveryScanStart {
     pub(crate) segment: Offset,
     pub(crate) position: FilePosition,
     pub(crate) offset: Offset,
@@ -64,8 +64,8 @@ pub(crate) struct Start {
 impl Checkpoint {
     /// Returns the closed segments that a checkpoint lists. A replicated partition omits segments that are only in the
     /// object store, because they may come from another replica and overlap the local segments.
-    pub(crate) fn closed_of(manifest: &Manifest, closed: &[Closed]) -> Vec<Closed> {
-        let is_here = |closed: &&Closed| {
+    pub(crate) fn closed_of(manifest: &Manifest, closed: &[ClosedSegment]) -> Vec<ClosedSegment> {
+        let is_here = |closed: &&ClosedSegment| {
             let remote = manifest.remote_at(closed.base);
             let remote = remote.filter(|remote| remote.generation == closed.generation);
             manifest.replica.is_none() || remote.is_none_or(|remote| remote.is_local)
@@ -96,7 +96,7 @@ impl Checkpoint {
     }
 
     /// Returns the closed segment whose base offset is `base`.
-    pub(crate) fn closed_at(&self, base: Offset) -> Option<&Closed> {
+    pub(crate) fn closed_at(&self, base: Offset) -> Option<&ClosedSegment> {
         self.closed.iter().find(|closed| closed.base == base)
     }
 
@@ -140,7 +140,7 @@ impl Checkpoint {
         let log = LogId::new(fields.u64()?);
         let partition = PartitionId::new(fields.u32()?);
         let incarnation = Incarnation::new(fields.u32()?);
-        let opening = Opening {
+        let opening = IncarnationStart {
             segment: Offset::new(fields.u64()?),
             position: FilePosition::new(fields.u64()?),
             incarnation: Incarnation::new(fields.u32()?),
@@ -152,7 +152,7 @@ impl Checkpoint {
         };
         let append_time = Timestamp::new(fields.i64()?);
         let generation = fields.u64()?;
-        let start = Start {
+        let start = RecoveryScanStart {
             segment: Offset::new(fields.u64()?),
             position: FilePosition::new(fields.u64()?),
             offset: Offset::new(fields.u64()?),
@@ -160,7 +160,7 @@ impl Checkpoint {
         let count = fields.count(CLOSED_BYTES)?;
         let mut closed = Vec::with_capacity(count);
         for _ in 0..count {
-            closed.push(Closed {
+            closed.push(ClosedSegment {
                 base: Offset::new(fields.u64()?),
                 generation: fields.u64()?,
                 end: Offset::new(fields.u64()?),
@@ -189,7 +189,7 @@ impl Checkpoint {
             sessions,
             transactions,
         };
-        if checkpoint.is_sound() {
+        if checkpoint.is_consistent() {
             Ok(checkpoint)
         } else {
             Err(FormatError::Field { field: "segments" })
@@ -197,7 +197,7 @@ impl Checkpoint {
     }
 
     /// Returns whether the segments are in order without overlap, and the scan starts within the newest segment.
-    fn is_sound(&self) -> bool {
+    fn is_consistent(&self) -> bool {
         let rising = self.closed.windows(2).all(|pair| pair[0].end <= pair[1].base);
         let last = self.closed.last();
         rising
@@ -210,7 +210,7 @@ impl Checkpoint {
 }
 
 /// Encodes the file that lists the corrupt ranges in `damages`.
-pub(crate) fn encode_damages(damages: &[Damage]) -> Vec<u8> {
+pub(crate) fn encode_damages(damages: &[CorruptRange]) -> Vec<u8> {
     let mut builder = Builder::new(DAMAGED_MAGIC, DAMAGED_VERSION);
     builder.u64(damages.len() as u64);
     for damage in damages {
@@ -225,7 +225,7 @@ pub(crate) fn encode_damages(damages: &[Damage]) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the file is invalid. A full scan then finds the corrupt ranges again.
-pub(crate) fn decode_damages(bytes: &[u8]) -> Result<Vec<Damage>, FormatError> {
+pub(crate) fn decode_damages(bytes: &[u8]) -> Result<Vec<CorruptRange>, FormatError> {
     let mut fields = Fields::open(bytes, DAMAGED_MAGIC, DAMAGED_VERSION)?;
     let count = fields.count(DAMAGE_BYTES)?;
     let mut damages = Vec::with_capacity(count);
@@ -236,7 +236,7 @@ pub(crate) fn decode_damages(bytes: &[u8]) -> Result<Vec<Damage>, FormatError> {
         if positions.start > positions.end || offsets.start > offsets.end {
             return Err(FormatError::Field { field: "range" });
         }
-        damages.push(Damage { segment, positions, offsets });
+        damages.push(CorruptRange { segment, positions, offsets });
     }
     fields.end()?;
     Ok(damages)
@@ -252,7 +252,7 @@ mod tests {
         let mut sessions = Sessions::default();
         let session = Session { id: SessionId::new(3), epoch: 1, first_sequence: 0 };
         sessions.record(&session, 5, Offset::new(10), Timestamp::new(7));
-        let closed = Closed {
+        let closed = ClosedSegment {
             base: Offset::new(0),
             generation: 77,
             end: Offset::new(100),
@@ -264,7 +264,7 @@ mod tests {
             log: LogId::new(7),
             partition: PartitionId::new(1),
             incarnation: Incarnation::new(4),
-            opening: Opening {
+            opening: IncarnationStart {
                 segment: Offset::new(100),
                 position: FilePosition::new(4096),
                 incarnation: Incarnation::new(4),
@@ -272,7 +272,7 @@ mod tests {
             clean: true,
             append_time: Timestamp::new(12),
             generation: 78,
-            start: Start {
+            start: RecoveryScanStart {
                 segment: Offset::new(100),
                 position: FilePosition::new(4160),
                 offset: Offset::new(120),
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn damages_come_back_in_order() {
-        let damage = |at: u64| Damage {
+        let damage = |at: u64| CorruptRange {
             segment: Offset::new(at),
             positions: FilePosition::new(at)..FilePosition::new(at + 64),
             offsets: Offset::new(at)..Offset::new(at + 3),

@@ -20,7 +20,7 @@ use std::time::Duration;
 use crate::ids::{LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::{COMPACTION_DIRTY_PERCENT_DEFAULT, COMPACTION_MEMORY_BYTES_DEFAULT};
-use plan::{Left, Progress};
+use plan::{CompactionProgress, RetainedRecords};
 
 /// Name of the file in a partition's directory that stores the progress of compaction. The file is advisory: without
 /// it, the whole log is dirty.
@@ -33,7 +33,7 @@ const VERSION_WITHOUT_COUNT: u32 = 1;
 
 /// The compaction settings of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub struct CompactionPolicy {
     /// The minimum time after its append before a record can be compacted.
     pub lag: Duration,
     /// The minimum time after its append that a tombstone is retained. The next run after that removes it, at the
@@ -46,7 +46,7 @@ pub struct Policy {
     pub memory_bytes: usize,
 }
 
-impl Default for Policy {
+impl Default for CompactionPolicy {
     fn default() -> Self {
         Self {
             lag: Duration::ZERO,
@@ -83,12 +83,12 @@ pub struct CompactionStats {
 }
 
 /// Encodes the compaction progress file.
-pub(crate) fn encode(log: LogId, partition: PartitionId, progress: &Progress) -> Vec<u8> {
+pub(crate) fn encode(log: LogId, partition: PartitionId, progress: &CompactionProgress) -> Vec<u8> {
     let mut builder = Builder::new(MAGIC, VERSION);
     builder.u64(log.get()).u32(partition.get());
     builder.u32(u32::from(progress.oldest_tombstone.is_some())).u64(progress.clean.get());
     builder.i64(progress.oldest_tombstone.unwrap_or_default().get()).i64(progress.ran.get());
-    let Left { from, until, records } = progress.left;
+    let RetainedRecords { from, until, records } = progress.left;
     builder.u64(from.get()).u64(until.get()).u64(records);
     builder.finish()
 }
@@ -101,7 +101,7 @@ pub(crate) fn decode(
     bytes: &[u8],
     log: LogId,
     partition: PartitionId,
-) -> Result<Progress, FormatError> {
+) -> Result<CompactionProgress, FormatError> {
     let (mut fields, counts) = match Fields::open(bytes, MAGIC, VERSION) {
         Err(FormatError::Version { found: VERSION_WITHOUT_COUNT }) => {
             (Fields::open(bytes, MAGIC, VERSION_WITHOUT_COUNT)?, false)
@@ -117,12 +117,17 @@ pub(crate) fn decode(
     let ran = Timestamp::new(fields.i64()?);
     let left = if counts {
         let (from, until) = (Offset::new(fields.u64()?), Offset::new(fields.u64()?));
-        Left { from, until, records: fields.u64()? }
+        RetainedRecords { from, until, records: fields.u64()? }
     } else {
-        Left::default()
+        RetainedRecords::default()
     };
     fields.end()?;
-    Ok(Progress { clean, oldest_tombstone: has_tombstone.then_some(tombstone), ran, left })
+    Ok(CompactionProgress {
+        clean,
+        oldest_tombstone: has_tombstone.then_some(tombstone),
+        ran,
+        left,
+    })
 }
 
 #[cfg(test)]
@@ -135,8 +140,10 @@ mod tests {
         let tombstones = [None, Some(Timestamp::new(-5))];
         for oldest_tombstone in tombstones {
             let ran = Timestamp::new(77);
-            let left = Left { from: Offset::new(3), until: Offset::new(1300), records: 297 };
-            let progress = Progress { clean: Offset::new(1234), oldest_tombstone, ran, left };
+            let left =
+                RetainedRecords { from: Offset::new(3), until: Offset::new(1300), records: 297 };
+            let progress =
+                CompactionProgress { clean: Offset::new(1234), oldest_tombstone, ran, left };
             let bytes = encode(log, partition, &progress);
             assert_eq!(decode(&bytes, log, partition), Ok(progress));
             assert_eq!(decode(&bytes, log, PartitionId::new(2)), Err(FormatError::Foreign));

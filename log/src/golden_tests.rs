@@ -5,16 +5,16 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use crate::batch::{BatchHeader, Flags, Outcome, Session};
-use crate::checkpoint::{Checkpoint, Start, decode_damages, encode_damages};
-use crate::compaction::{self, plan::Left, plan::Progress};
+use crate::checkpoint::{Checkpoint, RecoveryScanStart, decode_damages, encode_damages};
+use crate::compaction::{self, plan::CompactionProgress, plan::RetainedRecords};
 use crate::ids::{Epoch, LogId, Offset, PartitionId, SessionId, Timestamp};
 use crate::index::Index;
 use crate::index::pphm::{Builder, Map, Mode, Options};
-use crate::manifest::{Manifest, RemoteSegment, Swap};
+use crate::manifest::{Manifest, RemoteSegment, SegmentSwap};
 use crate::mark::{Incarnation, Mark, MarkFlags, StampKey};
-use crate::partition::Closed;
-use crate::recovery::Damage;
-use crate::recovery::scan::Opening;
+use crate::partition::ClosedSegment;
+use crate::recovery::CorruptRange;
+use crate::recovery::scan::IncarnationStart;
 use crate::segment::{FilePosition, SegmentHeader};
 use crate::sessions::Sessions;
 use crate::testing::{header, segment_header};
@@ -121,7 +121,7 @@ fn golden_checkpoint() {
         let session = Session { id: SessionId::new(id), epoch: 1, first_sequence };
         sessions.record(&session, 5, Offset::new(base), Timestamp::new(7));
     }
-    let closed = Closed {
+    let closed = ClosedSegment {
         base: Offset::ZERO,
         generation: 77,
         end: Offset::new(10),
@@ -129,12 +129,12 @@ fn golden_checkpoint() {
         time_max: Timestamp::new(9),
         append_max: Timestamp::new(8),
     };
-    let opening = Opening {
+    let opening = IncarnationStart {
         segment: Offset::new(10),
         position: FilePosition::new(4096),
         incarnation: Incarnation::new(4),
     };
-    let start = Start {
+    let start = RecoveryScanStart {
         segment: Offset::new(10),
         position: FilePosition::new(12_288),
         offset: Offset::new(25),
@@ -175,7 +175,7 @@ fn golden_manifest() {
     };
     let manifest = Manifest {
         low: Offset::new(42),
-        swap: Some(Swap { first: Offset::new(100), end: Offset::new(300), generation: 77 }),
+        swap: Some(SegmentSwap { first: Offset::new(100), end: Offset::new(300), generation: 77 }),
         remote: vec![remote(0, false), remote(50, true)],
         ..Manifest::new(LogId::new(7), PartitionId::new(1))
     };
@@ -186,14 +186,14 @@ fn golden_manifest() {
 #[test]
 fn golden_compaction() {
     let (log, partition) = (LogId::new(7), PartitionId::new(1));
-    let progress = Progress {
+    let progress = CompactionProgress {
         clean: Offset::new(1234),
         oldest_tombstone: Some(Timestamp::new(-5)),
         ran: Timestamp::new(1_753_000_000_000_000),
-        left: Left { from: Offset::new(3), until: Offset::new(1300), records: 297 },
+        left: RetainedRecords { from: Offset::new(3), until: Offset::new(1300), records: 297 },
     };
     let uncounted = bytes_of(include_str!("../tests/golden/compaction-1.hex"));
-    let earlier = Progress { left: Left::default(), ..progress };
+    let earlier = CompactionProgress { left: RetainedRecords::default(), ..progress };
     assert_eq!(compaction::decode(&uncounted, log, partition), Ok(earlier));
     let kept = check("compaction", &compaction::encode(log, partition, &progress));
     assert_eq!(compaction::decode(&kept, log, partition), Ok(progress));
@@ -201,7 +201,7 @@ fn golden_compaction() {
 
 #[test]
 fn golden_damaged() {
-    let damages = vec![Damage {
+    let damages = vec![CorruptRange {
         segment: Offset::new(10),
         positions: FilePosition::new(4096)..FilePosition::new(8192),
         offsets: Offset::new(12)..Offset::new(15),

@@ -25,7 +25,7 @@ const ENTRY_BYTES: usize = 24;
 
 /// An index entry, which points to a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct SparseIndexEntry {
     /// The first offset that the batch covers.
     pub offset: Offset,
     /// The file position at which the batch starts.
@@ -34,17 +34,17 @@ pub struct Entry {
     pub time_before: Timestamp,
 }
 
-impl Entry {
+impl SparseIndexEntry {
     /// Returns the starting point for a scan from this entry.
     #[must_use]
-    pub const fn start(&self) -> Start {
-        Start { position: self.position, offset: self.offset }
+    pub const fn start(&self) -> IndexScanStart {
+        IndexScanStart { position: self.position, offset: self.offset }
     }
 }
 
 /// The starting point for a scan of a segment. It points to a batch, or to the commit mark of a write group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Start {
+pub struct IndexScanStart {
     /// The position in the segment file.
     pub position: FilePosition,
     /// The offset of the first record at or after the position.
@@ -55,7 +55,7 @@ pub struct Start {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Index {
     base: Offset,
-    entries: Vec<Entry>,
+    entries: Vec<SparseIndexEntry>,
     end_offset: Offset,
     end_position: FilePosition,
     time_max: Timestamp,
@@ -95,7 +95,7 @@ impl Index {
             .last()
             .is_none_or(|last| position.since(last.position) >= INDEX_INTERVAL_BYTES);
         if due {
-            self.entries.push(Entry { offset, position, time_before: self.time_max });
+            self.entries.push(SparseIndexEntry { offset, position, time_before: self.time_max });
         }
         self.end_offset = header.next_offset();
         self.end_position = position.plus(header.total_len() as u64);
@@ -129,16 +129,16 @@ impl Index {
     /// Returns the starting point for a scan that finds `offset`. It is at or before the batch that contains the
     /// offset.
     #[must_use]
-    pub fn start_of(&self, offset: Offset) -> Start {
+    pub fn start_of(&self, offset: Offset) -> IndexScanStart {
         let after = self.entries.partition_point(|entry| entry.offset <= offset);
-        let beginning = Start { position: FilePosition::STREAM_START, offset: self.base };
+        let beginning = IndexScanStart { position: FilePosition::STREAM_START, offset: self.base };
         after.checked_sub(1).map_or(beginning, |at| self.entries[at].start())
     }
 
     /// Returns the entry from which to scan for the first batch with a record created at or after `time`, or `None` if
     /// the segment has no such record.
     #[must_use]
-    pub fn entry_of_time(&self, time: Timestamp) -> Option<Entry> {
+    pub fn entry_of_time(&self, time: Timestamp) -> Option<SparseIndexEntry> {
         if self.time_max < time || self.entries.is_empty() {
             return None;
         }
@@ -148,14 +148,14 @@ impl Index {
 
     /// Returns the first entry after `position`. A reader that found corruption can resume there.
     #[must_use]
-    pub fn entry_after(&self, position: FilePosition) -> Option<Entry> {
+    pub fn entry_after(&self, position: FilePosition) -> Option<SparseIndexEntry> {
         let after = self.entries.partition_point(|entry| entry.position <= position);
         self.entries.get(after).copied()
     }
 
     /// Returns the last entry before `position`.
     #[must_use]
-    pub fn entry_before(&self, position: FilePosition) -> Option<Entry> {
+    pub fn entry_before(&self, position: FilePosition) -> Option<SparseIndexEntry> {
         let from = self.entries.partition_point(|entry| entry.position < position);
         from.checked_sub(1).map(|at| self.entries[at])
     }
@@ -164,7 +164,7 @@ impl Index {
     ///
     /// The largest create time is not lowered. A value that is too large only causes one unnecessary scan in a search
     /// by time.
-    pub fn cut(&mut self, offset: Offset, position: FilePosition) {
+    pub fn truncate_at(&mut self, offset: Offset, position: FilePosition) {
         let kept = self.entries.partition_point(|entry| entry.offset < offset);
         self.entries.truncate(kept);
         if self.end_offset > offset {
@@ -201,7 +201,7 @@ impl Index {
         let count = fields.count(ENTRY_BYTES)?;
         let mut entries = Vec::with_capacity(count);
         for _ in 0..count {
-            entries.push(Entry {
+            entries.push(SparseIndexEntry {
                 offset: Offset::new(fields.u64()?),
                 position: FilePosition::new(fields.u64()?),
                 time_before: Timestamp::new(fields.i64()?),
@@ -213,11 +213,12 @@ impl Index {
     }
 
     /// Returns whether both indexes point to the same batches and have the same end. Create times may differ, as
-    /// explained at [`Self::cut`].
+    /// explained at [`Self::truncate_at`].
     #[must_use]
     pub fn agrees_with(&self, other: &Self) -> bool {
-        let places =
-            |index: &Self| -> Vec<Start> { index.entries.iter().map(Entry::start).collect() };
+        let places = |index: &Self| -> Vec<IndexScanStart> {
+            index.entries.iter().map(SparseIndexEntry::start).collect()
+        };
         let ends = |index: &Self| (index.base, index.end_offset, index.end_position);
         ends(self) == ends(other) && places(self) == places(other)
     }
@@ -304,7 +305,7 @@ mod tests {
         let batches: Vec<_> = (0..200).map(|at| (30_000, at)).collect();
         let (mut cut, all) = segment(&batches);
         let (expected, _) = segment(&batches[..77]);
-        cut.cut(all[77].0.owner.base_offset, all[77].1);
+        cut.truncate_at(all[77].0.owner.base_offset, all[77].1);
         assert_eq!(cut.entries, expected.entries);
         assert_eq!(cut.end_position(), expected.end_position());
         assert_eq!(cut.end_offset(), expected.end_offset());

@@ -2,7 +2,7 @@
 //!
 //! Recovery needs a core, the lock on the data directory, and write access. `pyralog inspect` has none of these,
 //! because it runs next to a server, on a copy, or on a read-only disk. This module therefore runs the scan of
-//! [`recovery`](crate::recovery) without its I/O layer. [`PartitionFacts`] holds the contents of the small files.
+//! [`recovery`](crate::recovery) without its I/O layer. [`PartitionMetadataFiles`] holds the contents of the small files.
 //! [`SegmentScan`] requests the next bytes of a segment, and the caller supplies them from any source. The decision
 //! table is the same as in recovery, so the reported corruption and truncation are exactly what a full recovery would
 //! quarantine and truncate.
@@ -19,22 +19,24 @@ use crate::layout::FormatError;
 use crate::limits::DAMAGES_MAX;
 use crate::manifest::Manifest;
 use crate::mark::{Incarnation, StampKey};
-use crate::recovery::scan::{Event, Scan, Subject};
-use crate::recovery::{Cut, Damage, FileRow, HeaderFound, decide_file};
+use crate::recovery::scan::{Scan, ScanEvent, ScanInput};
+use crate::recovery::{
+    CorruptRange, SegmentFileAction, SegmentHeaderState, TailTruncation, decide_file,
+};
 use crate::segment::{FilePosition, SegmentHeader};
 
 /// The decoded small files of a partition's directory: the recovery checkpoint, the list of corrupt ranges and the
 /// manifest.
 #[derive(Debug)]
-pub struct PartitionFacts {
+pub struct PartitionMetadataFiles {
     checkpoint: Result<Option<Checkpoint>, FormatError>,
-    damages: Result<Vec<Damage>, FormatError>,
+    damages: Result<Vec<CorruptRange>, FormatError>,
     manifest: Result<Option<Manifest>, FormatError>,
 }
 
 /// The contents of a recovery checkpoint, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckpointFacts {
+pub struct CheckpointSummary {
     /// The log that the checkpoint belongs to.
     pub log: LogId,
     /// The partition that the checkpoint belongs to.
@@ -59,7 +61,7 @@ pub struct CheckpointFacts {
 
 /// A segment file in a partition's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SegmentFound {
+pub struct SegmentFileInfo {
     /// The base offset in the file name.
     pub base: Offset,
     /// The length of the file in bytes.
@@ -68,7 +70,7 @@ pub struct SegmentFound {
     pub next: Option<Offset>,
 }
 
-impl PartitionFacts {
+impl PartitionMetadataFiles {
     /// Decodes the small files. Pass `None` for a file that is missing.
     #[must_use]
     pub fn read(
@@ -95,14 +97,14 @@ impl PartitionFacts {
     /// Returns the records that are missing between the manifest's low watermark and `first`, the base offset of the
     /// first existing segment.
     #[must_use]
-    pub fn missing_front(&self, first: Offset) -> Option<Damage> {
+    pub fn missing_front(&self, first: Offset) -> Option<CorruptRange> {
         // Without a checkpoint, the segment was copied here by hand, so nothing counts as missing.
         self.usable()?;
         let manifest = self.manifest().ok()?;
         let low = manifest.map_or(Offset::ZERO, |manifest| manifest.low);
         let is_remote = manifest.is_some_and(|manifest| manifest.remote_at(low).is_some());
         let nowhere = FilePosition::new(0);
-        (low < first && !is_remote).then_some(Damage {
+        (low < first && !is_remote).then_some(CorruptRange {
             segment: low,
             positions: nowhere..nowhere,
             offsets: low..first,
@@ -121,9 +123,9 @@ impl PartitionFacts {
     ///
     /// # Errors
     /// Fails if the checkpoint is invalid. Recovery then scans everything.
-    pub fn checkpoint(&self) -> Result<Option<CheckpointFacts>, FormatError> {
+    pub fn checkpoint(&self) -> Result<Option<CheckpointSummary>, FormatError> {
         let checkpoint = self.checkpoint.as_ref().map_err(|error| *error)?.as_ref();
-        Ok(checkpoint.map(|found| CheckpointFacts {
+        Ok(checkpoint.map(|found| CheckpointSummary {
             log: found.log,
             partition: found.partition,
             incarnation: found.incarnation,
@@ -145,7 +147,7 @@ impl PartitionFacts {
     ///
     /// # Errors
     /// Fails if the list file is invalid.
-    pub fn damages(&self) -> Result<&[Damage], FormatError> {
+    pub fn damages(&self) -> Result<&[CorruptRange], FormatError> {
         self.damages.as_deref().map_err(|error| *error)
     }
 
@@ -181,15 +183,17 @@ impl PartitionFacts {
     #[must_use]
     pub fn scan(
         &self,
-        found: SegmentFound,
+        found: SegmentFileInfo,
         block: &[u8],
         owner: Option<(LogId, PartitionId)>,
     ) -> SegmentScan {
         let header = SegmentHeader::decode(block);
         let checkpoint = self.usable();
         let owner = checkpoint.map(|known| (known.log, known.partition)).or(owner);
-        let state = match judge(header.as_ref(), found.base, owner) {
-            HeaderFound::Ours if self.is_replaced(found.base, block) => HeaderFound::Replaced,
+        let state = match classify_segment_header(header.as_ref(), found.base, owner) {
+            SegmentHeaderState::Ours if self.is_replaced(found.base, block) => {
+                SegmentHeaderState::Replaced
+            }
             state => state,
         };
         let remembered = checkpoint.and_then(|known| known.generation_of(found.base));
@@ -197,13 +201,13 @@ impl PartitionFacts {
         let generation = remembered.or(header.map(|header| header.generation));
         let owner = owner.or(header.map(|header| (header.log, header.partition)));
         let key = match (row, header, generation, owner) {
-            (FileRow::Scan, Some(header), Some(generation), _)
-                if state == HeaderFound::Replaced =>
+            (SegmentFileAction::Scan, Some(header), Some(generation), _)
+                if state == SegmentHeaderState::Replaced =>
             {
                 Some(SegmentHeader { generation, ..header }.key())
             }
-            (FileRow::Scan, Some(header), ..) => Some(header.key()),
-            (FileRow::Mend, _, Some(generation), Some((log, partition))) => {
+            (SegmentFileAction::Scan, Some(header), ..) => Some(header.key()),
+            (SegmentFileAction::Mend, _, Some(generation), Some((log, partition))) => {
                 Some(StampKey::new(generation, log, partition))
             }
             _ => None,
@@ -213,7 +217,7 @@ impl PartitionFacts {
             None => checkpoint.map_or(found.base, |checkpoint| checkpoint.start.offset),
         };
         let scan = key.map(|key| {
-            Scan::new(Subject {
+            Scan::new(ScanInput {
                 segment: found.base,
                 key,
                 file_len: found.len,
@@ -230,31 +234,31 @@ impl PartitionFacts {
 }
 
 /// Classifies the header of the segment at `base`.
-fn judge(
+fn classify_segment_header(
     header: Option<&SegmentHeader>,
     base: Offset,
     owner: Option<(LogId, PartitionId)>,
-) -> HeaderFound {
-    let Some(header) = header else { return HeaderFound::Damaged };
+) -> SegmentHeaderState {
+    let Some(header) = header else { return SegmentHeaderState::Damaged };
     let ours = owner.is_none_or(|owner| owner == (header.log, header.partition));
     match header.base_offset {
-        Some(found) if ours && found == base => HeaderFound::Ours,
-        None if ours => HeaderFound::Unnamed,
-        _ => HeaderFound::Foreign,
+        Some(found) if ours && found == base => SegmentHeaderState::Ours,
+        None if ours => SegmentHeaderState::Unnamed,
+        _ => SegmentHeaderState::Foreign,
     }
 }
 
 /// The result of scanning a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Survey {
+pub struct SegmentScanReport {
     /// The segment file.
-    pub found: SegmentFound,
+    pub found: SegmentFileInfo,
     /// The segment header, or `None` if neither copy is intact.
     pub header: Option<SegmentHeader>,
     /// The classification of the header.
-    pub state: HeaderFound,
+    pub state: SegmentHeaderState,
     /// The action that recovery would take for the file.
-    pub row: FileRow,
+    pub row: SegmentFileAction,
     /// The number of intact batches.
     pub batches: u64,
     /// The number of records in the batches read.
@@ -272,12 +276,12 @@ pub struct Survey {
     /// The file position at which the stream ends.
     pub end_position: FilePosition,
     /// The ranges of records that should be durable but cannot be read, in order. There are at most [`DAMAGES_MAX`].
-    pub damages: Vec<Damage>,
+    pub damages: Vec<CorruptRange>,
     /// The point at which recovery would truncate the log to remove incomplete writes.
-    pub cut: Option<Cut>,
+    pub cut: Option<TailTruncation>,
 }
 
-impl Survey {
+impl SegmentScanReport {
     fn observe(&mut self, header: &BatchHeader) {
         let (epoch, time) = (header.owner.epoch, header.owner.append_time);
         self.batches += 1;
@@ -291,7 +295,7 @@ impl Survey {
         self.epochs = Some((self.epochs.map_or(epoch, |(first, _)| first), epoch));
     }
 
-    fn damaged(&mut self, damage: Damage) {
+    fn damaged(&mut self, damage: CorruptRange) {
         if self.damages.len() < DAMAGES_MAX {
             self.damages.push(damage);
         } else if let Some(last) = self.damages.last_mut() {
@@ -302,7 +306,7 @@ impl Survey {
 
 /// An item that a scan found. Items are reported in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum SegmentScanItem {
     /// A batch with valid checksums.
     Batch {
         /// The batch header.
@@ -311,29 +315,29 @@ pub enum Seen {
         position: FilePosition,
     },
     /// Records that should be durable but cannot be read.
-    Damage(Damage),
+    Damage(CorruptRange),
 }
 
 /// A scan of a segment. The caller reads the bytes that [`Self::need`] requests, passes them to [`Self::supply`], and
 /// finally calls [`Self::survey`].
 #[derive(Debug)]
 pub struct SegmentScan {
-    survey: Survey,
+    survey: SegmentScanReport,
     /// The recovery scan, or `None` if the file's current data cannot be distinguished from data left by an earlier
     /// use.
     scan: Option<Scan>,
-    events: Vec<Event>,
+    events: Vec<ScanEvent>,
 }
 
 impl SegmentScan {
     fn new(
-        found: SegmentFound,
+        found: SegmentFileInfo,
         header: Option<SegmentHeader>,
-        state: HeaderFound,
-        row: FileRow,
+        state: SegmentHeaderState,
+        row: SegmentFileAction,
         scan: Option<Scan>,
     ) -> Self {
-        let mut survey = Survey {
+        let mut survey = SegmentScanReport {
             found,
             header,
             state,
@@ -352,7 +356,7 @@ impl SegmentScan {
         if scan.is_none() {
             let positions = FilePosition::new(0)..FilePosition::new(found.len);
             let offsets = found.base..found.next.unwrap_or(found.base);
-            survey.damaged(Damage { segment: found.base, positions, offsets });
+            survey.damaged(CorruptRange { segment: found.base, positions, offsets });
         }
         Self { survey, scan, events: Vec::new() }
     }
@@ -367,20 +371,20 @@ impl SegmentScan {
     }
 
     /// Processes the bytes that [`Self::need`] requested, and calls `visit` for each item found.
-    pub fn supply(&mut self, bytes: &[u8], visit: &mut dyn FnMut(&Seen)) {
+    pub fn supply(&mut self, bytes: &[u8], visit: &mut dyn FnMut(&SegmentScanItem)) {
         let Some(scan) = &mut self.scan else { return };
         scan.supply(bytes, &mut self.events);
         for event in self.events.drain(..) {
             match event {
-                Event::Batch { header, position } => {
+                ScanEvent::Batch { header, position } => {
                     self.survey.observe(&header);
-                    visit(&Seen::Batch { header, position });
+                    visit(&SegmentScanItem::Batch { header, position });
                 }
-                Event::Damaged(damage) => {
-                    visit(&Seen::Damage(damage.clone()));
+                ScanEvent::Damaged(damage) => {
+                    visit(&SegmentScanItem::Damage(damage.clone()));
                     self.survey.damaged(damage);
                 }
-                Event::Cut(cut) => self.survey.cut = Some(cut),
+                ScanEvent::Cut(cut) => self.survey.cut = Some(cut),
             }
         }
         if let Err(end) = scan.need() {
@@ -390,7 +394,7 @@ impl SegmentScan {
 
     /// Returns the result of the scan so far.
     #[must_use]
-    pub fn survey(self) -> Survey {
+    pub fn survey(self) -> SegmentScanReport {
         self.survey
     }
 }

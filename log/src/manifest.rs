@@ -59,7 +59,7 @@ pub struct Manifest {
     /// The low watermark: the first offset that can be read. It may be in the middle of a segment.
     pub low: Offset,
     /// The segment swap in progress, if any.
-    pub swap: Option<Swap>,
+    pub swap: Option<SegmentSwap>,
     /// The segments in the object store, ordered by base offset.
     pub remote: Vec<RemoteSegment>,
     /// The state agreed with the other replicas, or `None` if the partition has never been replicated.
@@ -82,7 +82,7 @@ pub struct ReplicaState {
     /// order.
     pub epochs: Vec<EpochStart>,
     /// The truncation in progress, if any.
-    pub cut: Option<EndCut>,
+    pub cut: Option<PendingTruncation>,
     /// Whether, when the partition was closed, it was missing records that it had previously acknowledged.
     pub lacks_records: bool,
     /// Segment files that end at or before this offset have been deleted, because the object store has their records.
@@ -101,7 +101,7 @@ pub struct EpochStart {
 /// A truncation of synced records from the end of the log. The records count as deleted as soon as the manifest
 /// contains this value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EndCut {
+pub struct PendingTruncation {
     /// The new end offset of the log.
     pub at: Offset,
     /// The incarnation that truncated the log. It ensures that the next incarnation is higher than that of every mark
@@ -112,7 +112,7 @@ pub struct EndCut {
 /// A segment swap. The segment with `generation`, which is named [`SWAP_NAME`] until the swap, replaces all segments
 /// that start in `first..end`. The swap takes effect as soon as the manifest contains it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Swap {
+pub struct SegmentSwap {
     /// The base offset of the first replaced segment, which is also the base offset of the new segment.
     pub first: Offset,
     /// The end offset of the last replaced segment.
@@ -146,7 +146,7 @@ pub struct RemoteSegment {
 
 /// A decoded manifest file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Decoded {
+pub(crate) struct DecodedManifest {
     pub(crate) manifest: Manifest,
     /// Whether at least one copy in the file is corrupt.
     pub(crate) is_hurt: bool,
@@ -207,7 +207,7 @@ impl Manifest {
 
     /// Removes and returns the remote segments that `swap` replaces. An upload may have completed while the new segment
     /// was being written.
-    pub(crate) fn forget_replaced(&mut self, swap: &Swap) -> Vec<RemoteSegment> {
+    pub(crate) fn forget_replaced(&mut self, swap: &SegmentSwap) -> Vec<RemoteSegment> {
         let is_replaced = |remote: &mut RemoteSegment| {
             remote.base < swap.end
                 && swap.first < remote.end
@@ -220,23 +220,25 @@ impl Manifest {
     ///
     /// # Errors
     /// Returns the error of the first copy if all copies are corrupt.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Decoded, FormatError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<DecodedManifest, FormatError> {
         let (first, second) = bytes.split_at(bytes.len() / 2);
         let states = [first, second].map(|state| Self::decode_state(state, VERSION_REPLICA));
-        let is_whole = |state: &Result<Decoded, _>| state.as_ref().is_ok_and(|it| !it.is_hurt);
+        let is_whole =
+            |state: &Result<DecodedManifest, _>| state.as_ref().is_ok_and(|it| !it.is_hurt);
         let is_hurt = !states.iter().all(is_whole);
-        let changes = |it: &Decoded| it.manifest.replica.as_ref().map(|replica| replica.changes);
+        let changes =
+            |it: &DecodedManifest| it.manifest.replica.as_ref().map(|replica| replica.changes);
         match states.into_iter().flatten().max_by_key(changes) {
-            Some(newest) => Ok(Decoded { is_hurt, ..newest }),
+            Some(newest) => Ok(DecodedManifest { is_hurt, ..newest }),
             None => Self::decode_state(bytes, VERSION),
         }
     }
 
-    fn decode_state(bytes: &[u8], version: u32) -> Result<Decoded, FormatError> {
+    fn decode_state(bytes: &[u8], version: u32) -> Result<DecodedManifest, FormatError> {
         let (first, second) = bytes.split_at(bytes.len() / 2);
         match (Self::decode_copy(first, version), Self::decode_copy(second, version)) {
-            (Ok(manifest), second) => Ok(Decoded { manifest, is_hurt: second.is_err() }),
-            (Err(_), Ok(manifest)) => Ok(Decoded { manifest, is_hurt: true }),
+            (Ok(manifest), second) => Ok(DecodedManifest { manifest, is_hurt: second.is_err() }),
+            (Err(_), Ok(manifest)) => Ok(DecodedManifest { manifest, is_hurt: true }),
             (Err(error), Err(_)) => Err(error),
         }
     }
@@ -259,7 +261,7 @@ impl Manifest {
         let partition = PartitionId::new(fields.u32()?);
         let has_swap = bool_of(fields.u32()?.into(), "swap")?;
         let low = Offset::new(fields.u64()?);
-        let swap = Swap {
+        let swap = SegmentSwap {
             first: Offset::new(fields.u64()?),
             end: Offset::new(fields.u64()?),
             generation: fields.u64()?,
@@ -319,13 +321,13 @@ impl Manifest {
     }
 
     /// Returns the truncation in progress, if any.
-    pub(crate) fn cut(&self) -> Option<EndCut> {
+    pub(crate) fn cut(&self) -> Option<PendingTruncation> {
         self.replica.as_ref()?.cut
     }
 
     /// Advances the stored commit point past records whose changes cannot be undone, because they were deleted or
     /// replaced by compaction.
-    pub(crate) fn note_final(&mut self) {
+    pub(crate) fn advance_committed_past_removed(&mut self) {
         let swapped = self.swap.map_or(Offset::ZERO, |swap| swap.end);
         if let Some(replica) = &mut self.replica {
             replica.committed = replica.committed.max(self.low).max(swapped);
@@ -361,7 +363,7 @@ impl ReplicaState {
         let has_cut = flags & 1 == 1;
         let lacks_records = bool_of((flags >> 1).into(), "lacks_records")?;
         let incarnation = Incarnation::new(fields.u32()?);
-        let cut = EndCut { at: Offset::new(fields.u64()?), incarnation };
+        let cut = PendingTruncation { at: Offset::new(fields.u64()?), incarnation };
         let local = Offset::new(fields.u64()?);
         let count = fields.count(EPOCH_BYTES)?;
         let mut epochs = Vec::with_capacity(count);
@@ -405,14 +407,17 @@ pub(crate) mod tests {
             |epoch, start| EpochStart { epoch: Epoch::new(epoch), start: Offset::new(start) };
         Manifest {
             low: Offset::new(42),
-            swap: Some(Swap { first: Offset::new(40), end: Offset::new(90), generation: 5 }),
+            swap: Some(SegmentSwap { first: Offset::new(40), end: Offset::new(90), generation: 5 }),
             remote: vec![remote(40, 90), remote(90, 200), remote(200, 300)],
             replica: Some(ReplicaState {
                 changes: 3,
                 sealed: Epoch::new(6),
                 committed: Offset::new(310),
                 epochs: vec![epoch(2, 0), epoch(5, 300), epoch(6, 300)],
-                cut: Some(EndCut { at: Offset::new(320), incarnation: Incarnation::new(9) }),
+                cut: Some(PendingTruncation {
+                    at: Offset::new(320),
+                    incarnation: Incarnation::new(9),
+                }),
                 lacks_records: false,
                 local: Offset::new(90),
             }),
@@ -424,9 +429,9 @@ pub(crate) mod tests {
     fn any_copy_is_enough_and_none_is_not() {
         for (manifest, copies) in [(Manifest { replica: None, ..manifest() }, 2), (manifest(), 4)] {
             let bytes = manifest.encode();
-            let whole = Decoded { manifest: manifest.clone(), is_hurt: false };
+            let whole = DecodedManifest { manifest: manifest.clone(), is_hurt: false };
             assert_eq!(Manifest::decode(&bytes), Ok(whole));
-            let hurt = Decoded { manifest, is_hurt: true };
+            let hurt = DecodedManifest { manifest, is_hurt: true };
             let copy = bytes.len() / copies;
             for at in 0..copy {
                 let mut broken = bytes.clone();
@@ -455,7 +460,7 @@ pub(crate) mod tests {
             file[place].copy_from_slice(&state);
             assert_eq!(
                 Manifest::decode(&file),
-                Ok(Decoded { manifest: next.clone(), is_hurt: false })
+                Ok(DecodedManifest { manifest: next.clone(), is_hurt: false })
             );
             before = next;
         }
@@ -488,7 +493,7 @@ pub(crate) mod tests {
         assert!(Manifest::decode(&alone.encode()).is_err());
         let empty = Manifest { remote: vec![remote(40, 40)], ..manifest() };
         assert!(Manifest::decode(&empty.encode()).is_err());
-        let swap = Swap { first: Offset::new(9), end: Offset::new(9), generation: 1 };
+        let swap = SegmentSwap { first: Offset::new(9), end: Offset::new(9), generation: 1 };
         let backwards = Manifest { swap: Some(swap), ..manifest() };
         assert!(Manifest::decode(&backwards.encode()).is_err());
         let mut falling = manifest();

@@ -14,12 +14,12 @@ const BURST: Duration = Duration::from_millis(100);
 
 /// A token bucket. Invariant: all bytes taken so far are paid for at the time `paid_at`.
 #[derive(Clone, Copy, Debug)]
-struct Bucket {
+struct TokenBucket {
     bytes_per_second: u64,
     paid_at: Monotonic,
 }
 
-impl Bucket {
+impl TokenBucket {
     /// Takes `bytes` from the bucket, and returns how long to wait before using them.
     fn take(&mut self, now: Monotonic, bytes: u64) -> Duration {
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
@@ -31,11 +31,11 @@ impl Bucket {
 
 /// The rate limiter for all background work on one core.
 #[derive(Debug)]
-pub struct Pace {
-    bucket: Cell<Bucket>,
+pub struct BackgroundRateLimiter {
+    bucket: Cell<TokenBucket>,
 }
 
-impl Pace {
+impl BackgroundRateLimiter {
     /// Creates a limiter that allows `bytes_per_second`, with a burst of a tenth of a second.
     ///
     /// # Panics
@@ -43,7 +43,7 @@ impl Pace {
     #[must_use]
     pub const fn new(bytes_per_second: u64) -> Self {
         assert!(bytes_per_second > 0, "the rate must be greater than zero");
-        Self { bucket: Cell::new(Bucket { bytes_per_second, paid_at: Monotonic::ZERO }) }
+        Self { bucket: Cell::new(TokenBucket { bytes_per_second, paid_at: Monotonic::ZERO }) }
     }
 
     /// Waits until `bytes` may be read or written. The bytes count against the limit even if the future is dropped
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn over_any_time_no_more_than_the_rate_and_a_burst_is_taken() {
         fn property(pieces: Vec<(u16, u16)>) {
-            let mut bucket = Bucket { bytes_per_second: 1_000_000, paid_at: Monotonic::ZERO };
+            let mut bucket = TokenBucket { bytes_per_second: 1_000_000, paid_at: Monotonic::ZERO };
             let start = Monotonic::from_nanos(1 << 40);
             let (mut now, mut used) = (start, Vec::new());
             for (bytes, rest_us) in pieces {
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_piece_after_a_large_one_waits_for_it_and_a_rest_buys_no_more_than_a_burst() {
-        let mut bucket = Bucket { bytes_per_second: 1 << 20, paid_at: Monotonic::ZERO };
+        let mut bucket = TokenBucket { bytes_per_second: 1 << 20, paid_at: Monotonic::ZERO };
         let now = Monotonic::from_nanos(1 << 50);
         assert_eq!(bucket.take(now, 2 << 20), Duration::from_millis(1900));
         let later = now + Duration::from_secs(2);

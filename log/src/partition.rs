@@ -46,20 +46,21 @@ use std::time::Duration;
 use pyralog_runtime::time::Monotonic;
 
 pub use answer::{
-    AppendError, AppendNow, Appended, Changes, Completions, Fault, OpenError, PartitionConfig,
-    PartitionStats, Read, Storage, Ticket, Watermarks, WriteSample,
+    AppendError, Appended, Completions, ImmediateAppendResult, OpenError, PartitionConfig,
+    PartitionConfigChanges, PartitionReadResult, PartitionStats, Storage, StorageFault, Ticket,
+    Watermarks, WriteSample,
 };
-pub use append::Wanted;
+pub use append::PartitionAppendRequest;
 pub(crate) use group::GroupPosition;
-pub use proofs::{Proofs, Published, TreeError, TreeFault, TreeStatus};
-pub(crate) use read::{FilePlan, Located, View};
+pub use proofs::{Proofs, PublishedCheckpoint, TreeError, TreeFault, TreeStatus};
+pub(crate) use read::{FilePlan, ReadLocation, ReadView};
 pub use read_error::ReadError;
 pub use record_ids::{NoIds, RecordIds};
 pub(crate) use replica::Role;
 pub use replica::{History, ReplicaError};
 pub use tiering::Tiering;
 pub use truncating::TruncateError;
-pub(crate) use write::{Mode, Work, Write};
+pub(crate) use write::{Write, WriteMode, WriterOperation};
 
 use crate::budget::Budget;
 use crate::durability::Durability;
@@ -68,27 +69,27 @@ use crate::index::Index;
 use crate::limits::{GATHER_SMALL_BYTES, UNWRITTEN_BYTES_DEFAULT};
 use crate::manifest::RemoteSegment;
 use crate::mark::{Incarnation, StampKey};
-use crate::recovery::Damage;
-use crate::retention::Life;
+use crate::recovery::CorruptRange;
+use crate::retention::SegmentLifecycle;
 use crate::segment::FilePosition;
 use crate::sessions::Sessions;
 use crate::tail::Tail;
 use crate::transactions::Transactions;
-use append::Repeat;
-use gathered::Gathered;
-use group::Group;
+use append::DuplicateAppend;
+use gathered::WriteGroupQueue;
+use group::WriteGroup;
 use write::GroupInFlight;
 
 /// The current wall-clock time and monotonic time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Now {
+pub(crate) struct ClockReadings {
     pub(crate) wall: Timestamp,
     pub(crate) monotonic: Monotonic,
 }
 
 /// The part of the partition's configuration that the state machine needs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Settings {
+pub(crate) struct PartitionSettings {
     pub(crate) epoch: Epoch,
     pub(crate) durability: Durability,
     pub(crate) segment_bytes: u64,
@@ -98,13 +99,13 @@ pub(crate) struct Settings {
     pub(crate) unhashed_bytes: u64,
     /// The memory budget in bytes and the time to live, if this is an in-memory log.
     pub(crate) memory: Option<(u64, Option<Duration>)>,
-    pub(crate) life: Life,
+    pub(crate) life: SegmentLifecycle,
     pub(crate) tiering: Tiering,
 }
 
 /// A closed segment, which is no longer written to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Closed {
+pub(crate) struct ClosedSegment {
     pub(crate) base: Offset,
     pub(crate) generation: u64,
     /// The offset after the last record.
@@ -117,7 +118,7 @@ pub(crate) struct Closed {
     pub(crate) append_max: Timestamp,
 }
 
-impl Closed {
+impl ClosedSegment {
     /// Describes a segment whose file is only in the object store.
     pub(crate) const fn of_remote(remote: &RemoteSegment) -> Self {
         Self {
@@ -140,7 +141,7 @@ pub(crate) struct AppendTimes {
 
 /// The write position in a segment.
 #[derive(Clone, Debug)]
-pub(crate) struct Head {
+pub(crate) struct SegmentWriteHead {
     /// Base offset of the segment.
     pub(crate) segment: Offset,
     /// The file position of the next commit mark.
@@ -152,7 +153,7 @@ pub(crate) struct Head {
     pub(crate) times: Option<AppendTimes>,
 }
 
-impl Head {
+impl SegmentWriteHead {
     /// Returns the write position at the start of a new segment.
     pub(crate) const fn new(segment: Offset) -> Self {
         let index = Index::new(segment);
@@ -162,15 +163,15 @@ impl Head {
 
 /// The state that recovery passes to the state machine.
 #[derive(Debug)]
-pub(crate) struct Recovered {
-    pub(crate) head: Head,
+pub(crate) struct RecoveredPartitionState {
+    pub(crate) head: SegmentWriteHead,
     pub(crate) generation: u64,
     pub(crate) key: StampKey,
     pub(crate) end: Offset,
     /// The bytes from the start of the current block to the write position.
     pub(crate) carry: Vec<u8>,
-    pub(crate) closed: Vec<Closed>,
-    pub(crate) damages: Vec<Damage>,
+    pub(crate) closed: Vec<ClosedSegment>,
+    pub(crate) damages: Vec<CorruptRange>,
     pub(crate) sessions: Sessions,
     pub(crate) transactions: Transactions,
     pub(crate) incarnation: Incarnation,
@@ -184,11 +185,11 @@ pub(crate) struct Recovered {
 
 /// The lifecycle phase of a partition, which determines whether it accepts appends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum PartitionPhase {
     Open,
     /// The disk was full. The next attempt is due at the given time.
-    Starved(Fault, Monotonic),
-    Poisoned(Fault),
+    Starved(StorageFault, Monotonic),
+    Poisoned(StorageFault),
     /// New appends are rejected while the pending appends complete.
     Closing,
     Closed,
@@ -196,7 +197,7 @@ pub(crate) enum Phase {
 
 /// An append that is waiting to reach its durability level.
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct WaitingAppend {
     ticket: Ticket,
     appended: Appended,
 }
@@ -207,9 +208,9 @@ pub(crate) type AppendOutcome = (Ticket, Result<Appended, AppendError>);
 /// The state machine of a partition. Invariant: `low <= synced <= written <= end`, except that `low` may exceed the
 /// others in an in-memory log.
 #[derive(Debug)]
-pub(crate) struct Machine {
-    settings: Settings,
-    phase: Phase,
+pub(crate) struct PartitionStateMachine {
+    settings: PartitionSettings,
+    phase: PartitionPhase,
     role: Role,
     /// The commit point according to the leader: no record at or above it is committed. `Offset::MAX` if this is the
     /// only replica.
@@ -233,14 +234,14 @@ pub(crate) struct Machine {
     incarnation: Incarnation,
     generation: u64,
     key: StampKey,
-    head: Head,
+    head: SegmentWriteHead,
     /// Future segments for which write groups are already queued.
-    upcoming: VecDeque<Head>,
+    upcoming: VecDeque<SegmentWriteHead>,
     /// Whether the active segment should be closed even though it is not full.
     roll_wanted: bool,
     /// The bytes from the start of the current block to the write position.
     carry: Vec<u8>,
-    queue: Gathered,
+    queue: WriteGroupQueue,
     flight: Option<GroupInFlight>,
     /// The end offset and stream position at the time that the in-flight sync began.
     syncing: Option<(Offset, GroupPosition)>,
@@ -253,23 +254,24 @@ pub(crate) struct Machine {
     recent_group_bytes: u64,
     clean: bool,
     /// The pending appends, indexed by the codes of [`Acks`] and [`Durability`].
-    waiting: [[VecDeque<Waiting>; 3]; 3],
-    repeats: Vec<Repeat>,
+    waiting: [[VecDeque<WaitingAppend>; 3]; 3],
+    repeats: Vec<DuplicateAppend>,
     answers: Vec<AppendOutcome>,
     sessions: Sessions,
     transactions: Transactions,
     tail: Tail,
     /// Every record below this offset has been hashed for the Merkle tree, if there is one.
     hashed: Offset,
-    closed: Vec<Closed>,
-    damages: Vec<Damage>,
+    closed: Vec<ClosedSegment>,
+    damages: Vec<CorruptRange>,
     stats: PartitionStats,
 }
 
-impl Machine {
+impl PartitionStateMachine {
     /// Creates a partition that resumes at the end offset that recovery found.
-    pub(crate) fn new(settings: Settings, recovered: Recovered) -> Self {
-        let Recovered { head, generation, key, end, carry, closed, damages, .. } = recovered;
+    pub(crate) fn new(settings: PartitionSettings, recovered: RecoveredPartitionState) -> Self {
+        let RecoveredPartitionState { head, generation, key, end, carry, closed, damages, .. } =
+            recovered;
         assert_eq!(
             carry.len(),
             head.position.in_block(),
@@ -278,7 +280,7 @@ impl Machine {
         );
         Self {
             settings,
-            phase: Phase::Open,
+            phase: PartitionPhase::Open,
             role: Role::Alone,
             final_until: Offset::MAX,
             joined: VecDeque::new(),
@@ -298,7 +300,7 @@ impl Machine {
             upcoming: VecDeque::new(),
             roll_wanted: false,
             carry,
-            queue: Gathered::new(&Budget::new(UNWRITTEN_BYTES_DEFAULT)),
+            queue: WriteGroupQueue::new(&Budget::new(UNWRITTEN_BYTES_DEFAULT)),
             flight: None,
             syncing: None,
             sync_wanted: Offset::ZERO,
@@ -321,10 +323,10 @@ impl Machine {
     }
 
     /// Creates an empty in-memory partition.
-    pub(crate) fn in_memory(settings: Settings, key: StampKey) -> Self {
+    pub(crate) fn in_memory(settings: PartitionSettings, key: StampKey) -> Self {
         assert!(settings.memory.is_some(), "an in-memory log must have a memory budget");
-        let recovered = Recovered {
-            head: Head::new(Offset::ZERO),
+        let recovered = RecoveredPartitionState {
+            head: SegmentWriteHead::new(Offset::ZERO),
             generation: 0,
             key,
             end: Offset::ZERO,
@@ -342,9 +344,9 @@ impl Machine {
     }
 
     /// Makes the partition use the core's `budget` for records that are acknowledged before they are written.
-    pub(crate) fn share(&mut self, budget: &Budget) {
+    pub(crate) fn use_unwritten_budget(&mut self, budget: &Budget) {
         assert!(self.queue.is_empty(), "the write queue must still be empty");
-        self.queue = Gathered::new(budget);
+        self.queue = WriteGroupQueue::new(budget);
     }
 
     /// Returns the low watermark, high watermark and end offset.
@@ -391,7 +393,7 @@ impl Machine {
 
     /// Returns the end of the records that are committed, or that will be committed without waiting for another
     /// replica.
-    pub(crate) fn final_end(&self) -> Offset {
+    pub(crate) fn locally_committable_end(&self) -> Offset {
         self.end.min(self.final_until)
     }
 
@@ -405,11 +407,11 @@ impl Machine {
     }
 
     /// Returns the offset after the last record that is in the file or is being written to it.
-    pub(crate) const fn departed(&self) -> Offset {
+    pub(crate) const fn submitted_end(&self) -> Offset {
         self.tail.end()
     }
 
-    pub(crate) const fn phase(&self) -> Phase {
+    pub(crate) const fn phase(&self) -> PartitionPhase {
         self.phase
     }
 
@@ -417,7 +419,7 @@ impl Machine {
         self.settings.memory.is_some()
     }
 
-    pub(crate) const fn head(&self) -> &Head {
+    pub(crate) const fn head(&self) -> &SegmentWriteHead {
         &self.head
     }
 
@@ -444,7 +446,7 @@ impl Machine {
         self.incarnation
     }
 
-    pub(crate) fn closed(&self) -> &[Closed] {
+    pub(crate) fn closed(&self) -> &[ClosedSegment] {
         &self.closed
     }
 
@@ -453,10 +455,10 @@ impl Machine {
     ///
     /// # Panics
     /// Panics if the replaced segments do not start and end at the same offsets as `closed`.
-    pub(crate) fn replace_closed(&mut self, closed: Closed) {
+    pub(crate) fn replace_closed(&mut self, closed: ClosedSegment) {
         let first = self.closed.partition_point(|found| found.base < closed.base);
         let end = self.closed.partition_point(|found| found.base < closed.end);
-        let gone: Vec<Closed> = self.closed.splice(first..end, [closed]).collect();
+        let gone: Vec<ClosedSegment> = self.closed.splice(first..end, [closed]).collect();
         assert_eq!(
             gone.first().map(|gone| gone.base),
             Some(closed.base),
@@ -471,7 +473,7 @@ impl Machine {
         self.transactions.forget(&(closed.base..closed.end));
     }
 
-    pub(crate) fn damages(&self) -> &[Damage] {
+    pub(crate) fn damages(&self) -> &[CorruptRange] {
         &self.damages
     }
 
@@ -485,16 +487,16 @@ impl Machine {
     }
 
     /// Returns whether recent write groups were large enough to justify large buffers.
-    const fn gathers_large(&self) -> bool {
+    const fn needs_large_buffers(&self) -> bool {
         self.recent_group_bytes > GATHER_SMALL_BYTES as u64 / 2
     }
 
-    pub(crate) const fn settings(&self) -> &Settings {
+    pub(crate) const fn settings(&self) -> &PartitionSettings {
         &self.settings
     }
 
     /// Moves the append results that are ready for delivery into `answers`.
-    pub(crate) fn take_answers(&mut self, answers: &mut Vec<AppendOutcome>) {
+    pub(crate) fn drain_append_outcomes(&mut self, answers: &mut Vec<AppendOutcome>) {
         answers.append(&mut self.answers);
     }
 
@@ -505,12 +507,12 @@ impl Machine {
 
     /// Returns whether appends are rejected until disk space becomes available.
     pub(crate) const fn lacks_space(&self) -> bool {
-        matches!(self.phase, Phase::Starved(..))
+        matches!(self.phase, PartitionPhase::Starved(..))
     }
 
     /// Returns the partition's counters and current usage.
     pub(crate) fn stats(&self) -> PartitionStats {
-        let gathered: usize = self.queue.iter().map(Group::capacity).sum();
+        let gathered: usize = self.queue.iter().map(WriteGroup::capacity).sum();
         let closed: u64 = self.closed.iter().map(|closed| closed.end_position.get()).sum();
         let head = if self.is_memory() { 0 } else { self.head.position.get() };
         PartitionStats {
@@ -523,11 +525,11 @@ impl Machine {
                 .iter()
                 .map(|damage| damage.offsets.end.since(damage.offsets.start))
                 .sum(),
-            poisoned: matches!(self.phase, Phase::Poisoned(_)),
+            poisoned: matches!(self.phase, PartitionPhase::Poisoned(_)),
             no_space: self.lacks_space(),
             fault: match self.phase {
-                Phase::Poisoned(fault) | Phase::Starved(fault, _) => Some(fault),
-                Phase::Open | Phase::Closing | Phase::Closed => None,
+                PartitionPhase::Poisoned(fault) | PartitionPhase::Starved(fault, _) => Some(fault),
+                PartitionPhase::Open | PartitionPhase::Closing | PartitionPhase::Closed => None,
             },
             ..self.stats
         }

@@ -37,41 +37,42 @@ use crate::manifest::MANIFEST_NAME;
 use crate::mark::StampKey;
 use crate::merkle::TREE_STATE_NAME;
 use crate::partition::{
-    AppendError, AppendNow, AppendOutcome, Changes, Completions, Machine, NoIds, Now, OpenError,
-    PartitionConfig, PartitionStats, Phase, RecordIds, Settings, Storage, Ticket, Wanted,
+    AppendError, AppendOutcome, ClockReadings, Completions, ImmediateAppendResult, NoIds,
+    OpenError, PartitionAppendRequest, PartitionConfig, PartitionConfigChanges, PartitionPhase,
+    PartitionSettings, PartitionStateMachine, PartitionStats, RecordIds, Storage, Ticket,
     Watermarks,
 };
 use crate::recovery::RecoveryReport;
-use crate::recovery::scan::Opening;
+use crate::recovery::scan::IncarnationStart;
 use crate::recovery_file;
 use crate::segment::{SegmentHeader, parse_segment_name};
 use crate::segment_file::{self, NEXT_NAME, SegmentFile};
 use crate::tier::Tier;
 pub use compaction::{CompactError, RecordCount};
-pub use keys::{KeyIndexStats, Latest};
-use manifest::Keeper;
+pub use keys::{KeyIndexStats, LatestKeyRecord};
+use manifest::ManifestStore;
 use reader::Readers;
-pub use reader::{FilePlace, ReadAhead};
-pub use scrub::{Checksums, ReadElsewhere, Scrubbed};
-use tiering::Tiering;
-pub use tiering::{ObjectsWanted, TierError, TierUse};
+pub use reader::{ReadAhead, SegmentFileLocation};
+pub use scrub::{Checksums, ReplicaReadFn, ScrubReport};
+use tiering::TieringState;
+pub use tiering::{ObjectListProposal, TierError, TierUse};
 pub use tree::TreeRestore;
 
 /// A handle to a partition. Clones refer to the same partition. All methods must be called on the core that opened it.
 #[derive(Clone)]
 pub struct Partition {
-    shell: Rc<Shell>,
+    shell: Rc<PartitionShell>,
 }
 
 impl std::fmt::Debug for Partition {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Shell { log, partition, .. } = &*self.shell;
+        let PartitionShell { log, partition, .. } = &*self.shell;
         write!(formatter, "Partition({log}/{partition})")
     }
 }
 
 /// The files of a durable partition.
-struct Files {
+struct PartitionFiles {
     dir: PathBuf,
     recycle: PathBuf,
     /// The active segment.
@@ -79,12 +80,12 @@ struct Files {
     /// The file that was prepared for the next segment.
     prepared: RefCell<Option<SegmentFile>>,
     /// The position at which the partition's current incarnation started.
-    opening: Cell<Opening>,
+    opening: Cell<IncarnationStart>,
     readers: Readers,
-    manifest: Keeper,
+    manifest: ManifestStore,
     /// The object store, if the server has one.
     tier: Option<Tier>,
-    tiering: Tiering,
+    tiering: TieringState,
     /// Held while segments are deleted or replaced.
     removing: Turns,
     /// Held during compaction.
@@ -95,15 +96,15 @@ struct Files {
     rolled: RefCell<Vec<(Offset, Weak<SegmentFile>)>>,
 }
 
-struct Shell {
+struct PartitionShell {
     log: LogId,
     partition: PartitionId,
     config: PartitionConfig,
-    machine: RefCell<Machine>,
+    machine: RefCell<PartitionStateMachine>,
     sink: Rc<dyn Completions>,
     /// The read-ahead blocks, shared by all partitions of the core.
     ahead: Rc<ReadAhead>,
-    files: Option<Files>,
+    files: Option<PartitionFiles>,
     /// Notified when the writer task has work.
     work: Event,
     /// Notified when the watermarks or the phase change.
@@ -128,25 +129,25 @@ struct Shell {
     /// acknowledged.
     complete_from: Cell<Offset>,
     /// The key index, if it is enabled.
-    keys: RefCell<Option<Rc<keys::Keys>>>,
-    compaction: RefCell<compaction::Memory>,
+    keys: RefCell<Option<Rc<keys::PartitionKeyIndex>>>,
+    compaction: RefCell<compaction::CompactionState>,
 }
 
-impl Shell {
+impl PartitionShell {
     /// Returns a decoder for the batch bodies of this partition.
     fn decoder(&self) -> Decoder {
         Decoder::with_key(self.config.key.clone())
     }
 
     /// Returns the form of a record key that the key index stores. The keys of an encrypted log are blinded.
-    fn indexed<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
+    fn key_for_index<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
         self.config.key.as_ref().map_or(key.into(), |secret| secret.blind(key).to_vec().into())
     }
 }
 
 /// Reads the wall clock and the monotonic clock.
-fn now() -> Now {
-    Now { wall: Timestamp::new(time::unix_us()), monotonic: time::now() }
+fn now() -> ClockReadings {
+    ClockReadings { wall: Timestamp::new(time::unix_us()), monotonic: time::now() }
 }
 
 impl Partition {
@@ -184,40 +185,42 @@ impl Partition {
             Storage::Memory { .. } => {
                 let key = StampKey::new(rng::entropy_u64(), config.log, config.partition);
                 let report = RecoveryReport { clean: true, ..RecoveryReport::default() };
-                (Machine::in_memory(settings, key), None, report)
+                (PartitionStateMachine::in_memory(settings, key), None, report)
             }
             Storage::Durable { dir, recycle } => {
                 let mut opened = Box::pin(recovery_file::open(&config, dir, recycle)).await?;
-                replica::expect_others(&config, &mut opened);
-                let files = Files {
+                replica::init_replica_state(&config, &mut opened);
+                let files = PartitionFiles {
                     dir: dir.clone(),
                     recycle: recycle.clone(),
                     head: RefCell::new(Rc::new(opened.head)),
                     prepared: RefCell::new(None),
                     opening: Cell::new(opened.opening),
                     readers: Readers::default(),
-                    manifest: Keeper::new(dir, opened.manifest),
+                    manifest: ManifestStore::new(dir, opened.manifest),
                     tier,
-                    tiering: Tiering::default(),
+                    tiering: TieringState::default(),
                     removing: Turns::default(),
                     compacting: Turns::default(),
                     entering: Turns::default(),
                     rolled: RefCell::default(),
                 };
-                let mut machine = Machine::new(settings, opened.recovered);
+                let mut machine = PartitionStateMachine::new(settings, opened.recovered);
                 match &files.manifest.get().replica {
-                    Some(replica) => machine.be_replica(replica.sealed, replica.committed),
+                    Some(replica) => {
+                        machine.restore_replica_state(replica.sealed, replica.committed)
+                    }
                     None => machine.settle_transactions(),
                 }
                 (machine, Some(files), opened.report)
             }
         };
-        machine.share(&sink.unwritten());
+        machine.use_unwritten_budget(&sink.unwritten());
         let high = machine.watermarks().high;
         let position = machine.head().position.get();
         let complete_from = replica::complete_from(&config, files.as_ref(), &report);
         let proofs = config.proofs.clone().filter(|_| files.is_some());
-        let shell = Rc::new(Shell {
+        let shell = Rc::new(PartitionShell {
             log: config.log,
             partition: config.partition,
             config,
@@ -251,20 +254,29 @@ impl Partition {
 
     /// Appends the batches atomically and in order. The bytes are copied before this returns, and the call never
     /// blocks. The result of a `Pending` append is delivered through [`Completions::completed`].
-    pub fn append(&self, batches: &[u8], level: Durability, ticket: Ticket) -> AppendNow {
+    pub fn append(
+        &self,
+        batches: &[u8],
+        level: Durability,
+        ticket: Ticket,
+    ) -> ImmediateAppendResult {
         let acks = Acks::Quorum;
-        let wanted = Wanted { batches, is_sound: false, level, acks, ticket };
+        let wanted = PartitionAppendRequest { batches, is_sound: false, level, acks, ticket };
         self.append_with_ids(wanted, &mut NoIds)
     }
 
     /// Appends like [`Partition::append`], and allocates the id of each batch's first record from `ids`. The append
     /// also fails with `Busy` if `ids` is not ready.
-    pub fn append_with_ids(&self, wanted: Wanted<'_>, ids: &mut dyn RecordIds) -> AppendNow {
+    pub fn append_with_ids(
+        &self,
+        wanted: PartitionAppendRequest<'_>,
+        ids: &mut dyn RecordIds,
+    ) -> ImmediateAppendResult {
         let shell = &*self.shell;
         let answer = shell.machine.borrow_mut().append(wanted, ids, now());
-        if !matches!(answer, AppendNow::Refused(_)) {
+        if !matches!(answer, ImmediateAppendResult::Refused(_)) {
             shell.work.notify_all();
-            shell.tell();
+            shell.notify_watermark_waiters();
         }
         answer
     }
@@ -304,17 +316,17 @@ impl Partition {
     /// Fails if the partition is poisoned. Its settings then stay unchanged, because it accepts no more appends. Also
     /// fails if the new level is not reached (see [`Self::flush`]). Earlier records then stay visible at their old
     /// level, and later records use the new one.
-    pub async fn alter(&self, changes: Changes) -> Result<(), AppendError> {
+    pub async fn alter(&self, changes: PartitionConfigChanges) -> Result<(), AppendError> {
         let shell = &self.shell;
         {
             let mut machine = shell.machine.borrow_mut();
-            if let Phase::Poisoned(fault) = machine.phase() {
+            if let PartitionPhase::Poisoned(fault) = machine.phase() {
                 return Err(AppendError::Poisoned(fault));
             }
             machine.change(changes);
         }
         shell.work.notify_all();
-        shell.tell();
+        shell.notify_watermark_waiters();
         self.flush(changes.durability).await
     }
 
@@ -341,7 +353,8 @@ impl Partition {
             let changed = self.shell.changed.listen();
             let ready = {
                 let machine = self.shell.machine.borrow();
-                let serves = !matches!(machine.phase(), Phase::Closing | Phase::Closed);
+                let serves =
+                    !matches!(machine.phase(), PartitionPhase::Closing | PartitionPhase::Closed);
                 !serves || machine.readable_bytes(offset) >= enough
             };
             if ready {
@@ -358,13 +371,13 @@ impl Partition {
     /// only.
     pub async fn flush(&self, level: Durability) -> Result<(), AppendError> {
         let end = self.shell.machine.borrow().watermarks().end;
-        self.reach(end, level).await.map(drop)
+        self.wait_for_durability(end, level).await.map(drop)
     }
 
     /// Lets the next append retry immediately after a disk-full error. Call this after freeing space for this
     /// partition, because other partitions could use up the space during the backoff.
-    pub fn look_for_space(&self) {
-        self.shell.machine.borrow_mut().look_for_space();
+    pub fn retry_after_space_freed(&self) {
+        self.shell.machine.borrow_mut().retry_after_space_freed();
         self.shell.work.notify_all();
     }
 
@@ -391,7 +404,7 @@ impl Partition {
         let Some(files) = &shell.files else { return Ok(()) };
         // Delete these files first, so that recovery of a half-deleted directory accepts the remaining segments.
         for name in [TREE_STATE_NAME, MANIFEST_NAME, CHECKPOINT_NAME, DAMAGED_NAME] {
-            segment_file::remove_if_there(&files.dir.join(name)).await?;
+            segment_file::remove_if_exists(&files.dir.join(name)).await?;
         }
         delete_files(&files.dir, &files.recycle).await
     }
@@ -414,7 +427,7 @@ pub async fn delete_files(dir: &Path, recycle: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-impl Shell {
+impl PartitionShell {
     /// Waits for the writer task and the background tasks, then closes the files.
     async fn finish(self: &Rc<Self>) {
         self.work.notify_all();
@@ -430,14 +443,14 @@ impl Shell {
         self.background.close().await;
         if let Some(files) = &self.files {
             // A manifest write in flight must not land after the directory has been reopened or deleted.
-            files.manifest.settle().await;
+            files.manifest.wait_for_manifest_writes().await;
         }
     }
 
     /// Delivers the results of completed appends, and wakes the tasks that wait for the watermarks.
     fn deliver(&self) {
         let mut answers = self.answers.take();
-        self.machine.borrow_mut().take_answers(&mut answers);
+        self.machine.borrow_mut().drain_append_outcomes(&mut answers);
         for (ticket, outcome) in answers.drain(..) {
             self.sink.completed(ticket, outcome);
         }
@@ -445,12 +458,12 @@ impl Shell {
         if let Some(tree) = &self.tree {
             tree.written(self.machine.borrow().written_bytes());
         }
-        self.tell();
+        self.notify_watermark_waiters();
         self.stepped.notify_all();
     }
 
     /// Wakes the tasks that wait for the commit point or the high watermark, if one has moved.
-    fn tell(&self) {
+    fn notify_watermark_waiters(&self) {
         let machine = self.machine.borrow();
         let high = (machine.committed(), machine.visible());
         drop(machine);
@@ -461,7 +474,7 @@ impl Shell {
 
     /// Returns the header of the next segment, without a base offset.
     fn next_header(&self) -> SegmentHeader {
-        let Settings { epoch, segment_bytes, .. } = *self.machine.borrow().settings();
+        let PartitionSettings { epoch, segment_bytes, .. } = *self.machine.borrow().settings();
         SegmentHeader {
             generation: rng::entropy_u64(),
             log: self.log,
@@ -474,12 +487,12 @@ impl Shell {
     }
 }
 
-fn settings_of(config: &PartitionConfig) -> Settings {
+fn settings_of(config: &PartitionConfig) -> PartitionSettings {
     let memory = match &config.storage {
         Storage::Durable { .. } => None,
         Storage::Memory { bytes_max, ttl } => Some((*bytes_max, *ttl)),
     };
-    Settings {
+    PartitionSettings {
         epoch: config.epoch,
         durability: config.durability,
         segment_bytes: config.segment_bytes,

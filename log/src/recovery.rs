@@ -2,7 +2,7 @@
 //!
 //! A segment is scanned one write group at a time. Where the chain of groups stops, four facts determine the action:
 //!
-//! - The content at that position ([`Stop`]): no valid commit mark, a mark whose group is incomplete, or a group with
+//! - The content at that position ([`ScanStop`]): no valid commit mark, a mark whose group is incomplete, or a group with
 //!   intact headers and corrupt bodies.
 //! - Whether a valid commit mark follows later in the file (`later`).
 //! - Whether a record at or after that position was *promised*, which means that a commit mark, a later segment or the
@@ -16,13 +16,13 @@
 //!
 //! | at the stop | later | promised | last | row |
 //! |---|---|---|---|---|
-//! | nothing | no | no | yes | [`Row::End`] |
-//! | nothing | yes | no | yes | [`Row::CutHole`] |
-//! | torn, rotten | any | no | yes | [`Row::CutTorn`] |
-//! | any | any | no | no | [`Row::Leftover`] |
-//! | rotten | any | yes | any | [`Row::SkipBatches`] |
-//! | nothing, torn | yes | yes | any | [`Row::SkipGroups`] |
-//! | nothing, torn | no | yes | any | [`Row::LoseRest`] |
+//! | nothing | no | no | yes | [`RecoveryAction::End`] |
+//! | nothing | yes | no | yes | [`RecoveryAction::CutHole`] |
+//! | torn, rotten | any | no | yes | [`RecoveryAction::CutTorn`] |
+//! | any | any | no | no | [`RecoveryAction::Leftover`] |
+//! | rotten | any | yes | any | [`RecoveryAction::SkipBatches`] |
+//! | nothing, torn | yes | yes | any | [`RecoveryAction::SkipGroups`] |
+//! | nothing, torn | no | yes | any | [`RecoveryAction::LoseRest`] |
 //!
 //! The `scan` state machine walks through a segment. The `adoption` state machine rewrites the records that the scan
 //! found but no promise covers. `recovery_file` performs the I/O for both.
@@ -39,7 +39,7 @@ pub(crate) mod scan;
 
 /// The content of a segment at the position where its chain of write groups stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Stop {
+pub enum ScanStop {
     /// No valid commit mark: zeros, data of another generation or incarnation, garbage, or the end of the file.
     Nothing,
     /// A valid commit mark, followed by batch headers that do not match it.
@@ -48,16 +48,16 @@ pub enum Stop {
     Rotten,
 }
 
-impl Stop {
+impl ScanStop {
     /// All variants.
     pub const ALL: [Self; 3] = [Self::Nothing, Self::Torn, Self::Rotten];
 }
 
 /// The inputs of the recovery decision table, at the position where a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Facts {
+pub struct ScanStopFacts {
     /// The content at that position.
-    pub stop: Stop,
+    pub stop: ScanStop,
     /// Whether a valid commit mark follows later in the same file.
     pub later: bool,
     /// Whether a record at or after that position is known to have been on stable storage.
@@ -68,7 +68,7 @@ pub struct Facts {
 
 /// The action that recovery takes at the position where a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Row {
+pub enum RecoveryAction {
     /// The log ends here normally.
     End,
     /// The last write was torn. Truncate the log here.
@@ -89,23 +89,23 @@ pub enum Row {
 }
 
 /// The facts that one row of the decision table matches. `None` matches any value.
-type Pattern = (&'static [Stop], Option<bool>, Option<bool>, Option<bool>);
+type Pattern = (&'static [ScanStop], Option<bool>, Option<bool>, Option<bool>);
 
 /// The decision table: every combination of facts matches exactly one pattern.
-const TABLE: [(Pattern, Row); 7] = {
-    const NOTHING: &[Stop] = &[Stop::Nothing];
-    const BROKEN: &[Stop] = &[Stop::Torn, Stop::Rotten];
-    const ROTTEN: &[Stop] = &[Stop::Rotten];
-    const UNREADABLE: &[Stop] = &[Stop::Nothing, Stop::Torn];
+const TABLE: [(Pattern, RecoveryAction); 7] = {
+    const NOTHING: &[ScanStop] = &[ScanStop::Nothing];
+    const BROKEN: &[ScanStop] = &[ScanStop::Torn, ScanStop::Rotten];
+    const ROTTEN: &[ScanStop] = &[ScanStop::Rotten];
+    const UNREADABLE: &[ScanStop] = &[ScanStop::Nothing, ScanStop::Torn];
     [
         // stop, later, promised, last
-        ((NOTHING, Some(false), Some(false), Some(true)), Row::End),
-        ((NOTHING, Some(true), Some(false), Some(true)), Row::CutHole),
-        ((BROKEN, None, Some(false), Some(true)), Row::CutTorn),
-        ((&Stop::ALL, None, Some(false), Some(false)), Row::Leftover),
-        ((ROTTEN, None, Some(true), None), Row::SkipBatches),
-        ((UNREADABLE, Some(true), Some(true), None), Row::SkipGroups),
-        ((UNREADABLE, Some(false), Some(true), None), Row::LoseRest),
+        ((NOTHING, Some(false), Some(false), Some(true)), RecoveryAction::End),
+        ((NOTHING, Some(true), Some(false), Some(true)), RecoveryAction::CutHole),
+        ((BROKEN, None, Some(false), Some(true)), RecoveryAction::CutTorn),
+        ((&ScanStop::ALL, None, Some(false), Some(false)), RecoveryAction::Leftover),
+        ((ROTTEN, None, Some(true), None), RecoveryAction::SkipBatches),
+        ((UNREADABLE, Some(true), Some(true), None), RecoveryAction::SkipGroups),
+        ((UNREADABLE, Some(false), Some(true), None), RecoveryAction::LoseRest),
     ]
 };
 
@@ -114,12 +114,12 @@ const TABLE: [(Pattern, Row); 7] = {
 /// # Panics
 /// Never panics: a test covers every combination of facts.
 #[must_use]
-pub fn decide(facts: Facts) -> Row {
+pub fn decide(facts: ScanStopFacts) -> RecoveryAction {
     let row = TABLE.iter().find(|(pattern, _)| matches_facts(pattern, facts));
     row.map(|(_, row)| *row).expect("every combination of facts matches a row")
 }
 
-fn matches_facts(pattern: &Pattern, facts: Facts) -> bool {
+fn matches_facts(pattern: &Pattern, facts: ScanStopFacts) -> bool {
     let (stops, later, promised, last) = pattern;
     stops.contains(&facts.stop)
         && later.is_none_or(|later| later == facts.later)
@@ -129,7 +129,7 @@ fn matches_facts(pattern: &Pattern, facts: Facts) -> bool {
 
 /// The state of a segment file's header block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum HeaderFound {
+pub enum SegmentHeaderState {
     /// The header is valid, and names this partition and the base offset in the file name.
     Ours,
     /// The header is valid and names this partition, but has no base offset, like that of a prepared file. The write
@@ -146,7 +146,7 @@ pub enum HeaderFound {
     Damaged,
 }
 
-impl HeaderFound {
+impl SegmentHeaderState {
     /// All variants.
     pub const ALL: [Self; 5] =
         [Self::Ours, Self::Unnamed, Self::Foreign, Self::Replaced, Self::Damaged];
@@ -154,7 +154,7 @@ impl HeaderFound {
 
 /// The action that recovery takes for a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum FileRow {
+pub enum SegmentFileAction {
     /// Scan the file. Use the generation that the checkpoint records for a closed segment, or else the one in the
     /// header.
     Scan,
@@ -171,19 +171,22 @@ pub enum FileRow {
 /// A file is a segment of its partition because of its name, which it gets only after its header is written. A header
 /// that contradicts the name is therefore corruption, and never means that the segment is empty.
 #[must_use]
-pub const fn decide_file(header: HeaderFound, remembered: bool) -> FileRow {
+pub const fn decide_file(header: SegmentHeaderState, remembered: bool) -> SegmentFileAction {
     match (header, remembered) {
-        (HeaderFound::Ours | HeaderFound::Replaced, _) => FileRow::Scan,
-        (HeaderFound::Unnamed, _) | (HeaderFound::Foreign | HeaderFound::Damaged, true) => {
-            FileRow::Mend
+        (SegmentHeaderState::Ours | SegmentHeaderState::Replaced, _) => SegmentFileAction::Scan,
+        (SegmentHeaderState::Unnamed, _)
+        | (SegmentHeaderState::Foreign | SegmentHeaderState::Damaged, true) => {
+            SegmentFileAction::Mend
         }
-        (HeaderFound::Foreign | HeaderFound::Damaged, false) => FileRow::Quarantine,
+        (SegmentHeaderState::Foreign | SegmentHeaderState::Damaged, false) => {
+            SegmentFileAction::Quarantine
+        }
     }
 }
 
 /// The part of a partition that recovery scans.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Extent {
+pub enum RecoveryExtent {
     /// Only the data that the recovery checkpoint does not cover.
     #[default]
     Unvouched,
@@ -194,7 +197,7 @@ pub enum Extent {
 
 /// The files that recovery finds for the new segment of an interrupted swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct SwapFound {
+pub struct SwapFilesState {
     /// Whether the new segment exists under its temporary name.
     pub staged: bool,
     /// Whether the new segment already has the name of the first segment that it replaces.
@@ -203,7 +206,7 @@ pub struct SwapFound {
 
 /// The action that recovery takes for an interrupted swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum SwapRow {
+pub enum SwapRecoveryAction {
     /// Rename the new segment, then delete the segments that it replaces.
     Finish,
     /// The new segment is already renamed. Delete the segments that it replaces.
@@ -215,17 +218,17 @@ pub enum SwapRow {
 /// Returns the action for an interrupted swap. The manifest records a swap after the new segment is on stable storage
 /// and before the old segments are touched, so a swap is undone only if the disk lost the new segment.
 #[must_use]
-pub const fn decide_swap(found: SwapFound) -> SwapRow {
+pub const fn decide_swap(found: SwapFilesState) -> SwapRecoveryAction {
     match found {
-        SwapFound { named: true, .. } => SwapRow::Finished,
-        SwapFound { staged: true, named: false } => SwapRow::Finish,
-        SwapFound { staged: false, named: false } => SwapRow::Undo,
+        SwapFilesState { named: true, .. } => SwapRecoveryAction::Finished,
+        SwapFilesState { staged: true, named: false } => SwapRecoveryAction::Finish,
+        SwapFilesState { staged: false, named: false } => SwapRecoveryAction::Undo,
     }
 }
 
 /// A corrupt range: records that were known to be on stable storage but cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct CorruptRange {
     /// The base offset of the segment, as in its file name.
     pub segment: Offset,
     /// The corrupt byte range in the file, which was copied to quarantine.
@@ -234,7 +237,7 @@ pub struct Damage {
     pub offsets: Range<Offset>,
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for CorruptRange {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
@@ -250,7 +253,7 @@ impl fmt::Display for Damage {
 
 /// The point at which recovery truncated a log whose last writes were incomplete.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct TailTruncation {
     /// The base offset of the truncated segment.
     pub segment: Offset,
     /// The byte position at which the log now ends.
@@ -274,9 +277,9 @@ pub struct RecoveryReport {
     /// The number of bytes, in whole blocks, that were rewritten because they were not known to be on stable storage.
     pub rewritten_bytes: u64,
     /// The truncation of incomplete writes, if there was one.
-    pub cut: Option<Cut>,
+    pub cut: Option<TailTruncation>,
     /// All corrupt ranges of the partition in order, including those found by earlier recoveries.
-    pub damaged: Vec<Damage>,
+    pub damaged: Vec<CorruptRange>,
     /// The number of corrupt ranges that this recovery found.
     pub damaged_new: u64,
     /// The offset of the first record.
@@ -291,9 +294,9 @@ pub struct RecoveryReport {
 mod tests {
     use super::*;
 
-    fn all_facts() -> impl Iterator<Item = Facts> {
-        Stop::ALL.into_iter().flat_map(|stop| {
-            (0..8).map(move |bits| Facts {
+    fn all_facts() -> impl Iterator<Item = ScanStopFacts> {
+        ScanStop::ALL.into_iter().flat_map(|stop| {
+            (0..8).map(move |bits| ScanStopFacts {
                 stop,
                 later: bits & 1 != 0,
                 promised: bits & 2 != 0,
@@ -321,22 +324,24 @@ mod tests {
     #[test]
     fn what_was_promised_is_never_cut_and_what_was_not_is_never_damage() {
         for facts in all_facts() {
-            let reports =
-                matches!(decide(facts), Row::SkipBatches | Row::SkipGroups | Row::LoseRest);
+            let reports = matches!(
+                decide(facts),
+                RecoveryAction::SkipBatches | RecoveryAction::SkipGroups | RecoveryAction::LoseRest
+            );
             assert_eq!(reports, facts.promised, "{facts:?}");
         }
     }
 
     #[test]
     fn a_file_is_scanned_whenever_its_generation_is_known() {
-        let rows =
-            HeaderFound::ALL.map(|header| [false, true].map(|known| decide_file(header, known)));
+        let rows = SegmentHeaderState::ALL
+            .map(|header| [false, true].map(|known| decide_file(header, known)));
         let expected = [
-            [FileRow::Scan, FileRow::Scan],
-            [FileRow::Mend, FileRow::Mend],
-            [FileRow::Quarantine, FileRow::Mend],
-            [FileRow::Scan, FileRow::Scan],
-            [FileRow::Quarantine, FileRow::Mend],
+            [SegmentFileAction::Scan, SegmentFileAction::Scan],
+            [SegmentFileAction::Mend, SegmentFileAction::Mend],
+            [SegmentFileAction::Quarantine, SegmentFileAction::Mend],
+            [SegmentFileAction::Scan, SegmentFileAction::Scan],
+            [SegmentFileAction::Quarantine, SegmentFileAction::Mend],
         ];
         assert_eq!(rows, expected);
     }

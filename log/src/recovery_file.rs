@@ -28,9 +28,12 @@ use crate::limits::{DAMAGES_MAX, READ_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 use crate::manifest::Manifest;
 use crate::manifest_file;
 use crate::mark::{Incarnation, Mark, MarkFlags};
-use crate::partition::{Closed, OpenError, PartitionConfig, Recovered};
-use crate::recovery::scan::{End, Event, Opening, Scan, Subject, Vouched};
-use crate::recovery::{Cut, Damage, Extent, FileRow, HeaderFound, RecoveryReport, decide_file};
+use crate::partition::{ClosedSegment, OpenError, PartitionConfig, RecoveredPartitionState};
+use crate::recovery::scan::{DurablePoint, IncarnationStart, Scan, ScanEnd, ScanEvent, ScanInput};
+use crate::recovery::{
+    CorruptRange, RecoveryExtent, RecoveryReport, SegmentFileAction, SegmentHeaderState,
+    TailTruncation, decide_file,
+};
 use crate::segment::{
     FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader, parse_segment_name, segment_name,
 };
@@ -44,24 +47,24 @@ pub(crate) use space::open;
 
 /// A recovered partition.
 #[derive(Debug)]
-pub(crate) struct Opened {
-    pub(crate) recovered: Recovered,
+pub(crate) struct RecoveredPartition {
+    pub(crate) recovered: RecoveredPartitionState,
     pub(crate) head: SegmentFile,
-    pub(crate) opening: Opening,
+    pub(crate) opening: IncarnationStart,
     pub(crate) report: RecoveryReport,
     pub(crate) manifest: Manifest,
 }
 
 /// A segment file that recovery has yet to process.
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct ListedSegment {
     base: Offset,
     len: u64,
 }
 
 /// The result of scanning one segment.
-struct Scanned {
-    end: End,
+struct ScannedSegment {
+    end: ScanEnd,
     index: Index,
     /// The largest append time of the segment's batches, or of the preceding log if the segment has none.
     append_max: Timestamp,
@@ -74,9 +77,9 @@ struct Recovery<'a> {
     recycle: &'a Path,
     manifest: Manifest,
     checkpoint: Option<Checkpoint>,
-    segments: VecDeque<Found>,
-    closed: Vec<Closed>,
-    damages: Vec<Damage>,
+    segments: VecDeque<ListedSegment>,
+    closed: Vec<ClosedSegment>,
+    damages: Vec<CorruptRange>,
     known_damages: usize,
     sessions: Sessions,
     transactions: Transactions,
@@ -89,7 +92,7 @@ struct Recovery<'a> {
     end: Offset,
     scanned_bytes: u64,
     rewritten_bytes: u64,
-    cut: Option<Cut>,
+    cut: Option<TailTruncation>,
 }
 
 /// Opens the partition in `dir`, creating the directory if it is missing.
@@ -100,7 +103,7 @@ async fn try_open(
     config: &PartitionConfig,
     dir: &Path,
     recycle: &Path,
-) -> Result<Opened, OpenError> {
+) -> Result<RecoveredPartition, OpenError> {
     let was_there = file::exists(dir).await?;
     file::create_dir_all(dir).await?;
     file::create_dir_all(recycle).await?;
@@ -108,7 +111,7 @@ async fn try_open(
     if was_there && recovery.checkpoint.is_none() {
         // An earlier run created the directory, but may have ended or failed before its name was durable. A run that
         // wrote a checkpoint had already synced the name.
-        again::keep_name(dir).await?;
+        again::sync_parent_directory(dir).await?;
     }
     recovery.account_for_missing_front();
     while recovery.segments.len() > 1 {
@@ -131,7 +134,7 @@ impl<'a> Recovery<'a> {
         let mut segments = Vec::new();
         for entry in entries {
             if let Some(base) = parse_segment_name(&entry.name) {
-                segments.push(Found { base, len: entry.len });
+                segments.push(ListedSegment { base, len: entry.len });
             } else if entry.name == NEXT_NAME {
                 segment_file::discard(&dir.join(NEXT_NAME), recycle).await?;
             } else if entry.name == QUARANTINE_NAME {
@@ -156,8 +159,10 @@ impl<'a> Recovery<'a> {
             sessions: known.map(Checkpoint::sessions_at_start).unwrap_or_default(),
             transactions: known.map(Checkpoint::transactions_at_start).unwrap_or_default(),
             sessions_known: match config.extent {
-                Extent::Unvouched => Offset::ZERO,
-                Extent::Everything => known.map_or(Offset::ZERO, |found| found.start.offset),
+                RecoveryExtent::Unvouched => Offset::ZERO,
+                RecoveryExtent::Everything => {
+                    known.map_or(Offset::ZERO, |found| found.start.offset)
+                }
             },
             append_time: known.map_or(Timestamp::MIN, |found| found.append_time),
             incarnation: known.map_or(Incarnation::default(), |found| found.incarnation),
@@ -170,7 +175,7 @@ impl<'a> Recovery<'a> {
             rewritten_bytes: 0,
             cut: None,
         };
-        recovery.settle(&names).await?;
+        recovery.reconcile_with_manifest(&names).await?;
         recovery.known_damages = recovery.damages.len();
         Ok(recovery)
     }
@@ -200,7 +205,7 @@ impl<'a> Recovery<'a> {
         while self.end < base {
             if let Some(remote) = self.manifest.remote_at(self.end).copied() {
                 self.end = remote.end.min(base);
-                let stored = Closed::of_remote(&remote);
+                let stored = ClosedSegment::of_remote(&remote);
                 if self.closed.last() != Some(&stored) {
                     self.closed.push(stored);
                 }
@@ -211,14 +216,14 @@ impl<'a> Recovery<'a> {
             let until = after.map_or(base, |after| after.base.min(base));
             let nowhere = FilePosition::new(0);
             let offsets = self.end..until;
-            self.damaged(Damage { segment: self.end, positions: nowhere..nowhere, offsets });
+            self.damaged(CorruptRange { segment: self.end, positions: nowhere..nowhere, offsets });
             self.end = until;
         }
     }
 
     /// Records a corrupt range, unless an earlier recovery already found it.
-    fn damaged(&mut self, damage: Damage) {
-        let known = |known: &Damage| {
+    fn damaged(&mut self, damage: CorruptRange) {
+        let known = |known: &CorruptRange| {
             known.offsets.start <= damage.offsets.start
                 && damage.offsets.end <= known.offsets.end
                 && (!damage.offsets.is_empty() || *known == damage)
@@ -241,7 +246,7 @@ impl<'a> Recovery<'a> {
         self.missing_until(found.base);
         let known = self.checkpoint.as_ref().and_then(|known| known.closed_at(found.base)).copied();
         if let Some(known) = known
-            && self.config.extent == Extent::Unvouched
+            && self.config.extent == RecoveryExtent::Unvouched
             && known.end_position.get() <= found.len
             && known.end <= next
         {
@@ -258,7 +263,7 @@ impl<'a> Recovery<'a> {
             .scan(
                 &file,
                 &header,
-                Subject { promised: next, last: false, ..self.whole_of(found, &header) },
+                ScanInput { promised: next, last: false, ..self.full_scan_input(found, &header) },
             )
             .await?;
         self.close_segment(found.base, header.generation, &scanned).await?;
@@ -272,9 +277,9 @@ impl<'a> Recovery<'a> {
         &mut self,
         base: Offset,
         generation: u64,
-        scanned: &Scanned,
+        scanned: &ScannedSegment,
     ) -> Result<(), OpenError> {
-        let closed = Closed {
+        let closed = ClosedSegment {
             base,
             generation,
             end: scanned.end.offset,
@@ -289,24 +294,26 @@ impl<'a> Recovery<'a> {
     /// Opens a segment file whose header is valid or can be repaired. Otherwise moves the file to quarantine.
     async fn open_segment(
         &mut self,
-        found: Found,
+        found: ListedSegment,
     ) -> Result<Option<(DirectFile, SegmentHeader)>, OpenError> {
         let path = self.dir.join(segment_name(found.base));
         let file = DirectFile::open(&path).await?;
         let block = file.read(0, SEGMENT_HEADER_BYTES).await?;
         let header = SegmentHeader::decode(&block);
-        let state = self.judge_header(header.as_ref(), found.base);
+        let state = self.classify_header(header.as_ref(), found.base);
         let generation = self.checkpoint.as_ref().and_then(|known| known.generation_of(found.base));
         let row = decide_file(state, generation.is_some());
         let known = generation.or(header.map(|header| header.generation));
         match (row, header, known) {
-            (FileRow::Scan, Some(header), Some(generation)) if state == HeaderFound::Replaced => {
+            (SegmentFileAction::Scan, Some(header), Some(generation))
+                if state == SegmentHeaderState::Replaced =>
+            {
                 tracing::error!(path = %path.display(), "this segment file is an older copy, not the segment that was last written \
                      here");
                 Ok(Some((file, SegmentHeader { generation, ..header })))
             }
-            (FileRow::Scan, Some(header), _) => Ok(Some((file, header))),
-            (FileRow::Mend, _, Some(generation)) => {
+            (SegmentFileAction::Scan, Some(header), _) => Ok(Some((file, header))),
+            (SegmentFileAction::Mend, _, Some(generation)) => {
                 let header = self.new_header(generation, Some(found.base));
                 tracing::warn!(path = %path.display(), ?state, "segment header repaired");
                 file.write(0, &header_block(&header), Sync::Data).await?;
@@ -325,16 +332,16 @@ impl<'a> Recovery<'a> {
     }
 
     /// Classifies the header of the segment file at `base`. `header` is `None` if both of its copies are corrupt.
-    fn judge_header(&self, header: Option<&SegmentHeader>, base: Offset) -> HeaderFound {
-        let Some(header) = header else { return HeaderFound::Damaged };
+    fn classify_header(&self, header: Option<&SegmentHeader>, base: Offset) -> SegmentHeaderState {
+        let Some(header) = header else { return SegmentHeaderState::Damaged };
         let ours = (header.log, header.partition) == (self.config.log, self.config.partition);
         let closed = self.checkpoint.as_ref().and_then(|known| known.closed_at(base));
         let is_other = closed.is_some_and(|closed| closed.generation != header.generation);
         match header.base_offset {
-            Some(found) if ours && found == base && is_other => HeaderFound::Replaced,
-            Some(found) if ours && found == base => HeaderFound::Ours,
-            None if ours => HeaderFound::Unnamed,
-            _ => HeaderFound::Foreign,
+            Some(found) if ours && found == base && is_other => SegmentHeaderState::Replaced,
+            Some(found) if ours && found == base => SegmentHeaderState::Ours,
+            None if ours => SegmentHeaderState::Unnamed,
+            _ => SegmentHeaderState::Foreign,
         }
     }
 
@@ -351,9 +358,9 @@ impl<'a> Recovery<'a> {
     }
 
     /// Returns the input for scanning a whole segment from its start.
-    fn whole_of(&self, found: Found, header: &SegmentHeader) -> Subject {
+    fn full_scan_input(&self, found: ListedSegment, header: &SegmentHeader) -> ScanInput {
         let checkpoint = self.checkpoint.as_ref();
-        Subject {
+        ScanInput {
             segment: found.base,
             key: header.key(),
             file_len: found.len,
@@ -380,12 +387,12 @@ impl<'a> Recovery<'a> {
         &mut self,
         file: &DirectFile,
         header: &SegmentHeader,
-        subject: Subject,
-    ) -> Result<Scanned, OpenError> {
+        subject: ScanInput,
+    ) -> Result<ScannedSegment, OpenError> {
         let mut index = self.index_until(header, &subject).await;
         let subject = match &index {
             Some(_) => subject,
-            None => Subject {
+            None => ScanInput {
                 start: FilePosition::STREAM_START,
                 start_offset: subject.segment,
                 incarnation: Incarnation::default(),
@@ -406,7 +413,7 @@ impl<'a> Recovery<'a> {
             let bytes = window.fetch(file, need.position, need.len).await?;
             scan.supply(&bytes, &mut events);
             for event in events.drain(..) {
-                if let Event::Batch { header, .. } = &event {
+                if let ScanEvent::Batch { header, .. } = &event {
                     append_max = append_max.max(header.owner.append_time);
                 }
                 self.note(event, &mut index);
@@ -417,12 +424,12 @@ impl<'a> Recovery<'a> {
         self.incarnation = self.incarnation.max(end.incarnation);
         self.end = end.offset;
         self.quarantine(file, subject.segment).await?;
-        Ok(Scanned { end, index, append_max })
+        Ok(ScannedSegment { end, index, append_max })
     }
 
     /// Loads the segment's index up to the start of the scan. Returns `None` if the scan starts at the start of the
     /// segment, or has to because there is no usable index file.
-    async fn index_until(&self, header: &SegmentHeader, subject: &Subject) -> Option<Index> {
+    async fn index_until(&self, header: &SegmentHeader, subject: &ScanInput) -> Option<Index> {
         if subject.start == FilePosition::STREAM_START {
             return None;
         }
@@ -434,13 +441,13 @@ impl<'a> Recovery<'a> {
         if index.end_offset() < subject.start_offset {
             return None;
         }
-        index.cut(subject.start_offset, subject.start);
+        index.truncate_at(subject.start_offset, subject.start);
         Some(index)
     }
 
-    fn note(&mut self, event: Event, index: &mut Index) {
+    fn note(&mut self, event: ScanEvent, index: &mut Index) {
         match event {
-            Event::Batch { header, position } => {
+            ScanEvent::Batch { header, position } => {
                 index.observe(&header, position);
                 if header.owner.base_offset >= self.sessions_known {
                     self.sessions.restore(&header);
@@ -448,13 +455,13 @@ impl<'a> Recovery<'a> {
                 self.transactions.note(&header);
                 self.append_time = self.append_time.max(header.owner.append_time);
             }
-            Event::Damaged(damage) => self.damaged(damage),
-            Event::Cut(cut) => self.cut = Some(cut),
+            ScanEvent::Damaged(damage) => self.damaged(damage),
+            ScanEvent::Cut(cut) => self.cut = Some(cut),
         }
     }
 
     /// Recovers the newest segment, and starts the new incarnation in that segment or in a new one.
-    async fn newest_segment(mut self) -> Result<Opened, OpenError> {
+    async fn newest_segment(mut self) -> Result<RecoveredPartition, OpenError> {
         let Some(found) = self.segments.pop_front() else {
             return self.continue_in_new_segment(true).await;
         };
@@ -462,7 +469,7 @@ impl<'a> Recovery<'a> {
         let Some((file, header)) = self.open_segment(found).await? else {
             return self.continue_in_new_segment(false).await;
         };
-        let mut subject = self.newest_subject(found, &header);
+        let mut subject = self.newest_scan_input(found, &header);
         if !subject.last {
             subject = self.start_near_cut(&file, &header, subject).await?;
         }
@@ -473,12 +480,16 @@ impl<'a> Recovery<'a> {
             None => self.scan(&file, &header, subject).await?,
         };
         if scanned.end.lost {
-            let end = End { offset: scanned.index.end_offset(), ..scanned.end };
-            let Scanned { index, append_max, .. } = scanned;
+            let end = ScanEnd { offset: scanned.index.end_offset(), ..scanned.end };
+            let ScannedSegment { index, append_max, .. } = scanned;
             let offset = end.offset;
             let promised = self.end;
-            self.close_segment(found.base, header.generation, &Scanned { end, index, append_max })
-                .await?;
+            self.close_segment(
+                found.base,
+                header.generation,
+                &ScannedSegment { end, index, append_max },
+            )
+            .await?;
             file.close().await?;
             assert!(offset <= promised, "the end of the log moved backwards");
             return self.continue_in_new_segment(false).await;
@@ -491,27 +502,27 @@ impl<'a> Recovery<'a> {
         if let Some(mark) = &scanned.end.shortened {
             cutting::replace_mark(&head, mark).await?;
         }
-        self.write_again(&head, subject, &scanned.end).await?;
+        self.rewrite_unsynced_end(&head, subject, &scanned.end).await?;
         self.open_incarnation(head, scanned, is_clean).await
     }
 
     /// Returns the input for scanning the newest segment. The scan starts at the checkpoint's position if the
     /// checkpoint refers to this segment.
-    fn newest_subject(&self, found: Found, header: &SegmentHeader) -> Subject {
-        let mut whole = self.whole_of(found, header);
+    fn newest_scan_input(&self, found: ListedSegment, header: &SegmentHeader) -> ScanInput {
+        let mut whole = self.full_scan_input(found, header);
         if let Some(cut) = self.manifest.cut() {
             // The segment ends at the truncation point as if another segment followed. All earlier records were synced.
             (whole.last, whole.promised) = (false, cut.at);
         }
         match &self.checkpoint {
             Some(checkpoint)
-                if self.config.extent == Extent::Unvouched
+                if self.config.extent == RecoveryExtent::Unvouched
                     && checkpoint.start.segment == found.base
                     && (whole.last || checkpoint.start.offset <= whole.promised)
                     && checkpoint.generation == header.generation
                     && checkpoint.start.position.get() <= found.len =>
             {
-                Subject {
+                ScanInput {
                     start: checkpoint.start.position,
                     start_offset: checkpoint.start.offset,
                     incarnation: checkpoint.incarnation,
@@ -528,8 +539,8 @@ impl<'a> Recovery<'a> {
         &mut self,
         file: &DirectFile,
         header: &SegmentHeader,
-        subject: &Subject,
-    ) -> Result<Option<Scanned>, OpenError> {
+        subject: &ScanInput,
+    ) -> Result<Option<ScannedSegment>, OpenError> {
         let said = self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.clean);
         if !said || !subject.last || subject.start == FilePosition::STREAM_START {
             return Ok(None);
@@ -546,17 +557,17 @@ impl<'a> Recovery<'a> {
             return Ok(None);
         }
         let Some(index) = self.index_until(header, subject).await else { return Ok(None) };
-        let Subject { start: position, start_offset: offset, incarnation, .. } = *subject;
+        let ScanInput { start: position, start_offset: offset, incarnation, .. } = *subject;
         self.end = offset;
-        let vouched = Vouched { position, offset, incarnation };
-        let end = End { position, offset, incarnation, vouched, lost: false, shortened: None };
-        Ok(Some(Scanned { end, index, append_max: self.append_time }))
+        let vouched = DurablePoint { position, offset, incarnation };
+        let end = ScanEnd { position, offset, incarnation, vouched, lost: false, shortened: None };
+        Ok(Some(ScannedSegment { end, index, append_max: self.append_time }))
     }
 }
 
 /// Returns the highest end offset in any sealed batch header of the file. Without its generation the file's content
 /// cannot be trusted, but offsets that may have been issued must not be issued again.
-async fn highest_offset(file: &DirectFile, found: Found) -> Result<Offset, OpenError> {
+async fn highest_offset(file: &DirectFile, found: ListedSegment) -> Result<Offset, OpenError> {
     let plausible = found.len / 64 * RECORDS_PER_BATCH_MAX as u64;
     let bound = found.base.checked_add(plausible).unwrap_or(Offset::MAX);
     let (mut highest, mut at) = (found.base, SEGMENT_HEADER_BYTES as u64);

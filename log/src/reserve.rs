@@ -14,7 +14,7 @@ use pyralog_runtime::file::{self, DirectFile};
 
 use crate::limits::{RESERVE_BYTES, RESERVE_BYTES_MIN};
 use crate::segment::parse_advisory_name;
-use crate::segment_file::{self, remove_if_there};
+use crate::segment_file::{self, remove_if_exists};
 
 /// The name of the reserve file in a recycle directory.
 pub(crate) const RESERVE_NAME: &str = "reserve";
@@ -22,7 +22,7 @@ pub(crate) const RESERVE_NAME: &str = "reserve";
 /// Creates the reserve file in a recycle directory, or extends it if it is too small. On a nearly full disk, it leaves
 /// some space for other files, such as the one that signals that the server is ready. Only one core may call this at a
 /// time.
-pub async fn keep(recycle: &Path) {
+pub async fn ensure_reserve(recycle: &Path) {
     // If the directory cannot be read, the reserve cannot be created either.
     let Ok(entries) = file::list_dir(recycle).await else { return };
     let Ok(free) = file::free_space(recycle).await else { return };
@@ -49,7 +49,7 @@ async fn extend(path: &Path, is_there: bool, len: u64) -> Result<(), IoError> {
 /// Deletes the reserve and all recycled files, for an operation that will free more space. Returns whether any file was
 /// deleted.
 pub async fn release(recycle: &Path) -> bool {
-    let has_given = segment_file::give_back(recycle).await;
+    let has_given = segment_file::delete_recycled_files(recycle).await;
     has_given | file::remove_file(recycle.join(RESERVE_NAME)).await.is_ok()
 }
 
@@ -63,9 +63,9 @@ pub async fn trim(recycle: &Path) {
 ///
 /// # Errors
 /// Fails if the free space cannot be determined.
-pub async fn room(recycle: &Path, wanted: u64) -> Result<u64, IoError> {
+pub async fn space_for_new_partitions(recycle: &Path, wanted: u64) -> Result<u64, IoError> {
     let free = file::free_space(recycle).await?;
-    if free < wanted && segment_file::give_back(recycle).await {
+    if free < wanted && segment_file::delete_recycled_files(recycle).await {
         return file::free_space(recycle).await;
     }
     Ok(free)
@@ -73,7 +73,7 @@ pub async fn room(recycle: &Path, wanted: u64) -> Result<u64, IoError> {
 
 /// Frees disk space for opening the partition in `dir` by deleting the recycled files and the reserve. If earlier
 /// `tries` did not free enough, it also deletes the indexes, which can be rebuilt.
-pub(crate) async fn give(recycle: &Path, dir: &Path, tries: usize) {
+pub(crate) async fn free_space_for_opening(recycle: &Path, dir: &Path, tries: usize) {
     release(recycle).await;
     if tries == 0 {
         return;
@@ -81,7 +81,7 @@ pub(crate) async fn give(recycle: &Path, dir: &Path, tries: usize) {
     for entry in file::list_dir(dir).await.unwrap_or_default() {
         if parse_advisory_name(&entry.name).is_some() {
             // A failure is ignored, because it only means that less space is freed.
-            remove_if_there(&dir.join(&entry.name)).await.ok();
+            remove_if_exists(&dir.join(&entry.name)).await.ok();
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::mark::Incarnation;
 use crate::merkle::ProofError;
 use crate::segment::{BLOCK_BYTES, segment_name};
 use crate::segment_writer::{NewSegment, SegmentWriteError, SegmentWriter};
-use crate::transactions::{Readers, is_held, release};
+use crate::transactions::{BatchAudience, is_transactional_data, release};
 
 /// The reason why a partition cannot be restored. The directory must be discarded.
 #[derive(Debug)]
@@ -152,11 +152,11 @@ impl PartitionRestore {
                 self.begin_segment(if overlaps { self.next } else { from }).await?;
             }
             if let Some((writer, _)) = &mut self.writer {
-                if overlaps || is_held(&header) {
+                if overlaps || is_transactional_data(&header) {
                     let mut sealed = bytes.to_vec();
                     // The batch was visible to readers, so its transaction committed. The commit marker may be after
                     // the copied range.
-                    release(&mut sealed, &header, Readers::Clients)?;
+                    release(&mut sealed, &header, BatchAudience::Clients)?;
                     let gap = if overlaps { base.since(self.next) } else { header.gap_before };
                     seal_behind_gap(&mut sealed, header.owner, gap);
                     writer.push(&sealed).await?;

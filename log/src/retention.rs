@@ -10,7 +10,7 @@ use crate::ids::{Offset, Timestamp};
 
 /// The retention limits of a partition. `None` means no limit. If both are set, the one that is exceeded first applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Bounds {
+pub struct RetentionLimits {
     /// The maximum time since the newest record of a segment was appended.
     pub age: Option<Duration>,
     /// The maximum total size of all segments, in bytes.
@@ -20,16 +20,16 @@ pub struct Bounds {
 /// The settings for rolling and deleting a partition's segments by age and size. They can be changed while the
 /// partition is open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Life {
+pub struct SegmentLifecycle {
     /// The age at which a segment is closed, regardless of its size.
     pub segment_age: Option<Duration>,
     /// The limits beyond which the oldest segments are deleted.
-    pub retention: Bounds,
+    pub retention: RetentionLimits,
 }
 
 /// A closed segment, stored locally or in the object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct RetainedSegment {
     /// The offset after the last record.
     pub end: Offset,
     /// The segment's length, in bytes.
@@ -38,7 +38,7 @@ pub struct Piece {
     pub append_max: Timestamp,
 }
 
-impl Life {
+impl SegmentLifecycle {
     /// Returns the age at which the active segment is rolled. It is at most the retention age, because expired records
     /// cannot be deleted until their segment is closed.
     #[must_use]
@@ -47,14 +47,14 @@ impl Life {
     }
 }
 
-impl Bounds {
+impl RetentionLimits {
     /// Returns the low watermark that these limits require, or `None` if nothing must be deleted. `pieces` lists all
     /// closed segments, oldest first, and `head_bytes` is the length of the active segment. No record at or above
     /// `until` is deleted.
     #[must_use]
-    pub fn cut(
+    pub fn required_low_watermark(
         &self,
-        pieces: impl Iterator<Item = Piece> + Clone,
+        pieces: impl Iterator<Item = RetainedSegment> + Clone,
         head_bytes: u64,
         until: Offset,
         now: Timestamp,
@@ -87,42 +87,55 @@ mod tests {
 
     use super::*;
 
-    fn piece(end: u64, bytes: u64, append_max: i64) -> Piece {
-        Piece { end: Offset::new(end), bytes, append_max: Timestamp::new(append_max) }
+    fn piece(end: u64, bytes: u64, append_max: i64) -> RetainedSegment {
+        RetainedSegment { end: Offset::new(end), bytes, append_max: Timestamp::new(append_max) }
     }
 
-    fn cut(bounds: Bounds, pieces: &[Piece], until: u64) -> Option<u64> {
+    fn required_low_watermark(
+        bounds: RetentionLimits,
+        pieces: &[RetainedSegment],
+        until: u64,
+    ) -> Option<u64> {
         let now = Timestamp::new(100);
-        let low = bounds.cut(pieces.iter().copied(), 10, Offset::new(until), now);
+        let low =
+            bounds.required_low_watermark(pieces.iter().copied(), 10, Offset::new(until), now);
         low.map(Offset::get)
     }
 
     #[test]
     fn whole_segments_go_while_a_bound_is_passed_and_none_beyond_what_may_go() {
         let pieces = [piece(5, 10, 20), piece(9, 10, 50), piece(12, 10, 90)];
-        let age = |micros| Bounds { age: Some(Duration::from_micros(micros)), bytes: None };
-        let bytes = |bytes| Bounds { age: None, bytes: Some(bytes) };
-        assert_eq!(cut(Bounds::default(), &pieces, 12), None);
+        let age =
+            |micros| RetentionLimits { age: Some(Duration::from_micros(micros)), bytes: None };
+        let bytes = |bytes| RetentionLimits { age: None, bytes: Some(bytes) };
+        assert_eq!(required_low_watermark(RetentionLimits::default(), &pieces, 12), None);
         assert_eq!(
-            [80, 79, 50, 49, 0].map(|age_max| cut(age(age_max), &pieces, 12)),
+            [80, 79, 50, 49, 0].map(|age_max| required_low_watermark(age(age_max), &pieces, 12)),
             [None, Some(5), Some(5), Some(9), Some(12)]
         );
         assert_eq!(
-            [40, 39, 30, 29, 0].map(|most| cut(bytes(most), &pieces, 12)),
+            [40, 39, 30, 29, 0].map(|most| required_low_watermark(bytes(most), &pieces, 12)),
             [None, Some(5), Some(5), Some(9), Some(12)]
         );
-        let both = Bounds { bytes: Some(39), ..age(49) };
-        assert_eq!(cut(both, &pieces, 12), Some(9), "the one that is passed first counts");
+        let both = RetentionLimits { bytes: Some(39), ..age(49) };
         assert_eq!(
-            [11, 9, 8, 4].map(|until| cut(bytes(0), &pieces, until)),
+            required_low_watermark(both, &pieces, 12),
+            Some(9),
+            "the one that is passed first counts"
+        );
+        assert_eq!(
+            [11, 9, 8, 4].map(|until| required_low_watermark(bytes(0), &pieces, until)),
             [Some(9), Some(9), Some(5), None]
         );
     }
 
     #[test]
     fn a_clock_that_went_back_removes_nothing() {
-        let age = Bounds { age: Some(Duration::from_micros(1)), bytes: None };
-        assert_eq!(cut(age, &[piece(5, 10, 101), piece(9, 10, i64::MAX)], 9), None);
+        let age = RetentionLimits { age: Some(Duration::from_micros(1)), bytes: None };
+        assert_eq!(
+            required_low_watermark(age, &[piece(5, 10, 101), piece(9, 10, i64::MAX)], 9),
+            None
+        );
     }
 
     #[test]
@@ -130,7 +143,7 @@ mod tests {
         #[expect(clippy::needless_pass_by_value, reason = "quickcheck passes values")]
         fn property(segments: Vec<(u8, u8)>, age: Option<u8>, bytes: Option<u16>) {
             let mut end = 0;
-            let pieces: Vec<Piece> = segments
+            let pieces: Vec<RetainedSegment> = segments
                 .iter()
                 .scan(0, |time, (bytes, passed)| {
                     end += 1;
@@ -138,11 +151,11 @@ mod tests {
                     Some(piece(end, u64::from(*bytes), *time))
                 })
                 .collect();
-            let bounds = Bounds {
+            let bounds = RetentionLimits {
                 age: age.map(|age| Duration::from_micros(age.into())),
                 bytes: bytes.map(u64::from),
             };
-            let low = cut(bounds, &pieces, u64::MAX).unwrap_or(0);
+            let low = required_low_watermark(bounds, &pieces, u64::MAX).unwrap_or(0);
             let kept = pieces.iter().filter(|piece| piece.end.get() > low);
             let held = 10 + kept.clone().map(|piece| piece.bytes).sum::<u64>();
             assert!(bounds.bytes.is_none_or(|most| held <= most || kept.clone().count() == 0));

@@ -58,7 +58,7 @@ impl SegmentFile {
     /// # Errors
     /// Fails if the file cannot be opened.
     pub(crate) fn new(file: DirectFile, header: SegmentHeader, end: u64) -> Result<Self, IoError> {
-        file.permit_rest();
+        file.permit_descriptor_release();
         let allocated = Cell::new(file.len()?);
         let initialised = Cell::new(end);
         let initialising = Cell::new(None);
@@ -225,7 +225,7 @@ pub(crate) async fn begin(
     header: &SegmentHeader,
 ) -> Result<SegmentFile, IoError> {
     let made = make(dir, recycle, header, 0).await?;
-    take_name(dir, made).await
+    rename_to_segment_name(dir, made).await
 }
 
 async fn make(
@@ -235,7 +235,7 @@ async fn make(
     reserved: u64,
 ) -> Result<SegmentFile, IoError> {
     let path = dir.join(NEXT_NAME);
-    remove_if_there(&path).await?;
+    remove_if_exists(&path).await?;
     let recycled = take_recycled(recycle, &path, header.segment_bytes).await;
     let file = if recycled {
         DirectFile::open(&path).await?
@@ -251,7 +251,7 @@ async fn make(
 ///
 /// # Errors
 /// Fails if the file system fails. The prepared file must then be discarded.
-pub(crate) async fn name(
+pub(crate) async fn activate_prepared_segment(
     dir: &Path,
     mut prepared: SegmentFile,
     base: Offset,
@@ -260,13 +260,13 @@ pub(crate) async fn name(
     // The file may have been prepared long ago, so its age counts from now.
     prepared.header.created = Timestamp::new(time::unix_us());
     prepared.file.write(0, &header_block(&prepared.header), Sync::Data).await?;
-    let named = take_name(dir, prepared).await?;
+    let named = rename_to_segment_name(dir, prepared).await?;
     file::sync_dir(dir).await?;
     Ok(named)
 }
 
 /// Renames a prepared file to the segment name for the base offset in its header.
-async fn take_name(dir: &Path, prepared: SegmentFile) -> Result<SegmentFile, IoError> {
+async fn rename_to_segment_name(dir: &Path, prepared: SegmentFile) -> Result<SegmentFile, IoError> {
     let base =
         prepared.header.base_offset.expect("a file that becomes a segment has a base offset");
     let path = dir.join(segment_name(base));
@@ -311,7 +311,7 @@ async fn recycled(recycle: &Path) -> Vec<Entry> {
 pub(crate) async fn discard(path: &Path, recycle: &Path) -> Result<(), IoError> {
     let to: PathBuf = recycle.join(format!("{:016x}.seg", rng::entropy_u64()));
     if file::rename(path, &to).await.is_err() {
-        return remove_if_there(path).await;
+        return remove_if_exists(path).await;
     }
     trim(recycle).await;
     Ok(())
@@ -329,7 +329,7 @@ pub(crate) async fn trim(recycle: &Path) {
             (files, bytes) = (files + 1, bytes + entry.len);
         } else {
             // A failure is ignored: either another partition has taken the file, or the next call retries.
-            remove_if_there(&recycle.join(&entry.name)).await.ok();
+            remove_if_exists(&recycle.join(&entry.name)).await.ok();
         }
     }
 }
@@ -340,7 +340,7 @@ pub(crate) fn lacks_space(error: &IoError) -> bool {
 }
 
 /// Deletes the recycled files to free their space, but keeps the reserve. Returns whether any file was deleted.
-pub(crate) async fn give_back(recycle: &Path) -> bool {
+pub(crate) async fn delete_recycled_files(recycle: &Path) -> bool {
     let mut has_given = false;
     for entry in recycled(recycle).await {
         has_given |= file::remove_file(recycle.join(&entry.name)).await.is_ok();
@@ -352,7 +352,7 @@ pub(crate) async fn give_back(recycle: &Path) -> bool {
 ///
 /// # Errors
 /// Fails if the file exists and cannot be deleted.
-pub(crate) async fn remove_if_there(path: &Path) -> Result<(), IoError> {
+pub(crate) async fn remove_if_exists(path: &Path) -> Result<(), IoError> {
     match file::remove_file(path).await {
         Err(error) if error.kind() != IoErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -22,7 +22,7 @@ use crate::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
 use crate::index::Index;
 use crate::limits::{READ_BYTES_MAX, SEGMENT_WRITER_GROUP_BYTES};
 use crate::mark::{Incarnation, Mark, MarkFlags};
-use crate::partition::Closed;
+use crate::partition::ClosedSegment;
 use crate::segment::{BLOCK_BYTES, FilePosition, SegmentHeader};
 use crate::segment_file::header_block;
 
@@ -45,14 +45,14 @@ pub struct NewSegment {
 
 /// A completely written segment.
 #[derive(Clone, Debug)]
-pub struct Written {
+pub struct WrittenSegment {
     /// The metadata that the partition keeps for the segment.
-    pub(crate) closed: Closed,
+    pub(crate) closed: ClosedSegment,
     /// The index of the segment's batches.
     pub index: Index,
 }
 
-impl Written {
+impl WrittenSegment {
     /// Returns the offset after the segment's last record.
     #[must_use]
     pub const fn end(&self) -> Offset {
@@ -250,7 +250,7 @@ impl SegmentWriter {
     ///
     /// # Errors
     /// Fails if the file system fails. The file must then be discarded.
-    pub async fn finish(mut self, dir: &Path) -> Result<Written, IoError> {
+    pub async fn finish(mut self, dir: &Path) -> Result<WrittenSegment, IoError> {
         self.end_group();
         let position = self.position();
         self.gathered.resize(self.gathered.len() + MARK_BYTES, 0);
@@ -262,7 +262,7 @@ impl SegmentWriter {
         self.file.sync_data().await?;
         self.file.close().await?;
         file::sync_dir(dir).await?;
-        let closed = Closed {
+        let closed = ClosedSegment {
             base: self.base,
             generation: self.header.generation,
             end: self.end,
@@ -270,7 +270,7 @@ impl SegmentWriter {
             time_max: self.index.time_max(),
             append_max: self.append_max,
         };
-        Ok(Written { closed, index: self.index })
+        Ok(WrittenSegment { closed, index: self.index })
     }
 
     /// Returns the position of the next byte.

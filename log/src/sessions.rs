@@ -16,14 +16,14 @@ use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::{SESSION_WINDOW_BATCHES, SESSIONS_MAX};
 
 /// The number of sessions evicted at once, which amortizes the cost of an eviction over as many new sessions.
-const FORGOTTEN_AT_ONCE: usize = SESSIONS_MAX / 16;
+const SESSIONS_EVICTED_AT_ONCE: usize = SESSIONS_MAX / 16;
 
 /// The encoded size of a session without its window, in bytes.
 const SESSION_BYTES: usize = 24;
 
 /// The result of checking whether a batch is new or a duplicate in its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SequenceVerdict {
     /// The batch continues the session's sequence.
     New,
     /// The batch is a duplicate of one that is already in the partition.
@@ -82,7 +82,7 @@ impl std::error::Error for SessionError {}
 
 /// A batch in a session's deduplication window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Remembered {
+struct WindowBatch {
     first_sequence: u64,
     base_offset: Offset,
     append_time: Timestamp,
@@ -93,7 +93,7 @@ struct Remembered {
 
 /// The state of a session, with its most recent batches, oldest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct State {
+struct SessionState {
     epoch: u32,
     len: u32,
     next_sequence: u64,
@@ -101,12 +101,12 @@ struct State {
     follows_abort: bool,
     /// The value of the table's use counter when the session was last used.
     used: u64,
-    window: [Remembered; SESSION_WINDOW_BATCHES],
+    window: [WindowBatch; SESSION_WINDOW_BATCHES],
 }
 
 /// The state that a session will have if the append being checked is accepted.
 #[derive(Clone, Copy, Debug)]
-struct Staged {
+struct StagedSession {
     id: SessionId,
     epoch: u32,
     next_sequence: u64,
@@ -115,8 +115,8 @@ struct Staged {
 /// The producer sessions of one partition, at most [`SESSIONS_MAX`].
 #[derive(Clone, Debug, Default)]
 pub struct Sessions {
-    table: HashMap<SessionId, State>,
-    staged: Vec<Staged>,
+    table: HashMap<SessionId, SessionState>,
+    staged: Vec<StagedSession>,
     uses: u64,
 }
 
@@ -137,7 +137,7 @@ impl Sessions {
     /// can restore the windows.
     #[must_use]
     pub fn batches(&self) -> HashSet<Offset> {
-        let remembered = self.table.values().flat_map(State::remembered);
+        let remembered = self.table.values().flat_map(SessionState::remembered);
         remembered.map(|batch| batch.base_offset).collect()
     }
 
@@ -153,7 +153,11 @@ impl Sessions {
     ///
     /// # Panics
     /// Panics if `count` is zero. Empty batches are rejected before this check.
-    pub fn check(&mut self, session: &Session, count: u32) -> Result<Verdict, SessionError> {
+    pub fn check(
+        &mut self,
+        session: &Session,
+        count: u32,
+    ) -> Result<SequenceVerdict, SessionError> {
         assert!(count > 0, "a batch has at least one record");
         let staged = self.staged.iter().rposition(|staged| staged.id == session.id);
         let known = self.table.get(&session.id);
@@ -169,20 +173,20 @@ impl Sessions {
         let expected = if session.epoch > epoch { 0 } else { expected };
         if session.first_sequence == expected {
             let next_sequence = expected + u64::from(count);
-            let taken = Staged { id: session.id, epoch: session.epoch, next_sequence };
+            let taken = StagedSession { id: session.id, epoch: session.epoch, next_sequence };
             match staged {
                 Some(at) => self.staged[at] = taken,
                 None => self.staged.push(taken),
             }
-            return Ok(Verdict::New);
+            return Ok(SequenceVerdict::New);
         }
         if session.first_sequence > expected {
             return Err(SessionError::Gap { expected });
         }
         let found = known.filter(|state| state.epoch == session.epoch);
         match found.and_then(|state| state.find(session.first_sequence, count)) {
-            Some(Remembered { base_offset, append_time, .. }) => {
-                Ok(Verdict::Repeat { base_offset, append_time })
+            Some(WindowBatch { base_offset, append_time, .. }) => {
+                Ok(SequenceVerdict::Repeat { base_offset, append_time })
             }
             None => Err(SessionError::TooOld { expected }),
         }
@@ -193,9 +197,9 @@ impl Sessions {
     /// # Panics
     /// Never panics, because eviction keeps the table within its limit.
     pub fn record(&mut self, session: &Session, count: u32, base_offset: Offset, time: Timestamp) {
-        let state = self.enter(session);
+        let state = self.touch_session(session);
         let first_sequence = session.first_sequence;
-        state.push(Remembered {
+        state.push(WindowBatch {
             first_sequence,
             base_offset,
             append_time: time,
@@ -206,12 +210,12 @@ impl Sessions {
     }
 
     /// Returns the state of `session` in its epoch, creating it if needed, and marks it as most recently used.
-    fn enter(&mut self, session: &Session) -> &mut State {
+    fn touch_session(&mut self, session: &Session) -> &mut SessionState {
         self.uses += 1;
         if !self.table.contains_key(&session.id) && self.table.len() >= SESSIONS_MAX {
-            self.forget();
+            self.evict_least_recently_used();
         }
-        let fresh = State::new(session.epoch);
+        let fresh = SessionState::new(session.epoch);
         let state = self.table.entry(session.id).or_insert(fresh);
         if state.epoch != session.epoch {
             *state = fresh;
@@ -252,9 +256,9 @@ impl Sessions {
     pub(crate) fn note_marker(&mut self, marker: &Session, outcome: Outcome) {
         let epoch = self.table.get(&marker.id).map_or(0, |state| state.epoch);
         if epoch < marker.epoch {
-            self.enter(marker);
+            self.touch_session(marker);
         } else if epoch == marker.epoch && outcome == Outcome::Aborted {
-            self.enter(marker).follows_abort = true;
+            self.touch_session(marker).follows_abort = true;
         }
     }
 
@@ -281,7 +285,7 @@ impl Sessions {
             while let Some(newest) = state.newest().filter(|newest| newest.base_offset >= end) {
                 (state.next_sequence, state.follows_abort) = (newest.first_sequence, true);
                 state.len -= 1;
-                state.window[state.len as usize] = Remembered::default();
+                state.window[state.len as usize] = WindowBatch::default();
             }
         }
     }
@@ -289,7 +293,7 @@ impl Sessions {
     /// Returns the sessions that have no batch at or above `end`, for a replica whose log starts at `end`.
     pub(crate) fn until(&self, end: Offset) -> Self {
         let mut sessions = self.clone();
-        let is_before = |batch: Remembered| batch.base_offset < end;
+        let is_before = |batch: WindowBatch| batch.base_offset < end;
         sessions.table.retain(|_, state| state.newest().is_none_or(is_before));
         sessions
     }
@@ -302,14 +306,14 @@ impl Sessions {
         let room = SESSIONS_MAX - self.table.len();
         for (id, state) in &unknown[unknown.len().saturating_sub(room)..] {
             self.uses += 1;
-            self.table.insert(**id, State { used: self.uses, ..**state });
+            self.table.insert(**id, SessionState { used: self.uses, ..**state });
         }
     }
 
     /// Evicts the least recently used sixteenth of the sessions.
-    fn forget(&mut self) {
+    fn evict_least_recently_used(&mut self) {
         let mut uses: Vec<u64> = self.table.values().map(|state| state.used).collect();
-        let at = FORGOTTEN_AT_ONCE.min(uses.len() - 1);
+        let at = SESSIONS_EVICTED_AT_ONCE.min(uses.len() - 1);
         let (_, oldest_kept, _) = uses.select_nth_unstable(at);
         let oldest_kept = *oldest_kept;
         self.table.retain(|_, state| state.used >= oldest_kept);
@@ -339,7 +343,7 @@ impl Sessions {
         let mut sessions = Self::default();
         for used in 0..count {
             let id = SessionId::new(fields.u64()?);
-            let mut state = State::new(fields.u32()?);
+            let mut state = SessionState::new(fields.u32()?);
             (state.used, state.follows_abort) = (used as u64, true);
             let len = fields.u32()?;
             if len as usize > SESSION_WINDOW_BATCHES {
@@ -354,7 +358,7 @@ impl Sessions {
                 if first_sequence.checked_add(u64::from(count)).is_none() {
                     return Err(FormatError::Field { field: "sequence" });
                 }
-                state.push(Remembered {
+                state.push(WindowBatch {
                     first_sequence,
                     base_offset,
                     append_time,
@@ -370,9 +374,9 @@ impl Sessions {
     }
 }
 
-impl State {
+impl SessionState {
     const fn new(epoch: u32) -> Self {
-        const NOTHING: Remembered = Remembered {
+        const NOTHING: WindowBatch = WindowBatch {
             first_sequence: 0,
             base_offset: Offset::ZERO,
             append_time: Timestamp::ZERO,
@@ -383,20 +387,20 @@ impl State {
         Self { epoch, len: 0, next_sequence: 0, follows_abort: false, used: 0, window }
     }
 
-    fn remembered(&self) -> &[Remembered] {
+    fn remembered(&self) -> &[WindowBatch] {
         &self.window[..self.len as usize]
     }
 
-    fn newest(&self) -> Option<Remembered> {
+    fn newest(&self) -> Option<WindowBatch> {
         self.remembered().last().copied()
     }
 
-    fn find(&self, first_sequence: u64, count: u32) -> Option<Remembered> {
+    fn find(&self, first_sequence: u64, count: u32) -> Option<WindowBatch> {
         let mut remembered = self.remembered().iter().rev().copied();
         remembered.find(|batch| batch.first_sequence == first_sequence && batch.count == count)
     }
 
-    fn push(&mut self, batch: Remembered) {
+    fn push(&mut self, batch: WindowBatch) {
         if self.len as usize == SESSION_WINDOW_BATCHES {
             self.window.rotate_left(1);
             self.len -= 1;

@@ -25,7 +25,7 @@ const REMOVED: usize = 124;
 
 /// The offsets and arrival time of a write group (consecutive sealed batches) that is being added to the tail.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Span {
+pub(crate) struct GroupSpan {
     /// The offset of the first record.
     pub(crate) base: Offset,
     /// The offset after the last record.
@@ -35,7 +35,7 @@ pub(crate) struct Span {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct TailGroup {
     base: Offset,
     end: Offset,
     arrived: Monotonic,
@@ -69,7 +69,7 @@ enum ChunkMemory {
 /// The newest write groups of a partition. Invariants: their offsets are consecutive, and `held` is their total memory.
 #[derive(Debug)]
 pub(crate) struct Tail {
-    groups: VecDeque<Kept>,
+    groups: VecDeque<TailGroup>,
     chunks: VecDeque<Chunk>,
     /// The number of the first chunk in `chunks`.
     first_chunk: u64,
@@ -126,14 +126,14 @@ impl Tail {
     }
 
     /// Adds the next group by sharing its buffer of `capacity` bytes.
-    pub(crate) fn share(&mut self, span: Span, slice: Slice, capacity: usize) {
+    pub(crate) fn share(&mut self, span: GroupSpan, slice: Slice, capacity: usize) {
         let (len, held) = (slice.len(), capacity as u64);
         self.held += held;
         self.push(span, len, Body::Own(slice, held));
     }
 
     /// Adds a copy of the next group.
-    pub(crate) fn copy(&mut self, span: Span, bytes: &[u8]) {
+    pub(crate) fn copy(&mut self, span: GroupSpan, bytes: &[u8]) {
         if bytes.len() > TAIL_COPY_BYTES_MAX {
             let mut own = BufferMut::heap(bytes.len());
             own.extend_from_slice(bytes);
@@ -145,12 +145,12 @@ impl Tail {
         self.push(span, bytes.len(), Body::Chunk(number, at));
     }
 
-    fn push(&mut self, span: Span, len: usize, body: Body) {
-        let Span { base, end, arrived } = span;
+    fn push(&mut self, span: GroupSpan, len: usize, body: Body) {
+        let GroupSpan { base, end, arrived } = span;
         assert_eq!(base, self.end, "the tail has a gap");
         assert!(base < end, "a write group has no records");
         let bytes_before = self.bytes;
-        self.groups.push_back(Kept { base, end, arrived, bytes_before, len, body });
+        self.groups.push_back(TailGroup { base, end, arrived, bytes_before, len, body });
         self.bytes += len as u64;
         self.end = end;
     }
@@ -209,7 +209,7 @@ impl Tail {
         let first = self.group_of(from)?;
         let (mut start, mut next, mut room) = (None, from, bytes_max);
         for group in self.groups.iter().skip(first) {
-            let wanted = Wanted { from: next, limit, room, any: start.is_none() };
+            let wanted = GroupReadRequest { from: next, limit, room, any: start.is_none() };
             let Some(part) = self.with_bytes(group, |bytes| part_of(bytes, &wanted)) else { break };
             slices.push(self.slice(group, part.start, part.len));
             start = start.or(Some(part.first));
@@ -239,7 +239,7 @@ impl Tail {
         &self.chunks[at].memory
     }
 
-    fn with_bytes<T>(&self, group: &Kept, look: impl FnOnce(&[u8]) -> T) -> T {
+    fn with_bytes<T>(&self, group: &TailGroup, look: impl FnOnce(&[u8]) -> T) -> T {
         match &group.body {
             Body::Own(slice, _) => look(slice),
             Body::Chunk(number, at) => match self.chunk(*number) {
@@ -250,7 +250,7 @@ impl Tail {
     }
 
     /// Returns part of a group for a reader. The bytes are shared, or copied if their chunk is still being filled.
-    fn slice(&self, group: &Kept, start: usize, len: usize) -> Slice {
+    fn slice(&self, group: &TailGroup, start: usize, len: usize) -> Slice {
         match &group.body {
             Body::Own(slice, _) => slice.slice(start..start + len),
             Body::Chunk(number, at) => match self.chunk(*number) {
@@ -318,7 +318,7 @@ impl Tail {
 }
 
 /// The offset range and byte limit of a read from one write group.
-pub(crate) struct Wanted {
+pub(crate) struct GroupReadRequest {
     pub(crate) from: Offset,
     pub(crate) limit: Offset,
     pub(crate) room: usize,
@@ -327,7 +327,7 @@ pub(crate) struct Wanted {
 }
 
 /// The part of a write group that a read returns.
-struct Part {
+struct GroupPart {
     start: usize,
     len: usize,
     first: Offset,
@@ -335,7 +335,10 @@ struct Part {
 }
 
 /// Copies the requested batches of a group, and returns the copy with its offset range.
-pub(crate) fn copy_of(bytes: &[u8], wanted: &Wanted) -> Option<(Slice, (Offset, Offset))> {
+pub(crate) fn copy_of(
+    bytes: &[u8],
+    wanted: &GroupReadRequest,
+) -> Option<(Slice, (Offset, Offset))> {
     let part = part_of(bytes, wanted)?;
     let mut copy = BufferMut::heap(part.len);
     copy.extend_from_slice(&bytes[part.start..part.start + part.len]);
@@ -354,8 +357,8 @@ pub(crate) fn first_created_in(mut bytes: &[u8], time: Timestamp) -> Option<Offs
 }
 
 /// Finds the requested batches in a group. The batches were already validated when they were appended.
-fn part_of(bytes: &[u8], wanted: &Wanted) -> Option<Part> {
-    let (mut at, mut part) = (0, None::<Part>);
+fn part_of(bytes: &[u8], wanted: &GroupReadRequest) -> Option<GroupPart> {
+    let (mut at, mut part) = (0, None::<GroupPart>);
     while at + HEADER_BYTES <= bytes.len() {
         let batch = &bytes[at..];
         let len = crate::batch::total_len(u32_at(batch, BODY_LEN));
@@ -374,7 +377,8 @@ fn part_of(bytes: &[u8], wanted: &Wanted) -> Option<Part> {
                 break;
             }
             let covered_from = Offset::new(base - u64_at(batch, GAP_BEFORE));
-            let part = part.get_or_insert(Part { start: at, len: 0, first: covered_from, next });
+            let part =
+                part.get_or_insert(GroupPart { start: at, len: 0, first: covered_from, next });
             part.len += len;
             part.next = next;
         }

@@ -79,12 +79,12 @@ struct Shared {
 
 /// A guard for a block's entry in `coming`. It removes the entry and wakes the waiters, even if the download is
 /// cancelled.
-struct Fetching<'a> {
+struct BlockFetchGuard<'a> {
     tier: &'a Tier,
     key: BlockKey,
 }
 
-impl Drop for Fetching<'_> {
+impl Drop for BlockFetchGuard<'_> {
     fn drop(&mut self) {
         if let Some(event) = self.tier.shared.coming.borrow_mut().remove(&self.key) {
             event.notify_all();
@@ -161,7 +161,7 @@ impl Tier {
     }
 
     /// Awaits an object store request with the timeout for its operation, and counts failures.
-    pub(crate) async fn ask<T>(
+    pub(crate) async fn timed_request<T>(
         &self,
         operation: Operation,
         key: &str,
@@ -171,10 +171,10 @@ impl Tier {
             Operation::Write | Operation::Finish => REMOTE_UPLOAD_WAIT,
             _ => REMOTE_WAIT,
         };
-        self.ask_within(wait, operation, key, asked).await
+        self.request_with_timeout(wait, operation, key, asked).await
     }
 
-    async fn ask_within<T>(
+    async fn request_with_timeout<T>(
         &self,
         wait: Duration,
         operation: Operation,
@@ -219,7 +219,7 @@ impl Tier {
     ) -> Result<Vec<u8>, RemoteError> {
         let wanted = range.end - range.start;
         let asked = self.store().get_into(key, range, memory);
-        let answer = self.ask_within(REMOTE_READ_WAIT, Operation::Get, key, asked).await;
+        let answer = self.request_with_timeout(REMOTE_READ_WAIT, Operation::Get, key, asked).await;
         self.note_read(answer.as_ref().err());
         let bytes = answer?;
         if bytes.len() as u64 != wanted {
@@ -247,7 +247,7 @@ impl Tier {
             coming.listen().await;
         }
         shared.coming.borrow_mut().insert(key, Rc::default());
-        let fetching = Fetching { tier: self, key };
+        let fetching = BlockFetchGuard { tier: self, key };
         self.count(|stats| stats.cache_misses += 1);
         // While reads are failing, do not evict cached blocks for a block that may never arrive.
         let memory = if shared.reads_fail.get() {
@@ -267,9 +267,10 @@ impl Tier {
         prefix: &str,
         mut each: impl FnMut(RemoteObject),
     ) -> Result<(), RemoteError> {
-        let mut listing = self.ask(Operation::List, prefix, self.store().list(prefix)).await?;
+        let mut listing =
+            self.timed_request(Operation::List, prefix, self.store().list(prefix)).await?;
         loop {
-            let page = self.ask(Operation::List, prefix, listing.next()).await?;
+            let page = self.timed_request(Operation::List, prefix, listing.next()).await?;
             if page.is_empty() {
                 return Ok(());
             }
@@ -279,7 +280,7 @@ impl Tier {
 
     /// Deletes an object.
     pub(crate) async fn delete(&self, key: &str) -> Result<(), RemoteError> {
-        self.ask(Operation::Delete, key, self.store().delete(key)).await?;
+        self.timed_request(Operation::Delete, key, self.store().delete(key)).await?;
         self.count(|stats| stats.deleted += 1);
         Ok(())
     }

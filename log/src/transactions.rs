@@ -13,14 +13,14 @@ use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::TRANSACTION_PIECES_MAX;
 
-/// The encoded sizes, in bytes, of an offset range, of an open transaction without its ranges, and of a `Step`.
+/// The encoded sizes, in bytes, of an offset range, of an open transaction without its ranges, and of a `TransactionStep`.
 const PIECE_BYTES: usize = 16;
 const OPEN_BYTES: usize = 24;
 const STEP_BYTES: usize = 36;
 
 /// A run of consecutive transactional batches from one producer session, or a transaction marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Step {
+struct TransactionStep {
     session: SessionId,
     offsets: Range<Offset>,
     time: Timestamp,
@@ -29,7 +29,7 @@ struct Step {
 
 /// The audience of a batch's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Readers {
+pub(crate) enum BatchAudience {
     /// Clients read the records.
     Clients,
     /// The records are control records for the log itself.
@@ -40,7 +40,7 @@ pub(crate) enum Readers {
 
 /// An open transaction, whose marker is not settled yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Open {
+struct OpenTransaction {
     since: Timestamp,
     pieces: Vec<Range<Offset>>,
 }
@@ -48,11 +48,11 @@ struct Open {
 /// The transaction state of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Transactions {
-    open: BTreeMap<SessionId, Open>,
+    open: BTreeMap<SessionId, OpenTransaction>,
     /// The offset ranges that readers skip, sorted, with adjacent ranges merged.
     aborted: Vec<Range<Offset>>,
     /// The unsettled steps, which may still be rolled back, in offset order.
-    recent: VecDeque<Step>,
+    recent: VecDeque<TransactionStep>,
     /// The offset after the last recorded batch.
     end: Offset,
     /// The first offset that an undecided transaction hides from readers.
@@ -93,7 +93,7 @@ impl Transactions {
             Some(last) if last.offsets.end == offsets.start => last.offsets.end = offsets.end,
             _ => {
                 let time = header.owner.append_time;
-                self.recent.push_back(Step { session, offsets, time, outcome });
+                self.recent.push_back(TransactionStep { session, offsets, time, outcome });
             }
         }
     }
@@ -105,16 +105,16 @@ impl Transactions {
             return;
         }
         while let Some(step) = self.recent.pop_front_if(|step| step.offsets.end <= until) {
-            self.carry_out(step);
+            self.apply_step(step);
         }
         let gone = self.aborted.partition_point(|piece| piece.end <= low);
         self.aborted.drain(..gone);
         self.find_stop();
     }
 
-    fn carry_out(&mut self, Step { session, offsets, time, outcome }: Step) {
+    fn apply_step(&mut self, TransactionStep { session, offsets, time, outcome }: TransactionStep) {
         let Some(outcome) = outcome else {
-            let new = || Open { since: time, pieces: Vec::new() };
+            let new = || OpenTransaction { since: time, pieces: Vec::new() };
             let pieces = &mut self.open.entry(session).or_insert_with(new).pieces;
             return add(pieces, offsets);
         };
@@ -185,13 +185,13 @@ impl Transactions {
     }
 
     /// Returns the first aborted range that ends after `offset`.
-    pub(crate) fn aborted_behind(&self, offset: Offset) -> Option<&Range<Offset>> {
+    pub(crate) fn first_aborted_after(&self, offset: Offset) -> Option<&Range<Offset>> {
         self.aborted.get(self.aborted.partition_point(|piece| piece.end <= offset))
     }
 
     /// Returns whether any record in `offsets` belongs to an aborted transaction.
     pub(crate) fn has_aborted(&self, offsets: &Range<Offset>) -> bool {
-        self.aborted_behind(offsets.start).is_some_and(|piece| piece.start < offsets.end)
+        self.first_aborted_after(offsets.start).is_some_and(|piece| piece.start < offsets.end)
     }
 
     /// Removes `offsets` from the aborted ranges, after those offsets were rewritten without their aborted records.
@@ -205,13 +205,13 @@ impl Transactions {
     }
 
     /// Returns the audience of a settled batch.
-    pub(crate) fn readers(&self, header: &BatchHeader) -> Readers {
+    pub(crate) fn readers(&self, header: &BatchHeader) -> BatchAudience {
         let offsets = header.owner.base_offset..header.next_offset();
         match header.flags {
-            _ if header.outcome().is_some() => Readers::Nobody,
-            Flags::TRANSACTIONAL if self.has_aborted(&offsets) => Readers::Nobody,
-            Flags::NONE | Flags::TRANSACTIONAL => Readers::Clients,
-            _ => Readers::Log,
+            _ if header.outcome().is_some() => BatchAudience::Nobody,
+            Flags::TRANSACTIONAL if self.has_aborted(&offsets) => BatchAudience::Nobody,
+            Flags::NONE | Flags::TRANSACTIONAL => BatchAudience::Clients,
+            _ => BatchAudience::Log,
         }
     }
 
@@ -256,7 +256,7 @@ impl Transactions {
         let mut found = Self { end, coordinator, ..Self::default() };
         for _ in 0..fields.count(OPEN_BYTES)? {
             let (session, since) = (SessionId::new(fields.u64()?), Timestamp::new(fields.i64()?));
-            found.open.insert(session, Open { since, pieces: decode_pieces(fields)? });
+            found.open.insert(session, OpenTransaction { since, pieces: decode_pieces(fields)? });
         }
         found.aborted = decode_pieces(fields)?;
         for _ in 0..fields.count(STEP_BYTES)? {
@@ -268,7 +268,7 @@ impl Transactions {
                 2 => Some(Outcome::Committed),
                 _ => return Err(FormatError::Field { field: "transaction outcome" }),
             };
-            found.recent.push_back(Step { session, offsets, time, outcome });
+            found.recent.push_back(TransactionStep { session, offsets, time, outcome });
         }
         found.find_stop();
         Ok(found)
@@ -280,16 +280,16 @@ impl Transactions {
 pub(crate) fn release(
     batch: &mut [u8],
     header: &BatchHeader,
-    readers: Readers,
+    readers: BatchAudience,
 ) -> Result<(), BatchError> {
-    if !is_held(header) {
+    if !is_transactional_data(header) {
         return Ok(());
     }
-    reflag(batch, if readers == Readers::Clients { Flags::NONE } else { Flags::CONTROL })
+    reflag(batch, if readers == BatchAudience::Clients { Flags::NONE } else { Flags::CONTROL })
 }
 
 /// Returns whether a batch holds records of a transaction, so that its visibility depends on a marker.
-pub(crate) fn is_held(header: &BatchHeader) -> bool {
+pub(crate) fn is_transactional_data(header: &BatchHeader) -> bool {
     header.flags.contains(Flags::TRANSACTIONAL) && header.outcome().is_none()
 }
 

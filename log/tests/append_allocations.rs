@@ -10,7 +10,7 @@ use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{LogId, PartitionId, Timestamp};
 use pyralog_log::partition::{
-    AppendError, AppendNow, Appended, Completions, PartitionConfig, Storage, Ticket,
+    AppendError, Appended, Completions, ImmediateAppendResult, PartitionConfig, Storage, Ticket,
 };
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::{MachineConfig, start};
@@ -76,7 +76,7 @@ async fn allocations(config: PartitionConfig, level: Durability) -> usize {
         let before = ALLOCATIONS.get();
         for _ in 0..APPENDS_PER_BURST {
             let answer = partition.append(&bytes, level, Ticket::default());
-            assert!(!matches!(answer, AppendNow::Refused(_)), "{answer:?}");
+            assert!(!matches!(answer, ImmediateAppendResult::Refused(_)), "{answer:?}");
         }
         if burst >= BURSTS {
             counted += ALLOCATIONS.get() - before;

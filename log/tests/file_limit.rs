@@ -12,7 +12,7 @@ use pyralog_log::batch::{BuilderConfig, Items, Record, RowsBuilder, Session};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{LogId, Offset, PartitionId, SessionId, Timestamp};
 use pyralog_log::partition::{
-    AppendError, AppendNow, Appended, Completions, PartitionConfig, Storage, Ticket,
+    AppendError, Appended, Completions, ImmediateAppendResult, PartitionConfig, Storage, Ticket,
 };
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::channel::{OnceSender, oneshot};
@@ -34,9 +34,9 @@ async fn append(partition: &Partition, sink: &Sink, bytes: &[u8]) -> Outcome {
     let (sender, receiver) = oneshot();
     sink.0.replace(Some(sender));
     match partition.append(bytes, Durability::Synced, Ticket::default()) {
-        AppendNow::Pending => receiver.await.unwrap(),
-        AppendNow::Done(appended) => Ok(appended),
-        AppendNow::Refused(error) => Err(error),
+        ImmediateAppendResult::Pending => receiver.await.unwrap(),
+        ImmediateAppendResult::Done(appended) => Ok(appended),
+        ImmediateAppendResult::Refused(error) => Err(error),
     }
 }
 

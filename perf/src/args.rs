@@ -11,7 +11,9 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::scenario::{Compression, Driver, Level, Partitioner, Proofs, Storage, Workload};
+use crate::scenario::{
+    Compression, Driver, DurabilityLevel, Partitioner, Proofs, Storage, Workload,
+};
 
 /// Arguments of `bench`.
 #[derive(Args, Debug)]
@@ -34,7 +36,7 @@ pub struct BenchArgs {
     pub command: Option<BenchCommand>,
     /// The directories and CPUs to use.
     #[command(flatten)]
-    pub place: PlaceArgs,
+    pub place: PlacementArgs,
 }
 
 /// Commands of `bench`.
@@ -58,7 +60,7 @@ pub enum BenchCommand {
 
 /// The directories and CPUs that a benchmark uses, and its output paths.
 #[derive(Args, Clone, Debug, Default)]
-pub struct PlaceArgs {
+pub struct PlacementArgs {
     /// Directory for results [default: pyralog-bench-results/DATE-TIME]
     #[arg(long, short = 'o', value_name = "DIR", help_heading = "Place")]
     pub out: Option<PathBuf>,
@@ -115,7 +117,7 @@ pub struct RunArgs {
     pub keys: Box<KeyArgs>,
     /// The directories and CPUs to use.
     #[command(flatten)]
-    pub place: PlaceArgs,
+    pub place: PlacementArgs,
 }
 
 /// Arguments of `bench seq`.
@@ -134,7 +136,7 @@ pub struct SeqArgs {
     pub rounds: u32,
     /// The directories and CPUs to use.
     #[command(flatten)]
-    pub place: PlaceArgs,
+    pub place: PlacementArgs,
 }
 
 /// Arguments of `bench life`.
@@ -166,7 +168,7 @@ pub struct LifeArgs {
     pub divide: u64,
     /// The directories and CPUs to use.
     #[command(flatten)]
-    pub place: PlaceArgs,
+    pub place: PlacementArgs,
 }
 
 /// A part of `bench life`.
@@ -236,7 +238,7 @@ pub struct KeyArgs {
     pub partitioner: Option<Partitioner>,
     /// Durability required to acknowledge an append: memory, written or synced
     #[arg(long, short = 'd', value_name = "LEVEL", value_enum, hide_possible_values = true)]
-    pub durability: Option<Level>,
+    pub durability: Option<DurabilityLevel>,
     /// Storage of the log: durable or memory
     #[arg(long, value_name = "PLACE", value_enum, hide_possible_values = true)]
     pub storage: Option<Storage>,
@@ -317,7 +319,7 @@ pub struct CeilingArgs {
     pub seconds: u64,
     /// The directories and CPUs to use.
     #[command(flatten)]
-    pub place: PlaceArgs,
+    pub place: PlacementArgs,
 }
 
 /// Arguments of `bench compare`.
@@ -412,7 +414,7 @@ mod tests {
             producers: 3,
             record_size: "64B".parse().unwrap(),
             warm_up: std::time::Duration::ZERO,
-            durability: Level::Written,
+            durability: DurabilityLevel::Written,
             codec: Compression::Lz4,
             settings: vec!["server.pin=false".to_owned()],
             ..Scenario::default()

@@ -8,17 +8,17 @@ use anyhow::Context as _;
 use pyralog_client::{Security, Tls};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::args::{BenchArgs, BenchCommand, PlaceArgs, RunArgs, cpu_list};
+use crate::args::{BenchArgs, BenchCommand, PlacementArgs, RunArgs, cpu_list};
 use crate::clock::unix_us;
 use crate::driver::connection::raise_file_limit;
 use crate::environment;
 use crate::failure::Failure;
 use crate::limits::SCENARIO_BYTES_MAX;
-use crate::live::Live;
+use crate::live::ProgressDisplay;
 use crate::result::{Ceiling, FORMAT, ResultFile, Run};
-use crate::run::{self, Setting};
+use crate::run::{self, RunTarget};
 use crate::scenario::{BuiltIn, Driver, Scenario, built_in, built_ins};
-use crate::server::{self, Place, Server, cpus};
+use crate::server::{self, Server, ServerPlacement, cpus};
 use crate::{life, memory, sequencers, suite, summary};
 
 /// The exit code when a second Ctrl-C terminates the process.
@@ -26,7 +26,7 @@ const INTERRUPTED: i32 = 130;
 
 /// The output format of a command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Form {
+pub enum OutputFormat {
     /// Human-readable text.
     Text,
     /// One JSON document on standard output, without progress messages.
@@ -38,10 +38,10 @@ pub enum Form {
 /// # Errors
 /// Returns a `Failure`, classified by what the caller can do about it. An invalid run is also an error, which is
 /// returned after its result is written.
-pub fn run(args: &BenchArgs, form: Form) -> Result<(), Failure> {
+pub fn run(args: &BenchArgs, form: OutputFormat) -> Result<(), Failure> {
     match &args.command {
         None => suite::run(&args.place, form),
-        Some(BenchCommand::Run(args)) => one(args, form),
+        Some(BenchCommand::Run(args)) => run_scenario_command(args, form),
         Some(BenchCommand::List(_)) => list(form),
         Some(BenchCommand::Ceiling(args)) => suite::ceilings_alone(args, form),
         Some(BenchCommand::Seq(args)) => sequencers::run(args, form),
@@ -52,7 +52,7 @@ pub fn run(args: &BenchArgs, form: Form) -> Result<(), Failure> {
 }
 
 /// The resolved data directory and CPU assignment for benchmarks.
-pub(crate) struct Grounds {
+pub(crate) struct BenchHost {
     pub(crate) parent: PathBuf,
     pub(crate) load_cpus: Vec<u32>,
     server_cpus: Option<Vec<u32>>,
@@ -61,9 +61,9 @@ pub(crate) struct Grounds {
     pub(crate) interrupted: Arc<AtomicBool>,
 }
 
-impl Grounds {
+impl BenchHost {
     /// Resolves the data directory and the CPUs of the server and the load generator, and installs the signal handlers.
-    pub(crate) fn new(place: &PlaceArgs, shards: u32) -> Result<Self, Failure> {
+    pub(crate) fn new(place: &PlacementArgs, shards: u32) -> Result<Self, Failure> {
         let parent = server::parent(place.data_dir.as_deref(), place.allow_tmpfs)?;
         let all_cpus = cpus()?;
         let list = |flag, text: &Option<String>| {
@@ -78,9 +78,9 @@ impl Grounds {
             server_cpus,
             all_cpus,
             load_given,
-            interrupted: take_signals()?,
+            interrupted: install_signal_handlers()?,
         };
-        grounds.share(shards);
+        grounds.assign_load_cpus(shards);
         Ok(grounds)
     }
 
@@ -92,7 +92,7 @@ impl Grounds {
 
     /// Assigns the load generator the CPUs that a server with `shards` executors leaves free, or all CPUs if none are
     /// free.
-    pub(crate) fn share(&mut self, shards: u32) {
+    pub(crate) fn assign_load_cpus(&mut self, shards: u32) {
         if self.load_given {
             return;
         }
@@ -137,7 +137,7 @@ impl Grounds {
     }
 
     fn serve_on(&self, scenario: &Scenario, cpus: Vec<u32>) -> Result<Server, Failure> {
-        let place = Place { parent: self.parent.clone(), cpus };
+        let place = ServerPlacement { parent: self.parent.clone(), cpus };
         if scenario.idle_connections > 0 {
             // Raise the limit first, so that the server inherits it.
             raise_file_limit(scenario.idle_connections)?;
@@ -146,8 +146,8 @@ impl Grounds {
     }
 
     /// Returns the settings for runs against a server that the benchmark started.
-    pub(crate) fn setting(&self, server: &Server) -> Setting {
-        Setting {
+    pub(crate) fn setting(&self, server: &Server) -> RunTarget {
+        RunTarget {
             address: server.address().to_owned(),
             security: Security::default(),
             server_pid: Some(server.pid()),
@@ -158,7 +158,7 @@ impl Grounds {
 }
 
 /// Installs the signal handlers. The first signal stops the run gracefully, and the second terminates the process.
-fn take_signals() -> Result<Arc<AtomicBool>, Failure> {
+fn install_signal_handlers() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         // The order matters: on the first signal, the shutdown handler must run before the flag is set.
@@ -170,13 +170,13 @@ fn take_signals() -> Result<Arc<AtomicBool>, Failure> {
 }
 
 /// Runs `bench run`.
-fn one(args: &RunArgs, form: Form) -> Result<(), Failure> {
+fn run_scenario_command(args: &RunArgs, form: OutputFormat) -> Result<(), Failure> {
     let scenario = read_scenario(args)?;
     if args.print {
         return summary::print(&scenario.to_toml());
     }
-    let grounds = Grounds::new(&args.place, scenario.shards)?;
-    let mut live = Live::new(form == Form::Json);
+    let grounds = BenchHost::new(&args.place, scenario.shards)?;
+    let mut live = ProgressDisplay::new(form == OutputFormat::Json);
     live.title(&scenario.name);
     let own = args.address.is_none();
     if let Some(warning) = grounds.warning(scenario.shards).filter(|_| own) {
@@ -187,7 +187,7 @@ fn one(args: &RunArgs, form: Form) -> Result<(), Failure> {
         if args.ceilings { suite::ceilings(&grounds, suite::CEILINGS)? } else { Vec::new() };
     let runs = match &args.address {
         Some(address) => {
-            let setting = Setting {
+            let setting = RunTarget {
                 address: address.clone(),
                 security: security(args, &scenario)?,
                 server_pid: args.server_pid,
@@ -218,8 +218,8 @@ fn security(args: &RunArgs, scenario: &Scenario) -> Result<Security, Failure> {
 /// Starts a dedicated server for a scenario and runs all its repetitions.
 pub(crate) fn on_own_server(
     scenario: &Scenario,
-    grounds: &Grounds,
-    live: &mut Live,
+    grounds: &BenchHost,
+    live: &mut ProgressDisplay,
 ) -> Result<Vec<Run>, Failure> {
     let mut server = grounds.serve(scenario)?;
     let setting = grounds.setting(&server);
@@ -241,7 +241,11 @@ pub(crate) fn on_own_server(
     runs
 }
 
-fn repeat(scenario: &Scenario, setting: &Setting, live: &mut Live) -> Result<Vec<Run>, Failure> {
+fn repeat(
+    scenario: &Scenario,
+    setting: &RunTarget,
+    live: &mut ProgressDisplay,
+) -> Result<Vec<Run>, Failure> {
     let mut runs = Vec::new();
     for repetition in 0..scenario.repetitions {
         let again = if scenario.repetitions > 1 {
@@ -260,13 +264,14 @@ pub(crate) fn file(
     began_us: i64,
     ceilings: Vec<Ceiling>,
     mut runs: Vec<Run>,
-    grounds: &Grounds,
+    grounds: &BenchHost,
     server_cpus: &[u32],
 ) -> ResultFile {
     for run in &mut runs {
         run.shares = crate::share::shares(run, &ceilings);
     }
-    let environment = environment::gather(&grounds.parent, server_cpus, &grounds.load_cpus);
+    let environment =
+        environment::describe_environment(&grounds.parent, server_cpus, &grounds.load_cpus);
     let command = std::env::args().collect::<Vec<_>>().join(" ");
     ResultFile { format: FORMAT.to_owned(), began_us, command, environment, ceilings, runs }
 }
@@ -294,12 +299,12 @@ fn read_scenario(args: &RunArgs) -> Result<Scenario, Failure> {
 }
 
 /// Runs `bench list`.
-fn list(form: Form) -> Result<(), Failure> {
+fn list(form: OutputFormat) -> Result<(), Failure> {
     let mut scenarios = Vec::new();
     for BuiltIn { name, .. } in built_ins() {
         scenarios.extend(built_in(name).transpose()?);
     }
-    if form == Form::Json {
+    if form == OutputFormat::Json {
         let list: Vec<_> = scenarios
             .iter()
             .map(|s| serde_json::json!({ "name": s.name, "about": s.about }))

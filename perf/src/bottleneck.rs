@@ -23,10 +23,10 @@ const AT_LIMIT: f64 = 0.85;
 const GENERATOR_AT_LIMIT: f64 = 0.95;
 
 /// The number of ceilings that the sentence mentions, most utilized first. The others appear only in the table.
-const RATES_SAID: usize = 2;
+const CEILINGS_MENTIONED: usize = 2;
 
 /// The utilization figures of a scenario, as medians over its runs.
-struct Facts {
+struct Utilization {
     core: Option<f64>,
     generator: f64,
     /// The share of each throughput ceiling that was reached, highest first.
@@ -38,12 +38,12 @@ struct Facts {
 /// Describes the bottleneck in these runs of one scenario. Returns `None` if there are no runs or no utilization data.
 #[must_use]
 pub fn sentence(runs: &[&Run]) -> Option<String> {
-    let facts = Facts::of(runs)?;
-    let seen = facts.seen();
+    let facts = Utilization::of(runs)?;
+    let seen = facts.observations();
     (!seen.is_empty()).then(|| format!("{}: {}.", list(&seen), facts.conclusion()))
 }
 
-impl Facts {
+impl Utilization {
     fn of(runs: &[&Run]) -> Option<Self> {
         let mut shares = BTreeMap::<_, Vec<f64>>::new();
         for share in runs.iter().flat_map(|run| &run.shares) {
@@ -67,9 +67,9 @@ impl Facts {
     }
 
     /// Returns the observations, one clause each.
-    fn seen(&self) -> Vec<String> {
+    fn observations(&self) -> Vec<String> {
         let core = self.core.map(|busy| format!("the server's core is {} busy", percent(busy)));
-        let rates = self.rates.iter().take(RATES_SAID).map(|(name, share)| {
+        let rates = self.rates.iter().take(CEILINGS_MENTIONED).map(|(name, share)| {
             format!("{} is at {} of its ceiling", words::ceiling(*name), percent(*share))
         });
         let latency = self.latency.map(|(name, ratio)| {

@@ -29,7 +29,7 @@ use crate::recorder::{histogram, latency_of};
 use crate::result::{Ceiling, CeilingName};
 use crate::statistics::median;
 use crate::words;
-use disk::Ground;
+use disk::DiskTestFiles;
 pub(crate) use text::table;
 
 /// A time budget for all ceilings that is enough for an overview.
@@ -68,7 +68,7 @@ const OVERHEAD: Duration = Duration::from_millis(15);
 /// The factor by which a warm-up sample is shorter than a regular sample.
 const WARM_UP: u32 = 5;
 /// The time beyond its slice after which a sample is considered hung.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SAMPLE_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// The options of a ceiling measurement.
 #[derive(Clone, Debug)]
@@ -195,7 +195,7 @@ impl Sample {
 /// Runs all rounds on the runtime's core.
 async fn run(plan: &Plan, place: Option<PathBuf>) -> anyhow::Result<Vec<Ceiling>> {
     let ground = match &place {
-        Some(place) => Some(Ground::prepare(place, plan.file_bytes).await?),
+        Some(place) => Some(DiskTestFiles::prepare(place, plan.file_bytes).await?),
         None => None,
     };
     let mut taken: BTreeMap<CeilingName, Vec<Sample>> = BTreeMap::new();
@@ -203,7 +203,7 @@ async fn run(plan: &Plan, place: Option<PathBuf>) -> anyhow::Result<Vec<Ceiling>
         let slice = if round == 0 { (plan.slice / WARM_UP).max(SLICE_LEAST) } else { plan.slice };
         for &name in &plan.names {
             let sampling = Box::pin(sample(plan, name, slice, ground.as_ref()));
-            let sample = time::timeout(slice + PATIENCE, sampling)
+            let sample = time::timeout(slice + SAMPLE_GRACE_PERIOD, sampling)
                 .await
                 .unwrap_or_else(|_| Err(anyhow::anyhow!("timed out")))
                 .with_context(|| format!("measuring {}", words::ceiling(name)))?;
@@ -223,7 +223,7 @@ async fn sample(
     plan: &Plan,
     name: CeilingName,
     slice: Duration,
-    ground: Option<&Ground>,
+    ground: Option<&DiskTestFiles>,
 ) -> anyhow::Result<Sample> {
     let ground = || ground.context("the disk was not prepared");
     match name {

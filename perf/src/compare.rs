@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::result::{CeilingName, ResultFile, Run};
-use crate::statistics::{PAIRS_MIN, Paired, Shown, median, spread};
+use crate::statistics::{PAIRS_MIN, Paired, PairedConclusion, median, spread};
 
-pub use measure::{Kind, Measure, Quantile};
+pub use measure::{Measure, MeasureKind, Quantile};
 
 /// The comparison of two results.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -31,23 +31,23 @@ pub struct Comparison {
     /// Reasons to distrust the comparison, one sentence each.
     pub warnings: Vec<String>,
     /// The scenarios that both results have, in the order of the first.
-    pub scenarios: Vec<Scenario>,
+    pub scenarios: Vec<ScenarioComparison>,
     /// The ceilings that both results have, in the order of the first.
-    pub ceilings: Vec<CeilingMoved>,
+    pub ceilings: Vec<CeilingComparison>,
 }
 
 /// The comparison of one scenario.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Scenario {
+pub struct ScenarioComparison {
     /// The name.
     pub name: String,
     /// The measures that both results have, in the order of [`Measure`].
-    pub measures: Vec<Compared>,
+    pub measures: Vec<MeasureComparison>,
 }
 
 /// The comparison of one measure in one scenario.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Compared {
+pub struct MeasureComparison {
     /// The measure that is compared.
     pub measure: Measure,
     /// The first result's median over all pairs, in the unit of the measure.
@@ -81,7 +81,7 @@ pub enum Verdict {
 
 /// The comparison of one ceiling. Its samples are not paired, so it has a spread but no confidence interval.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct CeilingMoved {
+pub struct CeilingComparison {
     /// The kind of ceiling.
     pub name: CeilingName,
     /// The first result's median, in the unit of the ceiling.
@@ -120,14 +120,16 @@ impl Verdict {
         }
     }
 
-    fn of(shown: Shown, kind: Kind) -> Self {
+    fn of(shown: PairedConclusion, kind: MeasureKind) -> Self {
         match (shown, kind) {
-            (Shown::TooFew, _) => Self::TooFewRepetitions,
-            (Shown::Nothing, _) => Self::NoDifferenceShown,
-            (Shown::Larger, Kind::Rate) | (Shown::Smaller, Kind::Latency) => Self::Faster,
-            (Shown::Smaller, Kind::Rate) | (Shown::Larger, Kind::Latency) => Self::Slower,
-            (Shown::Smaller, Kind::Used) => Self::Less,
-            (Shown::Larger, Kind::Used) => Self::More,
+            (PairedConclusion::TooFew, _) => Self::TooFewRepetitions,
+            (PairedConclusion::Nothing, _) => Self::NoDifferenceShown,
+            (PairedConclusion::Larger, MeasureKind::Rate)
+            | (PairedConclusion::Smaller, MeasureKind::Latency) => Self::Faster,
+            (PairedConclusion::Smaller, MeasureKind::Rate)
+            | (PairedConclusion::Larger, MeasureKind::Latency) => Self::Slower,
+            (PairedConclusion::Smaller, MeasureKind::Used) => Self::Less,
+            (PairedConclusion::Larger, MeasureKind::Used) => Self::More,
         }
     }
 }
@@ -138,7 +140,7 @@ pub fn compare(first: &ResultFile, second: &ResultFile) -> Comparison {
     let mut comparison = Comparison {
         first: doubts::origin(first),
         second: doubts::origin(second),
-        warnings: doubts::of_files(first, second),
+        warnings: doubts::file_warnings(first, second),
         scenarios: Vec::new(),
         ceilings: ceilings(first, second),
     };
@@ -146,14 +148,14 @@ pub fn compare(first: &ResultFile, second: &ResultFile) -> Comparison {
         if pairs.is_empty() {
             continue;
         }
-        comparison.warnings.extend(doubts::of_pairs(name, &pairs));
+        comparison.warnings.extend(doubts::scenario_warnings(name, &pairs));
         let measures = Measure::of(&pairs)
             .into_iter()
             .filter_map(|measure| compared(measure, &pairs))
             .collect();
-        comparison.scenarios.push(Scenario { name: name.to_owned(), measures });
+        comparison.scenarios.push(ScenarioComparison { name: name.to_owned(), measures });
     }
-    let doubts = doubts::of_outcome(&comparison);
+    let doubts = doubts::outcome_warnings(&comparison);
     comparison.warnings.extend(doubts);
     comparison
 }
@@ -184,23 +186,23 @@ fn paired_runs<'a>(
 
 /// Compares one measure over the pairs in which both runs have a positive value. Returns `None` if there are no such
 /// pairs.
-fn compared(measure: Measure, runs: &[(&Run, &Run)]) -> Option<Compared> {
+fn compared(measure: Measure, runs: &[(&Run, &Run)]) -> Option<MeasureComparison> {
     let pairs: Vec<(f64, f64)> = runs
         .iter()
         .filter_map(|(first, second)| Some((measure.value(first)?, measure.value(second)?)))
         .collect();
     let paired = Paired::of(&pairs)?;
     let (first, second): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
-    Some(Compared {
+    Some(MeasureComparison {
         first: median(&first)?,
         second: median(&second)?,
-        verdict: Verdict::of(paired.shows(), measure.kind()),
+        verdict: Verdict::of(paired.paired_conclusion(), measure.kind()),
         measure,
         paired,
     })
 }
 
-fn ceilings(first: &ResultFile, second: &ResultFile) -> Vec<CeilingMoved> {
+fn ceilings(first: &ResultFile, second: &ResultFile) -> Vec<CeilingComparison> {
     let mut moved = Vec::new();
     for ceiling in &first.ceilings {
         let Some(other) = second.ceilings.iter().find(|other| other.name == ceiling.name) else {
@@ -209,7 +211,7 @@ fn ceilings(first: &ResultFile, second: &ResultFile) -> Vec<CeilingMoved> {
         let medians = (median(&ceiling.samples), median(&other.samples));
         let (Some(before), Some(after)) = medians else { continue };
         let spread = spread(&ceiling.samples).into_iter().chain(spread(&other.samples));
-        moved.push(CeilingMoved {
+        moved.push(CeilingComparison {
             name: ceiling.name,
             first: before,
             second: after,
@@ -222,12 +224,12 @@ fn ceilings(first: &ResultFile, second: &ResultFile) -> Vec<CeilingMoved> {
 
 impl Comparison {
     /// Returns the compared measures of all scenarios.
-    fn measures(&self) -> impl Iterator<Item = &Compared> {
+    fn measures(&self) -> impl Iterator<Item = &MeasureComparison> {
         self.scenarios.iter().flat_map(|scenario| &scenario.measures)
     }
 }
 
-impl Scenario {
+impl ScenarioComparison {
     /// Returns whether any measure has too few pairs for a verdict.
     #[must_use]
     pub fn lacks_pairs(&self) -> bool {

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use tokio::task::JoinHandle;
 
 use crate::clock::Clock;
-use crate::recorder::{Kind, Recorder};
+use crate::recorder::{LatencyKind, Recorder};
 
 /// A borrowed record that is about to be sent.
 #[derive(Clone, Copy)]
@@ -35,14 +35,14 @@ pub(crate) struct Outgoing<'a> {
 }
 
 /// The outcome of a record: the number of bytes returned in the response, or the name of an error code.
-pub(crate) type Answer = Result<u64, &'static str>;
+pub(crate) type DeliveryOutcome = Result<u64, &'static str>;
 
 /// The partition and delivery future of an accepted record, or `None` if the record is not tracked.
-pub(crate) type Taken<D> = Option<(u32, D)>;
+pub(crate) type AcceptedRecord<D> = Option<(u32, D)>;
 
 /// The reason why a target did not accept a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum NotTaken {
+pub(crate) enum SendRejection {
     /// The target's buffer is full, so the caller must wait.
     Full,
     /// The record cannot be sent, for the given reason.
@@ -63,19 +63,25 @@ pub(crate) struct Counters {
 /// A destination for records, which preserves their order within each partition.
 pub(crate) trait Target {
     /// The kind of latency under which response times are recorded.
-    const LATENCY: Kind;
+    const LATENCY: LatencyKind;
 
     /// A future that resolves to the outcome of a record.
-    type Delivery: Future<Output = Answer> + 'static;
+    type Delivery: Future<Output = DeliveryOutcome> + 'static;
 
     /// Sends a record if there is room, without waiting.
-    fn try_send(&mut self, record: Outgoing<'_>) -> Result<Taken<Self::Delivery>, NotTaken>;
+    fn try_send(
+        &mut self,
+        record: Outgoing<'_>,
+    ) -> Result<AcceptedRecord<Self::Delivery>, SendRejection>;
 
     /// Returns the target's counters.
     fn counters(&self) -> Counters;
 
     /// Sends a record, first waiting for room if necessary.
-    async fn send(&mut self, record: Outgoing<'_>) -> Result<Taken<Self::Delivery>, NotTaken>;
+    async fn send(
+        &mut self,
+        record: Outgoing<'_>,
+    ) -> Result<AcceptedRecord<Self::Delivery>, SendRejection>;
 }
 
 /// The state shared by all tasks of a run.
@@ -125,7 +131,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> 
 }
 
 /// The state shared by the tasks of one thread.
-pub(crate) struct Local {
+pub(crate) struct ThreadState {
     pub(crate) recorder: RefCell<Recorder>,
     pub(crate) clock: Clock,
     pub(crate) progress: Arc<Progress>,
@@ -133,7 +139,7 @@ pub(crate) struct Local {
     pub(crate) give_up_ns: u64,
 }
 
-impl Local {
+impl ThreadState {
     /// Creates the state for one thread.
     pub(crate) fn new(
         recorder: Recorder,

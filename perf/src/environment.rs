@@ -17,7 +17,11 @@ const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
 /// Collects the current description of this machine and this build. Values that cannot be determined are reported as
 /// unknown.
 #[must_use]
-pub fn gather(directory: &Path, server_cpus: &[u32], load_cpus: &[u32]) -> Environment {
+pub fn describe_environment(
+    directory: &Path,
+    server_cpus: &[u32],
+    load_cpus: &[u32],
+) -> Environment {
     let kernel = probe::kernel();
     let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
@@ -217,7 +221,7 @@ mod tests {
     #[test]
     fn the_environment_says_nothing_about_whose_machine_it_is() {
         let directory = tempfile::tempdir().unwrap();
-        let environment = gather(directory.path(), &[0], &[1]);
+        let environment = describe_environment(directory.path(), &[0], &[1]);
         let text = serde_json::to_string(&environment).unwrap();
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let generic = host.is_empty() || host == "localhost";

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use crate::bench::Form;
+use crate::bench::OutputFormat;
 use crate::failure::Failure;
 use crate::quantity::many;
 use crate::statistics::{median, spread};
@@ -46,7 +46,7 @@ impl Figures {
     }
 
     /// Sets a figure's baseline and performance target.
-    pub(crate) fn judge(
+    pub(crate) fn set_baseline_and_target(
         &mut self,
         name: &str,
         against: Option<&'static str>,
@@ -81,8 +81,8 @@ impl Figures {
     ///
     /// # Errors
     /// Fails if writing to standard output fails.
-    pub(crate) fn show(&self, parent: &Path, form: Form) -> Result<(), Failure> {
-        if form == Form::Json {
+    pub(crate) fn show(&self, parent: &Path, form: OutputFormat) -> Result<(), Failure> {
+        if form == OutputFormat::Json {
             let document = serde_json::json!({ "figures": self.all });
             return summary::print(&document.to_string());
         }
@@ -103,7 +103,7 @@ mod tests {
             figures.add("theirs", "us", theirs);
             figures.add("ours", "us", ours);
         }
-        figures.judge("ours", Some("theirs"), Some("at most 4 x"));
+        figures.set_baseline_and_target("ours", Some("theirs"), Some("at most 4 x"));
         let ours = figures.all.iter().find(|figure| figure.name == "ours").unwrap();
         assert_eq!(figures.ratio(ours), Some(3.0));
         let line = figures.line(ours).unwrap();

@@ -55,5 +55,5 @@ mod usage;
 pub mod words;
 
 pub use args::{BenchArgs, BenchCommand};
-pub use bench::{Form, run};
+pub use bench::{OutputFormat, run};
 pub use failure::Failure;

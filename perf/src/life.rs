@@ -16,18 +16,18 @@ use std::time::Duration;
 use clap::ValueEnum as _;
 
 use crate::args::{LifeArgs, LifePart};
-use crate::bench::{Form, Grounds};
+use crate::bench::{BenchHost, OutputFormat};
 use crate::failure::Failure;
 use crate::figures::Figures;
-use crate::live::Live;
+use crate::live::ProgressDisplay;
 
 /// The state that all parts of the benchmark share.
 struct Bench<'a> {
-    grounds: &'a Grounds,
+    grounds: &'a BenchHost,
     rounds: u32,
     /// The divisor for all data volumes.
     divide: u64,
-    live: Live,
+    live: ProgressDisplay,
     figures: Figures,
 }
 
@@ -47,9 +47,9 @@ impl Bench<'_> {
 ///
 /// # Errors
 /// Fails if the machine or the directory is unsuitable, or if the server fails.
-pub(crate) fn run(args: &LifeArgs, form: Form) -> Result<(), Failure> {
-    let grounds = Grounds::new(&args.place, 1)?;
-    let live = Live::new(form == Form::Json);
+pub(crate) fn run(args: &LifeArgs, form: OutputFormat) -> Result<(), Failure> {
+    let grounds = BenchHost::new(&args.place, 1)?;
+    let live = ProgressDisplay::new(form == OutputFormat::Json);
     let figures = Figures::default();
     let (rounds, divide) = (args.rounds, args.divide);
     let mut bench = Bench { grounds: &grounds, rounds, divide, live, figures };

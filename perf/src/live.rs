@@ -18,7 +18,7 @@ enum Mode {
 
 /// The live progress display.
 #[derive(Debug)]
-pub(crate) struct Live {
+pub(crate) struct ProgressDisplay {
     mode: Mode,
     /// The name of the current measurement.
     title: String,
@@ -28,7 +28,7 @@ pub(crate) struct Live {
     drawn: bool,
 }
 
-impl Live {
+impl ProgressDisplay {
     /// Creates a display that prints nothing.
     pub(crate) fn silent() -> Self {
         Self { mode: Mode::Silent, title: String::new(), shown: 0, warming: false, drawn: false }

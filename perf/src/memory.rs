@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use crate::quantity::parse_size;
 use crate::result::MemoryBudget;
-use crate::scenario::{Level, Scenario, Storage};
+use crate::scenario::{DurabilityLevel, Scenario, Storage};
 
 /// The memory of an idle process without its buffers: code, stacks, allocator and rings. The observed value is 20 MB.
 const PROCESS_BYTES: u64 = 32 << 20;
@@ -53,7 +53,8 @@ fn of(scenario: &Scenario, shown: &str) -> Option<MemoryBudget> {
     };
     let (shards, partitions) = (u64::from(scenario.shards), u64::from(scenario.partitions));
     let of_all = |key: &str| Some(bytes(key)?.saturating_mul(shards));
-    let is_lazy = scenario.storage == Storage::Durable && scenario.durability == Level::Memory;
+    let is_lazy =
+        scenario.storage == Storage::Durable && scenario.durability == DurabilityLevel::Memory;
     let unwritten = match bytes("memory.unwritten_bytes_max").filter(|_| is_lazy) {
         Some(0) => unwritten_share(memory::limit_bytes(), scenario.shards as usize) * shards,
         // A build without this setting uses no memory for unwritten records.

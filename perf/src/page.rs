@@ -101,7 +101,7 @@ fn result(file: &ResultFile) -> String {
     format!(
         "{}</h2><p>{}, commit {}</p><pre>{}</pre>{}{}{}<details><summary>environment</summary>{}</details></section>",
         words::date(file.began_us),
-        escape(&summary::place(file)),
+        escape(&summary::describe_build_and_host(file)),
         escape(file.environment.commit.as_deref().unwrap_or("unknown")),
         escape(&file.command),
         list(&notes),

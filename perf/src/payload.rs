@@ -24,14 +24,14 @@ pub(crate) struct Records {
 }
 
 /// A generated record, borrowed from [`Records`].
-pub(crate) struct Made<'a> {
+pub(crate) struct GeneratedRecord<'a> {
     /// The key, if the scenario has keys.
     pub(crate) key: Option<&'a [u8]>,
     /// The value.
     pub(crate) value: &'a [u8],
 }
 
-impl Made<'_> {
+impl GeneratedRecord<'_> {
     /// Returns the total bytes of the key and the value.
     pub(crate) fn bytes(&self) -> u64 {
         (self.key.map_or(0, <[u8]>::len) + self.value.len()) as u64
@@ -68,7 +68,7 @@ impl Records {
     }
 
     /// Returns the next record. If the scenario has tailing consumers, the value starts with `due_ns`.
-    pub(crate) fn next(&mut self, due_ns: u64) -> Made<'_> {
+    pub(crate) fn next(&mut self, due_ns: u64) -> GeneratedRecord<'_> {
         let mut size = self.size();
         if self.stamped {
             size = size.max(STAMP_BYTES);
@@ -86,7 +86,7 @@ impl Records {
         if let Some(index) = keyed {
             write_key(&mut self.key, index);
         }
-        Made { key: keyed.map(|_| &self.key[..]), value: &self.pool[value] }
+        GeneratedRecord { key: keyed.map(|_| &self.key[..]), value: &self.pool[value] }
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "sizes are at most 8 MiB")]

@@ -16,7 +16,7 @@ use crate::result::{Latency, Second, Totals};
 
 /// The interval that a latency measures.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Kind {
+pub(crate) enum LatencyKind {
     /// From the scheduled start to the acknowledgement.
     Ack,
     /// From sending the request to the acknowledgement.
@@ -31,7 +31,7 @@ pub(crate) enum Kind {
     Late,
 }
 
-impl Kind {
+impl LatencyKind {
     /// Returns the name of this latency in a result file.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -47,7 +47,7 @@ impl Kind {
 
 /// An operation that completed successfully.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Done {
+pub(crate) struct CompletedOperation {
     /// The scheduled time of its records (in a closed loop, the send time), in nanoseconds since the start of the run.
     pub(crate) due_ns: u64,
     /// The completion time, in nanoseconds since the start of the run.
@@ -60,7 +60,7 @@ pub(crate) struct Done {
 
 /// One thread's statistics for one completed second.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Slice {
+pub(crate) struct SecondSlice {
     /// The index of the second within the measurement window.
     pub(crate) second: usize,
     /// The counts of this second. Its percentile fields are not filled in.
@@ -73,16 +73,16 @@ pub(crate) struct Slice {
 pub(crate) struct Recorder {
     window: Range<u64>,
     /// The kind of latency that the per-second series shows.
-    shown: Kind,
-    histograms: BTreeMap<Kind, Histogram<u64>>,
+    shown: LatencyKind,
+    histograms: BTreeMap<LatencyKind, Histogram<u64>>,
     /// The latencies and totals for each part of the window, used for a ramp.
     parts: Vec<(Histogram<u64>, Totals)>,
     totals: Totals,
     /// The number of scheduled records in each second of the window.
     offered: Vec<u64>,
-    slice: Slice,
+    slice: SecondSlice,
     current: Histogram<u64>,
-    slices: Vec<Slice>,
+    slices: Vec<SecondSlice>,
     /// The time of the last completion within the window.
     last_ns: u64,
     /// The records and bytes that catch-up consumers fetched, regardless of which latency the series shows.
@@ -97,7 +97,7 @@ pub(crate) fn histogram() -> Histogram<u64> {
 
 impl Recorder {
     /// Creates a recorder for the measurement `window`, divided into `parts` parts (0 for no division).
-    pub(crate) fn new(window: Range<u64>, shown: Kind, parts: u32) -> Self {
+    pub(crate) fn new(window: Range<u64>, shown: LatencyKind, parts: u32) -> Self {
         let seconds =
             usize::try_from((window.end - window.start).div_ceil(1_000_000_000)).unwrap_or(0);
         Self {
@@ -107,7 +107,7 @@ impl Recorder {
             parts: (0..parts).map(|_| (histogram(), Totals::default())).collect(),
             totals: Totals::default(),
             offered: vec![0; seconds],
-            slice: Slice::default(),
+            slice: SecondSlice::default(),
             current: histogram(),
             slices: Vec::new(),
             last_ns: 0,
@@ -136,7 +136,7 @@ impl Recorder {
     }
 
     /// Records a successful operation.
-    pub(crate) fn done(&mut self, kind: Kind, done: Done) {
+    pub(crate) fn done(&mut self, kind: LatencyKind, done: CompletedOperation) {
         let latency = done.end_ns.saturating_sub(done.due_ns);
         if self.window.contains(&done.due_ns) {
             self.latency(kind, latency, done.records);
@@ -148,7 +148,7 @@ impl Recorder {
                 part.1.bytes += done.bytes;
             }
         }
-        if kind == Kind::Fetch && self.window.contains(&done.end_ns) {
+        if kind == LatencyKind::Fetch && self.window.contains(&done.end_ns) {
             self.read.0 += done.records;
             self.read.1 += done.bytes;
         }
@@ -164,7 +164,7 @@ impl Recorder {
     }
 
     /// Records a latency `times` times, without changing any totals.
-    pub(crate) fn latency(&mut self, kind: Kind, ns: u64, times: u64) {
+    pub(crate) fn latency(&mut self, kind: LatencyKind, ns: u64, times: u64) {
         // A histogram's smallest value is 1, so record zero as 1.
         self.histograms.entry(kind).or_insert_with(histogram).saturating_record_n(ns.max(1), times);
     }
@@ -206,7 +206,7 @@ impl Recorder {
     }
 
     /// Takes the seconds that were completed since the last call.
-    pub(crate) fn take_slices(&mut self) -> Vec<Slice> {
+    pub(crate) fn take_slices(&mut self) -> Vec<SecondSlice> {
         std::mem::take(&mut self.slices)
     }
 
@@ -246,7 +246,7 @@ impl Recorder {
 /// The finished recording of one thread, or of all threads merged.
 #[derive(Default)]
 pub(crate) struct Recorded {
-    histograms: BTreeMap<Kind, Histogram<u64>>,
+    histograms: BTreeMap<LatencyKind, Histogram<u64>>,
     /// The latencies and totals for each part of the window. See [`Recorder`].
     pub(crate) parts: Vec<(Histogram<u64>, Totals)>,
     /// The totals of the measurement window.
@@ -254,7 +254,7 @@ pub(crate) struct Recorded {
     /// The number of scheduled records in each second.
     pub(crate) offered: Vec<u64>,
     /// The completed seconds that were not taken earlier.
-    pub(crate) slices: Vec<Slice>,
+    pub(crate) slices: Vec<SecondSlice>,
     /// The time of the last completion within the window.
     pub(crate) last_ns: u64,
     /// The records and bytes that catch-up consumers fetched.
@@ -289,14 +289,15 @@ impl Recorded {
     }
 
     /// Returns the latency distribution of one kind, which is empty if none was recorded.
-    pub(crate) fn latency(&self, kind: Kind) -> Latency {
+    pub(crate) fn latency(&self, kind: LatencyKind) -> Latency {
         self.histograms.get(&kind).map(latency_of).unwrap_or_default()
     }
 
     /// Returns all latency distributions by name.
     pub(crate) fn latencies(&self) -> BTreeMap<String, Latency> {
-        let named =
-            |(kind, found): (&Kind, &Histogram<u64>)| (kind.name().to_owned(), latency_of(found));
+        let named = |(kind, found): (&LatencyKind, &Histogram<u64>)| {
+            (kind.name().to_owned(), latency_of(found))
+        };
         self.histograms.iter().map(named).collect()
     }
 }
@@ -362,32 +363,32 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     fn recorder() -> Recorder {
-        Recorder::new(SECOND..4 * SECOND, Kind::Ack, 3)
+        Recorder::new(SECOND..4 * SECOND, LatencyKind::Ack, 3)
     }
 
-    fn done(due_ns: u64, end_ns: u64) -> Done {
-        Done { due_ns, end_ns, records: 10, bytes: 100 }
+    fn done(due_ns: u64, end_ns: u64) -> CompletedOperation {
+        CompletedOperation { due_ns, end_ns, records: 10, bytes: 100 }
     }
 
     #[test]
     fn the_warm_up_is_not_counted() {
         let mut recorder = recorder();
         recorder.offered(SECOND - 1, 10);
-        recorder.done(Kind::Ack, done(SECOND - 2, SECOND - 1));
+        recorder.done(LatencyKind::Ack, done(SECOND - 2, SECOND - 1));
         recorder.failed(SECOND - 1, "Busy", 1);
         recorder.waited(0);
         let found = recorder.finish();
         assert_eq!(found.totals, Totals::default());
-        assert_eq!(found.latency(Kind::Ack), Latency::default());
+        assert_eq!(found.latency(LatencyKind::Ack), Latency::default());
     }
 
     #[test]
     fn what_was_due_in_the_window_counts_however_late_it_ends() {
         let mut recorder = recorder();
         recorder.offered(2 * SECOND, 10);
-        recorder.done(Kind::Ack, done(2 * SECOND, 9 * SECOND));
+        recorder.done(LatencyKind::Ack, done(2 * SECOND, 9 * SECOND));
         let found = recorder.finish();
-        let latency = found.latency(Kind::Ack);
+        let latency = found.latency(LatencyKind::Ack);
         assert_eq!((found.totals.offered_records, found.totals.records), (10, 0));
         assert_eq!(latency.count, 10);
         assert!(latency.at(0.5).abs_diff(7 * SECOND) < SECOND / 100, "{latency:?}");
@@ -396,11 +397,11 @@ mod tests {
     #[test]
     fn the_series_has_every_second_in_which_something_was_done() {
         let mut recorder = recorder();
-        recorder.done(Kind::Ack, done(SECOND, SECOND + 5));
-        recorder.done(Kind::Ack, done(2 * SECOND, 3 * SECOND + 5));
+        recorder.done(LatencyKind::Ack, done(SECOND, SECOND + 5));
+        recorder.done(LatencyKind::Ack, done(2 * SECOND, 3 * SECOND + 5));
         let first = recorder.take_slices();
         let last = recorder.finish().slices;
-        let seconds = |slices: &[Slice]| {
+        let seconds = |slices: &[SecondSlice]| {
             slices.iter().map(|s| (s.second, s.counts.records)).collect::<Vec<_>>()
         };
         assert_eq!(seconds(&first), [(0, 10)]);
@@ -413,7 +414,7 @@ mod tests {
         let mut recorder = recorder();
         for second in 1..4 {
             recorder.offered(second * SECOND, second);
-            recorder.done(Kind::Ack, done(second * SECOND, second * SECOND + 1));
+            recorder.done(LatencyKind::Ack, done(second * SECOND, second * SECOND + 1));
         }
         let offered: Vec<u64> =
             recorder.finish().parts.iter().map(|p| p.1.offered_records).collect();
@@ -426,12 +427,12 @@ mod tests {
         for (index, latency) in [50, 900, 70_000, 8_000_000].into_iter().enumerate() {
             let one_done = done(SECOND, SECOND + latency);
             let which = if index % 2 == 0 { &mut one } else { &mut two };
-            which.done(Kind::Ack, one_done);
-            both.done(Kind::Ack, one_done);
+            which.done(LatencyKind::Ack, one_done);
+            both.done(LatencyKind::Ack, one_done);
         }
         let (one, two, both) = (one.finish(), two.finish(), both.finish());
-        let merge = merged(&one.latency(Kind::Ack), &two.latency(Kind::Ack));
-        let expected = both.latency(Kind::Ack);
+        let merge = merged(&one.latency(LatencyKind::Ack), &two.latency(LatencyKind::Ack));
+        let expected = both.latency(LatencyKind::Ack);
         assert_eq!(
             (merge.count, merge.max, &merge.buckets),
             (expected.count, expected.max, &expected.buckets)
@@ -439,7 +440,7 @@ mod tests {
         let mut sum = Recorded::default();
         sum.add(one);
         sum.add(two);
-        assert_eq!(sum.latency(Kind::Ack), expected);
+        assert_eq!(sum.latency(LatencyKind::Ack), expected);
         assert_eq!(sum.totals, both.totals);
     }
 }

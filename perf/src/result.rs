@@ -162,9 +162,9 @@ pub struct Run {
     /// One entry per step of a ramp or a search, in order. Empty for other scenarios.
     pub steps: Vec<Step>,
     /// The load generator's resource usage.
-    pub generator: Use,
+    pub generator: ResourceUsage,
     /// The server's resource usage, if its process could be observed.
-    pub server: Option<Use>,
+    pub server: Option<ResourceUsage>,
     /// The server's configured memory budget, if the benchmark started the server.
     pub memory: Option<MemoryBudget>,
     /// The fraction of all CPU time, from 0 to 1, in which this virtual machine had work but its host ran other guests
@@ -254,7 +254,7 @@ pub struct Step {
 /// The resource usage of a process during the measurement window.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct Use {
+pub struct ResourceUsage {
     /// The user and system CPU time, in seconds.
     pub cpu_seconds: f64,
     /// The utilization of the busiest thread, from 0 to 1. A value near 1 indicates a bottleneck.

@@ -22,7 +22,7 @@ use crate::driver::client::{connect_with, recreate, remove};
 use crate::driver::lookup::write_keys;
 use crate::failure::Failure;
 use crate::limits::{MEASURE_MAX, STEP_DRAIN_MAX, STEPS_MAX};
-use crate::live::Live;
+use crate::live::ProgressDisplay;
 use crate::quantity::{bytes, many, nanoseconds, ns_human, to_f64};
 use crate::result::{Run, Step};
 use crate::scenario::{Arrivals, Driver, Scenario, Workload};
@@ -35,7 +35,7 @@ const LOG: &str = "pyralog-bench";
 
 /// The server and the CPUs that a scenario runs with.
 #[derive(Clone, Debug)]
-pub(crate) struct Setting {
+pub(crate) struct RunTarget {
     /// The server's address.
     pub(crate) address: String,
     /// The security settings for client connections.
@@ -48,7 +48,7 @@ pub(crate) struct Setting {
     pub(crate) interrupted: Arc<AtomicBool>,
 }
 
-impl Setting {
+impl RunTarget {
     async fn connect(&self) -> Result<Client, Failure> {
         connect_with(&self.address, self.security.clone()).await
     }
@@ -66,8 +66,8 @@ impl Setting {
 pub(crate) fn scenario(
     scenario: &Scenario,
     repetition: u32,
-    setting: &Setting,
-    live: &mut Live,
+    setting: &RunTarget,
+    live: &mut ProgressDisplay,
 ) -> Result<Run, Failure> {
     let (run, ()) = scenario_then(scenario, repetition, setting, live, |_| Ok(()))?;
     Ok(run)
@@ -80,18 +80,18 @@ pub(crate) fn scenario(
 pub(crate) fn scenario_then<T>(
     scenario: &Scenario,
     repetition: u32,
-    setting: &Setting,
-    live: &mut Live,
+    setting: &RunTarget,
+    live: &mut ProgressDisplay,
     after: impl FnOnce(&str) -> Result<T, Failure>,
 ) -> Result<(Run, T), Failure> {
     setting.check()?;
-    administer(async {
+    block_on_calls(async {
         let client = setting.connect().await?;
         recreate(&client, LOG, scenario).await
     })?;
     if scenario.workload == Workload::Lookup {
         live.note(&format!("writing {} keys", many(to_f64(scenario.keys.count()))));
-        administer(async {
+        block_on_calls(async {
             let client = setting.connect().await?;
             write_keys(&client, LOG, scenario, &setting.interrupted).await
         })?;
@@ -105,14 +105,14 @@ pub(crate) fn scenario_then<T>(
         _ => drive(&job(scenario, setting), live)?,
     };
     setting.check()?;
-    outcome.judge(scenario);
+    outcome.decide_validity(scenario);
     let seen = after(LOG)?;
     // Ignore errors: a server that has exited has no log to delete, and the result already reports the exit.
-    administer(async { remove(&setting.connect().await?, LOG).await }).ok();
+    block_on_calls(async { remove(&setting.connect().await?, LOG).await }).ok();
     Ok((outcome.into_run(scenario, repetition), seen))
 }
 
-fn job(scenario: &Scenario, setting: &Setting) -> Job {
+fn job(scenario: &Scenario, setting: &RunTarget) -> Job {
     Job {
         scenario: scenario.clone(),
         setting: setting.clone(),
@@ -122,7 +122,9 @@ fn job(scenario: &Scenario, setting: &Setting) -> Job {
 }
 
 /// Runs a few client calls to completion on this thread.
-pub(crate) fn administer<T>(calls: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub(crate) fn block_on_calls<T>(
+    calls: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut result = None;
     // Erase the future's type, so that the runtime's loop is compiled only once.
@@ -133,7 +135,7 @@ pub(crate) fn administer<T>(calls: impl Future<Output = Result<T, Failure>>) -> 
 }
 
 /// Fills the log for catch-up consumers, as fast as possible and in large batches.
-fn fill(scenario: &Scenario, setting: &Setting) -> Result<(), Failure> {
+fn fill(scenario: &Scenario, setting: &RunTarget) -> Result<(), Failure> {
     let filling = Scenario {
         driver: Driver::Client,
         workload: Workload::Append,
@@ -148,7 +150,7 @@ fn fill(scenario: &Scenario, setting: &Setting) -> Result<(), Failure> {
         measure_bytes: scenario.fill,
         ..scenario.clone()
     };
-    let outcome = drive(&job(&filling, setting), &mut Live::silent())?;
+    let outcome = drive(&job(&filling, setting), &mut ProgressDisplay::silent())?;
     let errors: u64 = outcome.recorded.totals.errors.values().sum();
     if errors > 0 {
         let names: Vec<&str> = outcome.recorded.totals.errors.keys().map(String::as_str).collect();
@@ -158,7 +160,11 @@ fn fill(scenario: &Scenario, setting: &Setting) -> Result<(), Failure> {
 }
 
 /// Runs increasing constant rates until the server falls behind or exceeds the latency limit.
-fn search(scenario: &Scenario, setting: &Setting, live: &mut Live) -> Result<Outcome, Failure> {
+fn search(
+    scenario: &Scenario,
+    setting: &RunTarget,
+    live: &mut ProgressDisplay,
+) -> Result<Outcome, Failure> {
     let Arrivals::Search { from, factor, p99 } = scenario.arrivals else {
         return drive(&job(scenario, setting), live);
     };

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use crate::result::{
-    Ceiling, CeilingName, Environment, FORMAT, Latency, MemoryBudget, ResultFile, Run, Second,
-    Share, Step, Totals, Use,
+    Ceiling, CeilingName, Environment, FORMAT, Latency, MemoryBudget, ResourceUsage, ResultFile,
+    Run, Second, Share, Step, Totals,
 };
 
 /// The duration of every run, in seconds.
@@ -315,8 +315,8 @@ fn second(rng: &mut Rng, kind: &Kind, rate: f64, shape: Shape) -> Second {
     }
 }
 
-fn used(busy: f64, rss_bytes_max: u64) -> Use {
-    Use {
+fn used(busy: f64, rss_bytes_max: u64) -> ResourceUsage {
+    ResourceUsage {
         cpu_seconds: (busy * f64::from(SECONDS) * 100.0).round() / 100.0,
         busiest_thread: busy,
         rss_bytes_max,

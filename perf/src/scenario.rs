@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use arrivals::{Arrivals, Keys, Payload, Sizes};
 pub use builtin::{BuiltIn, built_in, built_ins};
-pub use words::{Compression, Driver, Level, Partitioner, Proofs, Storage, Workload};
+pub use words::{Compression, Driver, DurabilityLevel, Partitioner, Proofs, Storage, Workload};
 
 use crate::failure::Failure;
 
@@ -63,7 +63,7 @@ pub struct Scenario {
     /// The partitioner for records without a key.
     pub partitioner: Partitioner,
     /// The durability required to acknowledge an append.
-    pub durability: Level,
+    pub durability: DurabilityLevel,
     /// The storage of the log.
     pub storage: Storage,
     /// The log's integrity level, which determines the available proofs.
@@ -137,7 +137,7 @@ impl Default for Scenario {
             idle_connections: 0,
             partitions: 1,
             partitioner: Partitioner::Sticky,
-            durability: Level::Synced,
+            durability: DurabilityLevel::Synced,
             storage: Storage::Durable,
             integrity: Proofs::None,
             segment_bytes: 1 << 30,

@@ -9,20 +9,20 @@ mod local;
 mod served;
 
 use crate::args::SeqArgs;
-use crate::bench::{Form, Grounds};
+use crate::bench::{BenchHost, OutputFormat};
 use crate::failure::Failure;
 use crate::figures::Figures;
-use crate::live::Live;
+use crate::live::ProgressDisplay;
 use crate::scenario::Scenario;
-use crate::server::{Place, Server};
+use crate::server::{Server, ServerPlacement};
 
 /// Runs `bench seq`.
 ///
 /// # Errors
 /// Fails if the machine or the directory is unsuitable, or if the server fails.
-pub(crate) fn run(args: &SeqArgs, form: Form) -> Result<(), Failure> {
-    let grounds = Grounds::new(&args.place, 1)?;
-    let mut live = Live::new(form == Form::Json);
+pub(crate) fn run(args: &SeqArgs, form: OutputFormat) -> Result<(), Failure> {
+    let grounds = BenchHost::new(&args.place, 1)?;
+    let mut live = ProgressDisplay::new(form == OutputFormat::Json);
     live.title("bench seq");
     if let Some(warning) = grounds.warning(1) {
         live.note(&warning);
@@ -32,22 +32,22 @@ pub(crate) fn run(args: &SeqArgs, form: Form) -> Result<(), Failure> {
     local::measure(&grounds.parent, cpus[0] as usize, args.rounds, &mut figures)?;
     grounds.check()?;
     let scenario = Scenario { shards: 1, ..Scenario::default() };
-    let place = Place { parent: grounds.parent.clone(), cpus };
+    let place = ServerPlacement { parent: grounds.parent.clone(), cpus };
     let server = Server::start(&scenario, &place)?;
     served::measure(server.address(), args.rounds, &mut figures)?;
     server.stop()?;
-    judge(&mut figures);
+    set_targets(&mut figures);
     figures.show(&grounds.parent, form)
 }
 
 /// Sets the baselines and performance targets of the figures.
-fn judge(figures: &mut Figures) {
-    figures.judge(local::NUMBER, None, Some("below 5 ns"));
-    figures.judge(local::THOUSAND, None, Some("below 1000 ns"));
-    figures.judge(local::ALWAYS, Some(local::SYNC), Some("at most 1.2 x"));
-    figures.judge(local::GROUP, Some(local::ALWAYS_RATE), Some("at least 20 x"));
-    figures.judge(local::FILE, None, Some("below 8192 bytes"));
-    figures.judge(local::RECOVERY, None, Some("below 1 s"));
-    figures.judge(served::ONE, Some(served::PING), Some("at least 0.8 x"));
-    figures.judge(served::BLOCKS, None, Some("at least 1 G/s"));
+fn set_targets(figures: &mut Figures) {
+    figures.set_baseline_and_target(local::NUMBER, None, Some("below 5 ns"));
+    figures.set_baseline_and_target(local::THOUSAND, None, Some("below 1000 ns"));
+    figures.set_baseline_and_target(local::ALWAYS, Some(local::SYNC), Some("at most 1.2 x"));
+    figures.set_baseline_and_target(local::GROUP, Some(local::ALWAYS_RATE), Some("at least 20 x"));
+    figures.set_baseline_and_target(local::FILE, None, Some("below 8192 bytes"));
+    figures.set_baseline_and_target(local::RECOVERY, None, Some("below 1 s"));
+    figures.set_baseline_and_target(served::ONE, Some(served::PING), Some("at least 0.8 x"));
+    figures.set_baseline_and_target(served::BLOCKS, None, Some("at least 1 G/s"));
 }

@@ -23,7 +23,7 @@ const MEMORY_FILE_SYSTEMS: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// The directory and the CPUs with which a server is started.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct ServerPlacement {
     /// The directory in which the server's temporary directory is created.
     pub(crate) parent: PathBuf,
     /// The server's CPUs.
@@ -38,12 +38,12 @@ struct Ready {
 
 /// The last line that `serve --json` prints when it cannot start.
 #[derive(Deserialize)]
-struct Last {
-    error: Said,
+struct StartupErrorLine {
+    error: StartupError,
 }
 
 #[derive(Deserialize)]
-struct Said {
+struct StartupError {
     status: String,
     message: String,
 }
@@ -104,7 +104,7 @@ pub(crate) fn settings(scenario: &Scenario) -> Vec<String> {
 
 impl Server {
     /// Starts the current executable as a server, and waits until it is ready.
-    pub(crate) fn start(scenario: &Scenario, place: &Place) -> Result<Self, Failure> {
+    pub(crate) fn start(scenario: &Scenario, place: &ServerPlacement) -> Result<Self, Failure> {
         let directory = tempfile::Builder::new()
             .prefix("pyralog-bench-")
             .tempdir_in(&place.parent)
@@ -201,7 +201,7 @@ fn ready(child: &mut Child, log: &Path) -> Result<String, Failure> {
 /// Builds the error for a server that exited before it was ready, from the last line of its log.
 fn not_started(status: ExitStatus, log: &str) -> Failure {
     let last = log.trim().lines().last().unwrap_or_default();
-    let Ok(Last { error }) = serde_json::from_str(last) else {
+    let Ok(StartupErrorLine { error }) = serde_json::from_str(last) else {
         return anyhow!("the server did not start ({status}): {}", log.trim()).into();
     };
     let message = format!("the server did not start: {}", error.message);

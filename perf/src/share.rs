@@ -2,7 +2,7 @@
 
 use crate::quantity::to_f64;
 use crate::result::{Ceiling, CeilingName, Run, Share, Unit};
-use crate::scenario::{Arrivals, Level, Scenario, Storage, Workload};
+use crate::scenario::{Arrivals, DurabilityLevel, Scenario, Storage, Workload};
 use crate::statistics::median;
 
 /// Returns a run's shares of the ceilings, starting with the lowest ceiling, which is the one that limits the run.
@@ -34,14 +34,14 @@ fn compared(run: &Run, scenario: &Scenario) -> Option<(&'static [CeilingName], f
         },
         Workload::Append if single(scenario) => match (scenario.storage, scenario.durability) {
             (Storage::Memory, _) => &[TcpEcho],
-            (Storage::Durable, Level::Synced) => &[DiskSync],
+            (Storage::Durable, DurabilityLevel::Synced) => &[DiskSync],
             (Storage::Durable, _) => return None,
         },
         Workload::Append if !run.open_loop => match (scenario.storage, scenario.durability) {
             (Storage::Memory, _) => &[TcpReceive],
             // If a sync costs the device more than the write, unsynced write rates are not the limit. A growing log
             // writes to fresh blocks, and a log at its retention limit reuses the blocks of deleted segments.
-            (Storage::Durable, Level::Synced) => {
+            (Storage::Durable, DurabilityLevel::Synced) => {
                 &[TcpReceive, DiskWriteFresh, DiskWriteSynced, DiskWriteSyncedFresh]
             }
             (Storage::Durable, _) => &[TcpReceive, DiskWriteInitialised, DiskWriteFresh],
@@ -66,7 +66,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::result::{Latency, Totals, Use};
+    use crate::result::{Latency, ResourceUsage, Totals};
 
     fn run(toml: &str) -> Run {
         let scenario = Scenario::read(toml, toml::Table::new()).unwrap();
@@ -83,7 +83,7 @@ mod tests {
             latency: BTreeMap::from([("ack".to_owned(), ack)]),
             series: Vec::new(),
             steps: Vec::new(),
-            generator: Use::default(),
+            generator: ResourceUsage::default(),
             server: None,
             memory: None,
             steal: None,

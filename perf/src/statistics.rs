@@ -11,7 +11,7 @@
 //! | interval | 95 % percentile interval of the medians of [`RESAMPLES`] seeded bootstrap samples of the pairs |
 //! | p | exact two-sided Wilcoxon signed-rank test of the logarithms (Wilcoxon 1945), with mean ranks for ties |
 //!
-//! A few pairs give only weak evidence: five pairs that all agree have p = 1/16. [`Paired::shows`] requires at least
+//! A few pairs give only weak evidence: five pairs that all agree have p = 1/16. [`Paired::paired_conclusion`] requires at least
 //! that much.
 
 #[cfg(test)]
@@ -57,7 +57,7 @@ pub struct Paired {
 
 /// The conclusion of a paired comparison.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Shown {
+pub enum PairedConclusion {
     /// There are fewer than [`PAIRS_MIN`] pairs.
     TooFew,
     /// The pairs show no significant difference, although one may exist.
@@ -93,17 +93,17 @@ impl Paired {
 
     /// Returns the conclusion. A difference is reported only if the interval excludes 1 and the test is significant.
     #[must_use]
-    pub fn shows(&self) -> Shown {
+    pub fn paired_conclusion(&self) -> PairedConclusion {
         if self.pairs < PAIRS_MIN {
-            Shown::TooFew
+            PairedConclusion::TooFew
         } else if self.p > level(self.pairs) {
-            Shown::Nothing
+            PairedConclusion::Nothing
         } else if self.high < 1.0 {
-            Shown::Smaller
+            PairedConclusion::Smaller
         } else if self.low > 1.0 {
-            Shown::Larger
+            PairedConclusion::Larger
         } else {
-            Shown::Nothing
+            PairedConclusion::Nothing
         }
     }
 }

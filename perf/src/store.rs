@@ -20,7 +20,7 @@ const QUANTILES: [f64; 15] = [
 ];
 
 /// The flags whose value is a local path.
-const PLACES: [&str; 4] = ["--out", "-o", "--data-dir", "--store"];
+const PATH_FLAGS: [&str; 4] = ["--out", "-o", "--data-dir", "--store"];
 
 /// Returns the compact form of `file`.
 #[must_use]
@@ -84,9 +84,9 @@ fn command(line: &str) -> String {
     let mut words = line.split(' ');
     let mut kept = Vec::new();
     while let Some(word) = words.next() {
-        if PLACES.contains(&word) {
+        if PATH_FLAGS.contains(&word) {
             words.next();
-        } else if !PLACES.iter().any(|flag| word.starts_with(&format!("{flag}="))) {
+        } else if !PATH_FLAGS.iter().any(|flag| word.starts_with(&format!("{flag}="))) {
             kept.push(word.rsplit('/').next().unwrap_or_default());
         }
     }

@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use crate::args::{CeilingArgs, PlaceArgs};
-use crate::bench::{Form, Grounds, file, on_own_server};
+use crate::args::{CeilingArgs, PlacementArgs};
+use crate::bench::{BenchHost, OutputFormat, file, on_own_server};
 use crate::ceiling::{self, CeilingOptions};
 use crate::clock::unix_us;
 use crate::failure::Failure;
 use crate::limits::RATE_MIN;
-use crate::live::Live;
+use crate::live::ProgressDisplay;
 use crate::quantity::to_f64;
 use crate::result::{Ceiling, Run};
 use crate::scenario::{Arrivals, Scenario, built_in};
@@ -22,7 +22,7 @@ use crate::summary;
 pub(crate) const CEILINGS: Duration = Duration::from_secs(20);
 
 /// The short form of a scenario, with its warm-up and measurement times in seconds.
-struct Short {
+struct ShortScenario {
     name: &'static str,
     warm_up: u64,
     measure: u64,
@@ -31,25 +31,25 @@ struct Short {
 const HALF_RATE: &str = "half-rate-synced";
 
 /// The suite's scenarios in run order. Together they take about 80 seconds, plus about a second for each server.
-const PICTURE: [Short; 9] = [
-    Short { name: "ingest-1k-synced", warm_up: 2, measure: 8 },
-    Short { name: "ingest-100b-synced", warm_up: 1, measure: 6 },
-    Short { name: "single-synced", warm_up: 1, measure: 5 },
-    Short { name: HALF_RATE, warm_up: 2, measure: 15 },
-    Short { name: "tail", warm_up: 1, measure: 8 },
-    Short { name: "catch-up", warm_up: 1, measure: 6 },
-    Short { name: "catch-up-memory", warm_up: 1, measure: 4 },
-    Short { name: "ingest-1k-memory", warm_up: 2, measure: 6 },
-    Short { name: "single-memory", warm_up: 1, measure: 4 },
+const SUITE_SCENARIOS: [ShortScenario; 9] = [
+    ShortScenario { name: "ingest-1k-synced", warm_up: 2, measure: 8 },
+    ShortScenario { name: "ingest-100b-synced", warm_up: 1, measure: 6 },
+    ShortScenario { name: "single-synced", warm_up: 1, measure: 5 },
+    ShortScenario { name: HALF_RATE, warm_up: 2, measure: 15 },
+    ShortScenario { name: "tail", warm_up: 1, measure: 8 },
+    ShortScenario { name: "catch-up", warm_up: 1, measure: 6 },
+    ShortScenario { name: "catch-up-memory", warm_up: 1, measure: 4 },
+    ShortScenario { name: "ingest-1k-memory", warm_up: 2, measure: 6 },
+    ShortScenario { name: "single-memory", warm_up: 1, measure: 4 },
 ];
 
 /// The bytes that a short catch-up scenario reads, which is twice the size of the server's caches.
 const FILL_BYTES: u64 = 2 << 30;
 
 /// Runs the suite.
-pub(crate) fn run(place: &PlaceArgs, form: Form) -> Result<(), Failure> {
-    let grounds = Grounds::new(place, 1)?;
-    let mut live = Live::new(form == Form::Json);
+pub(crate) fn run(place: &PlacementArgs, form: OutputFormat) -> Result<(), Failure> {
+    let grounds = BenchHost::new(place, 1)?;
+    let mut live = ProgressDisplay::new(form == OutputFormat::Json);
     live.title("bench");
     if let Some(warning) = grounds.warning(1) {
         live.note(&warning);
@@ -58,7 +58,7 @@ pub(crate) fn run(place: &PlaceArgs, form: Form) -> Result<(), Failure> {
     live.note("measuring the machine's ceilings (20 s)");
     let ceilings = ceilings(&grounds, CEILINGS)?;
     let mut runs: Vec<Run> = Vec::new();
-    for short in &PICTURE {
+    for short in &SUITE_SCENARIOS {
         let scenario = short.scenario(runs.first())?;
         runs.extend(on_own_server(&scenario, &grounds, &mut live)?);
     }
@@ -66,7 +66,7 @@ pub(crate) fn run(place: &PlaceArgs, form: Form) -> Result<(), Failure> {
     summary::write(&file, place, form)
 }
 
-impl Short {
+impl ShortScenario {
     /// Builds the short scenario. `first` is the suite's first run, which determines the open-loop rate.
     fn scenario(&self, first: Option<&Run>) -> Result<Scenario, Failure> {
         let full = built_in(self.name)
@@ -87,7 +87,7 @@ impl Short {
 }
 
 /// Measures the machine's ceilings on the CPUs that the server and the load generator will use.
-pub(crate) fn ceilings(grounds: &Grounds, budget: Duration) -> Result<Vec<Ceiling>, Failure> {
+pub(crate) fn ceilings(grounds: &BenchHost, budget: Duration) -> Result<Vec<Ceiling>, Failure> {
     grounds.check()?;
     // An earlier run may have pinned this thread to fewer CPUs than the measurement needs.
     pin(grounds.all_cpus())?;
@@ -103,12 +103,12 @@ pub(crate) fn ceilings(grounds: &Grounds, budget: Duration) -> Result<Vec<Ceilin
 }
 
 /// Runs `bench ceiling`.
-pub(crate) fn ceilings_alone(args: &CeilingArgs, form: Form) -> Result<(), Failure> {
-    let grounds = Grounds::new(&args.place, 1)?;
+pub(crate) fn ceilings_alone(args: &CeilingArgs, form: OutputFormat) -> Result<(), Failure> {
+    let grounds = BenchHost::new(&args.place, 1)?;
     let began_us = unix_us();
     let ceilings = ceilings(&grounds, Duration::from_secs(args.seconds))?;
     let file = file(began_us, ceilings, Vec::new(), &grounds, &grounds.server_cpus(1));
-    if form == Form::Json || args.place.out.is_some() || args.place.store.is_some() {
+    if form == OutputFormat::Json || args.place.out.is_some() || args.place.store.is_some() {
         return summary::write(&file, &args.place, form);
     }
     summary::print(&ceiling::table(&file.ceilings).to_string())
@@ -120,16 +120,18 @@ mod tests {
 
     #[test]
     fn the_picture_takes_two_minutes() {
-        let seconds: u64 = PICTURE.iter().map(|short| short.warm_up + short.measure).sum();
+        let seconds: u64 = SUITE_SCENARIOS.iter().map(|short| short.warm_up + short.measure).sum();
         // A server starts and stops within a second, and the log is filled at 0.5 GB/s or more.
-        let all =
-            seconds + PICTURE.len() as u64 * 2 + FILL_BYTES / 500_000_000 + CEILINGS.as_secs();
+        let all = seconds
+            + SUITE_SCENARIOS.len() as u64 * 2
+            + FILL_BYTES / 500_000_000
+            + CEILINGS.as_secs();
         assert!((90..=130).contains(&all), "{all} s");
     }
 
     #[test]
     fn every_scenario_of_the_picture_is_sound() {
-        for short in &PICTURE {
+        for short in &SUITE_SCENARIOS {
             let scenario = short.scenario(None).unwrap();
             assert_eq!(Scenario::read(&scenario.to_toml(), toml::Table::new()).unwrap(), scenario);
         }

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use crate::args::{CompareArgs, PlaceArgs, ReportArgs};
-use crate::bench::Form;
+use crate::args::{CompareArgs, PlacementArgs, ReportArgs};
+use crate::bench::OutputFormat;
 use crate::compare::Measure;
 use crate::failure::Failure;
 use crate::quantity::{bytes, many, ns_human, percent, to_f64};
-use crate::result::{ResultFile, Run, Share, Unit, Use};
+use crate::result::{ResourceUsage, ResultFile, Run, Share, Unit};
 use crate::table::Table;
 use crate::{bottleneck, ceiling, compare, page, result_file, store, words};
 
@@ -30,7 +30,11 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
 ///
 /// # Errors
 /// Fails if a file cannot be written or if a run is invalid.
-pub(crate) fn write(file: &ResultFile, place: &PlaceArgs, form: Form) -> Result<(), Failure> {
+pub(crate) fn write(
+    file: &ResultFile,
+    place: &PlacementArgs,
+    form: OutputFormat,
+) -> Result<(), Failure> {
     let folder = place.out.clone().unwrap_or_else(|| default_folder(file.began_us));
     std::fs::create_dir_all(&folder)
         .with_context(|| format!("cannot create the directory {}", folder.display()))?;
@@ -42,10 +46,10 @@ pub(crate) fn write(file: &ResultFile, place: &PlaceArgs, form: Form) -> Result<
         .with_context(|| format!("cannot write {}", page.display()))?;
     let mut written = vec![result, page];
     if let Some(store) = &place.store {
-        keep(file, store)?;
+        write_compact(file, store)?;
         written.push(store.clone());
     }
-    if form == Form::Json {
+    if form == OutputFormat::Json {
         print(&json)?;
     } else {
         let names: Vec<_> = written.iter().map(|path| path.display().to_string()).collect();
@@ -63,18 +67,18 @@ pub(crate) fn write(file: &ResultFile, place: &PlaceArgs, form: Form) -> Result<
 }
 
 /// Writes the compact form of a result to `path`.
-fn keep(file: &ResultFile, path: &Path) -> anyhow::Result<()> {
+fn write_compact(file: &ResultFile, path: &Path) -> anyhow::Result<()> {
     let json = serde_json::to_string(&store::compact(file))
         .context("cannot serialize the compact result as JSON")?;
     std::fs::write(path, json + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// Runs `bench compare`.
-pub(crate) fn compare(args: &CompareArgs, form: Form) -> Result<(), Failure> {
+pub(crate) fn compare(args: &CompareArgs, form: OutputFormat) -> Result<(), Failure> {
     let comparison = compare::compare(&read(&args.first)?, &read(&args.second)?);
     match form {
-        Form::Text => print(comparison.to_string().trim_end()),
-        Form::Json => print(
+        OutputFormat::Text => print(comparison.to_string().trim_end()),
+        OutputFormat::Json => print(
             &serde_json::to_string(&comparison)
                 .context("cannot serialize the comparison as JSON")?,
         ),
@@ -82,7 +86,7 @@ pub(crate) fn compare(args: &CompareArgs, form: Form) -> Result<(), Failure> {
 }
 
 /// Runs `bench report`.
-pub(crate) fn report(args: &ReportArgs, form: Form) -> Result<(), Failure> {
+pub(crate) fn report(args: &ReportArgs, form: OutputFormat) -> Result<(), Failure> {
     if args.files.len() > page::FILES_MAX {
         let most = page::FILES_MAX;
         return Err(Failure::Usage(format!("a page shows at most {most} results")));
@@ -93,8 +97,10 @@ pub(crate) fn report(args: &ReportArgs, form: Form) -> Result<(), Failure> {
     std::fs::write(&args.out, page::html(&files))
         .with_context(|| format!("cannot write {shown}"))?;
     match form {
-        Form::Text => print(&shown.to_string()),
-        Form::Json => print(&serde_json::json!({ "report": shown.to_string() }).to_string()),
+        OutputFormat::Text => print(&shown.to_string()),
+        OutputFormat::Json => {
+            print(&serde_json::json!({ "report": shown.to_string() }).to_string())
+        }
     }
 }
 
@@ -111,12 +117,12 @@ fn default_folder(began_us: i64) -> PathBuf {
 fn text(file: &ResultFile) -> String {
     let tables = [ceiling::table(&file.ceilings), runs(&file.runs)];
     let tables = tables.iter().filter(|table| !table.is_empty()).map(Table::to_string);
-    let parts = std::iter::once(place(file)).chain(tables);
+    let parts = std::iter::once(describe_build_and_host(file)).chain(tables);
     format!("{}\n{}", parts.collect::<Vec<_>>().join("\n\n"), remarks(&file.runs).join("\n"))
 }
 
 /// Describes the build and the machine in one line.
-pub(crate) fn place(file: &ResultFile) -> String {
+pub(crate) fn describe_build_and_host(file: &ResultFile) -> String {
     let environment = &file.environment;
     format!(
         "pyralog {} ({} build) on {}, {}, {}; server on CPUs {:?}, load on {:?}",
@@ -155,10 +161,10 @@ fn row(run: &Run) -> [String; 10] {
     };
     let rate =
         |count| if run.measured_seconds > 0.0 { to_f64(count) / run.measured_seconds } else { 0.0 };
-    let used = |server: &Use| percent(server.cpu_seconds / run.measured_seconds);
+    let used = |server: &ResourceUsage| percent(server.cpu_seconds / run.measured_seconds);
     let share = |share: &Share| {
         let of = if share.ceiling.unit() == Unit::Nanoseconds { "" } else { "of " };
-        let ratio = Measure::Share(share.ceiling).words(share.ratio);
+        let ratio = Measure::Share(share.ceiling).format_value(share.ratio);
         format!("{ratio} {of}{}", words::ceiling(share.ceiling))
     };
     let invalid = if run.invalid.is_some() { " (invalid)" } else { "" };
@@ -182,7 +188,7 @@ pub(crate) fn remarks(runs: &[Run]) -> Vec<String> {
     for name in scenarios(runs.iter()) {
         let runs: Vec<&Run> = runs.iter().filter(|run| run.scenario == name).collect();
         remarks.extend(bottleneck::sentence(&runs).map(|sentence| format!("{name}: {sentence}")));
-        remarks.extend(runs.iter().flat_map(|run| trouble(run)));
+        remarks.extend(runs.iter().flat_map(|run| run_problems(run)));
         let retries: u64 = runs.iter().map(|run| run.totals.retries).sum();
         let waits: u64 = runs.iter().map(|run| run.totals.waits).sum();
         if retries > 0 || waits > 0 {
@@ -205,7 +211,7 @@ pub(crate) fn scenarios<'a>(runs: impl Iterator<Item = &'a Run>) -> Vec<&'a str>
 }
 
 /// Describes the problems of a run: errors, an exceeded memory budget, and CPU steal.
-fn trouble(run: &Run) -> Vec<String> {
+fn run_problems(run: &Run) -> Vec<String> {
     let (name, totals) = (&run.scenario, &run.totals);
     let mut lines = Vec::new();
     if !totals.errors.is_empty() {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use crate::quantity::to_f64;
-use crate::result::Use;
+use crate::result::ResourceUsage;
 
 /// A snapshot of a process's resource counters.
 #[derive(Clone, Debug, Default)]
@@ -45,7 +45,7 @@ impl Snapshot {
     }
 
     /// Returns the usage between this snapshot and `later`, which are `seconds` apart.
-    pub(crate) fn until(&self, later: &Self, seconds: f64) -> Use {
+    pub(crate) fn until(&self, later: &Self, seconds: f64) -> ResourceUsage {
         let used =
             |(thread, ns): (&u32, &u64)| ns.saturating_sub(*self.threads.get(thread).unwrap_or(&0));
         let (mut all, mut busiest) = (0, 0);
@@ -53,7 +53,7 @@ impl Snapshot {
             all += ns;
             busiest = busiest.max(ns);
         }
-        Use {
+        ResourceUsage {
             cpu_seconds: to_f64(all) / 1e9,
             busiest_thread: if seconds > 0.0 {
                 (to_f64(busiest) / 1e9 / seconds).min(1.0)

@@ -23,7 +23,7 @@ use crate::raft::encoding::{Encoded, decode, encode, encode_fields, encode_varia
 
 /// The replicated state of one counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reserved {
+pub struct CounterReservation {
     /// The mode in which the counter's numbers are issued.
     pub mode: Mode,
     /// The first number that no node has reserved yet.
@@ -39,7 +39,7 @@ pub enum Command {
     /// Creates counters. Existing counters are unchanged.
     Create {
         /// The counters by name.
-        counters: BTreeMap<String, Reserved>,
+        counters: BTreeMap<String, CounterReservation>,
     },
     /// Reserves the numbers from `from` to `to`, if `from` is the counter's current value. If `to` is below `from`,
     /// returns the rest of a reservation: the node has not issued and will not issue any number from `to` on. This
@@ -75,10 +75,10 @@ pub enum Outcome {
 /// The state machine of all counters. Nodes that have applied the same commands have the same state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    counters: BTreeMap<String, Reserved>,
+    counters: BTreeMap<String, CounterReservation>,
 }
 
-encode_fields!(Reserved { mode, value, is_behind });
+encode_fields!(CounterReservation { mode, value, is_behind });
 encode_fields!(Counters { counters });
 encode_variants!(Command {
     1 => Create { counters },
@@ -173,7 +173,7 @@ impl Counters {
 
     /// Returns the state of the counter `name`.
     #[must_use]
-    pub fn get(&self, name: &str) -> Option<Reserved> {
+    pub fn get(&self, name: &str) -> Option<CounterReservation> {
         self.counters.get(name).copied()
     }
 
@@ -205,7 +205,7 @@ mod tests {
 
     use super::*;
 
-    fn create(name: &str, reserved: Reserved) -> Command {
+    fn create(name: &str, reserved: CounterReservation) -> Command {
         Command::Create { counters: [(name.to_owned(), reserved)].into() }
     }
 
@@ -217,7 +217,8 @@ mod tests {
         counters.apply(&command.encode()).unwrap()
     }
 
-    const NEW: Reserved = Reserved { mode: Mode::Always, value: 0, is_behind: false };
+    const NEW: CounterReservation =
+        CounterReservation { mode: Mode::Always, value: 0, is_behind: false };
 
     #[test]
     fn a_former_leader_reserves_nothing() {
@@ -228,14 +229,17 @@ mod tests {
         assert_eq!(apply(&mut counters, &reserve(10, 7)), Outcome::Done, "the rest comes back");
         assert_eq!(apply(&mut counters, &reserve(10, 20)), Outcome::Superseded);
         let mode = Mode::Group;
-        assert_eq!(apply(&mut counters, &create("a", Reserved { mode, ..NEW })), Outcome::Done);
-        assert_eq!(counters.get("a"), Some(Reserved { value: 7, ..NEW }), "it was there");
+        assert_eq!(
+            apply(&mut counters, &create("a", CounterReservation { mode, ..NEW })),
+            Outcome::Done
+        );
+        assert_eq!(counters.get("a"), Some(CounterReservation { value: 7, ..NEW }), "it was there");
     }
 
     #[test]
     fn a_counter_that_came_back_shorter_waits_for_an_operator() {
         let mut counters = Counters::default();
-        apply(&mut counters, &create("a", Reserved { value: 7, is_behind: true, ..NEW }));
+        apply(&mut counters, &create("a", CounterReservation { value: 7, is_behind: true, ..NEW }));
         assert_eq!(apply(&mut counters, &reserve(7, 10)), Outcome::Superseded);
         apply(&mut counters, &Command::Raise { name: "a".into(), to: 5 });
         assert_eq!(apply(&mut counters, &reserve(7, 10)), Outcome::Done);
@@ -262,7 +266,10 @@ mod tests {
         ];
         let mut counters = Counters::default();
         for (name, mode) in ["a", "b", "c", "d", "e"].into_iter().zip(modes) {
-            apply(&mut counters, &create(name, Reserved { mode, value: 258, is_behind: false }));
+            apply(
+                &mut counters,
+                &create(name, CounterReservation { mode, value: 258, is_behind: false }),
+            );
         }
         let saved = counters.save();
         assert_eq!(Counters::restore(&saved).unwrap(), counters);

@@ -82,7 +82,7 @@ pub enum Command {
 
 /// The changes that applying a command made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changed {
+pub struct EpochChanges {
     /// The partitions whose [`Leadership`] changed.
     pub leaders: Vec<PartitionKey>,
     /// The partition whose list of objects changed, if any.
@@ -138,7 +138,7 @@ impl Epochs {
     /// # Errors
     /// Fails if the bytes are not a command that this release supports. The state is unchanged, and this node must
     /// stop, because the other nodes have applied the command.
-    pub fn apply(&mut self, command: &[u8]) -> Result<Changed, Malformed> {
+    pub fn apply(&mut self, command: &[u8]) -> Result<EpochChanges, Malformed> {
         let leaders = match decode(command)? {
             Command::Begin { leaders } => {
                 let begun = leaders.0.into_iter().filter(|(key, next)| self.begin(*key, next));
@@ -159,10 +159,10 @@ impl Epochs {
                 let counts = self.get(partition).is_some_and(|current| current.epoch == epoch);
                 let is_changed = counts && self.objects.change(partition, low, &objects);
                 let objects = is_changed.then_some(partition);
-                return Ok(Changed { leaders: Vec::new(), objects });
+                return Ok(EpochChanges { leaders: Vec::new(), objects });
             }
         };
-        Ok(Changed { leaders, objects: None })
+        Ok(EpochChanges { leaders, objects: None })
     }
 
     /// Starts an epoch if it directly follows the current one. Returns whether it was started.

@@ -3,7 +3,7 @@
 //!
 //! When a partition needs a new leader, the coordinator asks its replicas to seal the current epoch, so that they
 //! accept nothing more from the old leader. Each replica reports how far its log extends. The next epoch starts when
-//! the responses prove that one replica has every record that may be committed; see [`has_finals`]. All partitions that
+//! the responses prove that one replica has every record that may be committed; see [`has_committed_records`]. All partitions that
 //! need a leader are batched, with one request per node and one Raft command.
 //!
 //! [`Failover::plan`] compares the actual state with the desired state from scratch on every call, so a lost event can
@@ -18,7 +18,7 @@ use std::time::Duration;
 use pyralog_log::ids::{Epoch, LogId, Offset};
 use pyralog_runtime::time::Monotonic;
 
-use self::pace::Pace;
+use self::pace::ElectionBackoff;
 use crate::epochs::{self, Epochs, Leaders, Leadership};
 use crate::ids::{NodeId, PartitionKey};
 use crate::limits::QUORUM_SETS_MAX;
@@ -37,14 +37,14 @@ const URGENT_PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_s
 /// milliseconds.
 const PLANNED_PAUSE: [Duration; 2] = [Duration::from_secs(1), Duration::from_mins(5)];
 /// Time without a failure after which a partition or Raft group is considered healthy again.
-const CALM: Duration = Duration::from_secs(10);
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Maximum number of leaderships that move back to their preferred nodes at once. `BALANCE_PAUSE` separates these
 /// rounds.
 const BALANCED_AT_ONCE: usize = 16;
 const BALANCE_PAUSE: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before leadership is offered again to a node that lacked records. The node needs time to
 /// catch up.
-const LAGGING_PAUSE: [Duration; 2] = [CALM, Duration::from_mins(10)];
+const LAGGING_PAUSE: [Duration; 2] = [STABLE_AFTER, Duration::from_mins(10)];
 /// Maximum number of attempts to move leadership to the node that an operator chose.
 const MOVE_ATTEMPTS: u32 = 5;
 
@@ -67,7 +67,7 @@ pub enum Health {
 
 /// The desired replication of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct DesiredReplication {
     /// The replicas and the size of their write quorum.
     pub quorum: Quorum,
     /// The same replicas as in `quorum`, with the preferred leader first.
@@ -77,11 +77,11 @@ pub struct Wanted {
 }
 
 /// The coordinator's view of the cluster.
-pub struct View<'a> {
+pub struct CoordinatorView<'a> {
     /// The replicated state of the Raft group.
     pub epochs: &'a Epochs,
     /// The Raft group's partitions and their desired replication.
-    pub wanted: &'a BTreeMap<PartitionKey, Wanted>,
+    pub wanted: &'a BTreeMap<PartitionKey, DesiredReplication>,
     /// The health of all members, this node included.
     pub health: &'a BTreeMap<NodeId, Health>,
     /// Returns whether a node should lead a partition only if no other node can.
@@ -126,32 +126,32 @@ pub enum Command {
 #[derive(Debug, Default)]
 pub struct Failover {
     /// Partitions with a pending or recent election, report or leader move.
-    cases: BTreeMap<PartitionKey, Case>,
+    cases: BTreeMap<PartitionKey, PartitionFailover>,
     /// The last time at which a partition had no leader or a replica was unreachable.
     trouble: Monotonic,
     /// The last time at which leaderships were moved back to their preferred nodes.
     balanced: Monotonic,
     /// The backoff of each preferred leader that lacked records when it was due to lead again.
-    lagging: BTreeMap<NodeId, Pace>,
+    lagging: BTreeMap<NodeId, ElectionBackoff>,
 }
 
 /// The failover state of one partition.
 #[derive(Debug, Default)]
-struct Case {
-    round: Option<Round>,
-    urgent: Pace,
-    planned: Pace,
+struct PartitionFailover {
+    round: Option<ElectionRound>,
+    urgent: ElectionBackoff,
+    planned: ElectionBackoff,
     /// The epoch that the partition's leader has given up.
     given_up: Epoch,
     /// The epoch that the leader reported as established, and the time to propose this to the Raft group.
     established: (Epoch, Monotonic),
     /// The leader move that an operator has requested, if any.
-    moving: Option<Target>,
+    moving: Option<MoveTarget>,
 }
 
 /// The target of a leader move that an operator has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Target {
+enum MoveTarget {
     /// Any replica other than the current leader.
     Other,
     Node(NodeId),
@@ -159,10 +159,10 @@ enum Target {
 
 /// The election of the next epoch's leader.
 #[derive(Debug)]
-struct Round {
+struct ElectionRound {
     /// The epoch being sealed.
     epoch: Epoch,
-    cause: Cause,
+    cause: ElectionCause,
     began: Monotonic,
     /// The earliest time to propose the next leader, or to repeat the proposal.
     propose: Monotonic,
@@ -178,7 +178,7 @@ enum Reply {
 
 /// The reason why a partition needs a new leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
+enum ElectionCause {
     /// The partition has no leader.
     Leaderless,
     /// The leader or the replica set should change.
@@ -191,14 +191,14 @@ enum Cause {
 #[derive(Clone, Copy)]
 struct Partition<'a> {
     key: PartitionKey,
-    wanted: &'a Wanted,
+    wanted: &'a DesiredReplication,
     current: Option<&'a Leadership>,
 }
 
 /// The state of one [`Failover::plan`] call. It collects the commands to send after all partitions have been checked.
 struct Plan<'a> {
     now: Monotonic,
-    view: &'a View<'a>,
+    view: &'a CoordinatorView<'a>,
     /// The time at which to plan again.
     wake: Monotonic,
     seals: BTreeMap<NodeId, Vec<(PartitionKey, Epoch)>>,
@@ -218,7 +218,7 @@ struct Plan<'a> {
 /// have not responded, or have lost records. If no other replica can ever respond, nothing more can be learned, and the
 /// highest-ranked replica may lead: a whole write quorum has lost any record that it lacks. A rank includes corrupt
 /// records, because corruption never proves that a record is uncommitted.
-fn has_finals(
+fn has_committed_records(
     rank: (Epoch, Offset),
     sets: &[Quorum],
     answers: &BTreeMap<NodeId, Sealed>,
@@ -234,7 +234,7 @@ fn has_finals(
 
 /// Returns the highest low watermark of the replicas if the next leader still has records below it, and zero otherwise.
 /// A client whose truncation was acknowledged relies on a write quorum, which need not include that leader.
-fn low_for(leader: NodeId, replies: &BTreeMap<NodeId, Reply>) -> Offset {
+fn low_watermark_for(leader: NodeId, replies: &BTreeMap<NodeId, Reply>) -> Offset {
     let low_of = |(node, reply): (&NodeId, &Reply)| match reply {
         Reply::Sealed(sealed) => Some((sealed.low, *node == leader)),
         _ => None,
@@ -246,7 +246,12 @@ impl Failover {
     /// Appends the commands to execute now to `out`, and returns the latest time for the next call. Also call this when
     /// `view` changes or a response or report arrives. It scans every partition, so call it once for all events that
     /// have accumulated.
-    pub fn plan(&mut self, now: Monotonic, view: &View<'_>, out: &mut Vec<Command>) -> Monotonic {
+    pub fn plan(
+        &mut self,
+        now: Monotonic,
+        view: &CoordinatorView<'_>,
+        out: &mut Vec<Command>,
+    ) -> Monotonic {
         let mut plan = Plan::new(now, view);
         if self.trouble == Monotonic::ZERO {
             self.trouble = now;
@@ -256,7 +261,7 @@ impl Failover {
             let mut case = cases.remove(key).unwrap_or_default();
             let partition = Partition { key: *key, wanted, current: view.epochs.get(*key) };
             plan.establish(partition, &mut case);
-            self.pursue(&mut plan, partition, &mut case);
+            self.drive_election(&mut plan, partition, &mut case);
             if case.is_open(now) {
                 self.cases.insert(*key, case);
             }
@@ -305,33 +310,41 @@ impl Failover {
     /// several attempts in which the target lacked records.
     pub fn move_leader(&mut self, partition: PartitionKey, to: Option<NodeId>) {
         let case = self.cases.entry(partition).or_default();
-        let target = to.map_or(Target::Other, Target::Node);
-        (case.moving, case.planned) = (Some(target), Pace::default());
+        let target = to.map_or(MoveTarget::Other, MoveTarget::Node);
+        (case.moving, case.planned) = (Some(target), ElectionBackoff::default());
     }
 
     /// Starts or continues an election if the partition needs a new leader.
-    fn pursue(&mut self, plan: &mut Plan<'_>, partition: Partition<'_>, case: &mut Case) {
+    fn drive_election(
+        &mut self,
+        plan: &mut Plan<'_>,
+        partition: Partition<'_>,
+        case: &mut PartitionFailover,
+    ) {
         let (now, epoch) = (plan.now, partition.epoch());
-        if !partition.wanted.order.iter().all(|node| plan.life(*node).is_some()) {
+        if !partition.wanted.order.iter().all(|node| plan.incarnation_of(*node).is_some()) {
             self.trouble = now;
         }
         if case.round.as_ref().is_none_or(|round| round.epoch != epoch) {
             case.round = None;
             let Some(reason) = self.cause(plan, partition, case) else { return };
             let (pace, pauses) = match reason {
-                Cause::Leaderless => (&mut case.urgent, URGENT_PAUSE),
-                Cause::Planned | Cause::Balance => (&mut case.planned, PLANNED_PAUSE),
+                ElectionCause::Leaderless => (&mut case.urgent, URGENT_PAUSE),
+                ElectionCause::Planned | ElectionCause::Balance => {
+                    (&mut case.planned, PLANNED_PAUSE)
+                }
             };
             if !pace.attempt(now, pauses) {
                 plan.wake_at(pace.next);
                 return;
             }
             let replies = BTreeMap::new();
-            case.round = Some(Round { epoch, cause: reason, began: now, propose: now, replies });
+            case.round =
+                Some(ElectionRound { epoch, cause: reason, began: now, propose: now, replies });
         }
         let favourite = partition.wanted.order[0];
         if let Some(leader) = plan.advance(partition, case)
-            && case.round.as_ref().is_some_and(|round| round.cause == Cause::Balance)
+            && case.round.as_ref().is_some_and(|round| round.cause == ElectionCause::Balance)
             && leader != favourite
         {
             self.lagging.entry(favourite).or_default().attempt(now, LAGGING_PAUSE);
@@ -343,8 +356,8 @@ impl Failover {
         &mut self,
         plan: &mut Plan<'_>,
         partition: Partition<'_>,
-        case: &mut Case,
-    ) -> Option<Cause> {
+        case: &mut PartitionFailover,
+    ) -> Option<ElectionCause> {
         let now = plan.now;
         let Some(current) = partition.current.filter(|current| {
             let health = plan.health(current.leader);
@@ -354,34 +367,35 @@ impl Failover {
             is_there && !has_handed_over && case.given_up != current.epoch
         }) else {
             self.trouble = now;
-            return Some(Cause::Leaderless);
+            return Some(ElectionCause::Leaderless);
         };
         // An election may depend on the seal of an unresponsive replica, and a seal cannot be undone. A working leader
         // is therefore replaced only while all replicas respond.
-        let is_there =
-            |node: &NodeId| plan.life(*node).is_some() || plan.view.removed.contains(node);
+        let is_there = |node: &NodeId| {
+            plan.incarnation_of(*node).is_some() || plan.view.removed.contains(node)
+        };
         let mut replicas = current.quorums.iter().flat_map(|set| &set.replicas);
         if !plan.may_change(&current.quorums) || !replicas.all(is_there) {
             return None;
         }
         let (leader, order) = (current.leader, &partition.wanted.order);
         let avoids = |node| (plan.view.avoids)(partition.key, node);
-        let can_lead =
-            |node: &NodeId| *node != leader && plan.life(*node).is_some() && !avoids(*node);
-        if case.moving == Some(Target::Other) {
-            case.moving = order.iter().copied().find(can_lead).map(Target::Node);
+        let can_lead = |node: &NodeId| {
+            *node != leader && plan.incarnation_of(*node).is_some() && !avoids(*node)
+        };
+        if case.moving == Some(MoveTarget::Other) {
+            case.moving = order.iter().copied().find(can_lead).map(MoveTarget::Node);
         }
-        if case.moving == Some(Target::Node(leader)) || case.planned.attempts >= MOVE_ATTEMPTS {
+        if case.moving == Some(MoveTarget::Node(leader)) || case.planned.attempts >= MOVE_ATTEMPTS {
             case.moving = None;
         }
-        let is_moving =
-            matches!(case.moving, Some(Target::Node(node)) if plan.life(node).is_some());
+        let is_moving = matches!(case.moving, Some(MoveTarget::Node(node)) if plan.incarnation_of(node).is_some());
         let is_misplaced = avoids(leader) || !order.contains(&leader);
         if is_moving
             || is_misplaced && order.iter().any(can_lead)
             || Some(plan.next_quorum(partition)) != current.quorums.last()
         {
-            return Some(Cause::Planned);
+            return Some(ElectionCause::Planned);
         }
         let favourite = order[0];
         if !can_lead(&favourite) || plan.leads(leader) <= plan.leads(favourite) + 1 {
@@ -389,7 +403,7 @@ impl Failover {
         }
         let lagging = self.lagging.get(&favourite).map_or(Monotonic::ZERO, |pace| pace.next);
         let pause = if plan.returned == 0 { self.balanced + BALANCE_PAUSE } else { now };
-        let due = lagging.max(pause).max(self.trouble + CALM);
+        let due = lagging.max(pause).max(self.trouble + STABLE_AFTER);
         if now < due || plan.returned == BALANCED_AT_ONCE {
             plan.wake_at(due.max(now + BALANCE_PAUSE));
             return None;
@@ -398,15 +412,16 @@ impl Failover {
         plan.returned += 1;
         *plan.leads.entry(leader).or_default() -= 1;
         *plan.leads.entry(favourite).or_default() += 1;
-        Some(Cause::Balance)
+        Some(ElectionCause::Balance)
     }
 }
 
-impl Case {
+impl PartitionFailover {
     /// Returns whether this state is still needed.
     fn is_open(&self, now: Monotonic) -> bool {
         let reports = self.given_up.max(self.established.0);
-        let is_recent = |pace: &Pace| pace.attempts > 0 && now < pace.next + CALM;
+        let is_recent =
+            |pace: &ElectionBackoff| pace.attempts > 0 && now < pace.next + STABLE_AFTER;
         self.round.is_some()
             || self.moving.is_some()
             || reports > Epoch::ZERO
@@ -430,7 +445,7 @@ impl Partition<'_> {
 }
 
 impl<'a> Plan<'a> {
-    fn new(now: Monotonic, view: &'a View<'a>) -> Self {
+    fn new(now: Monotonic, view: &'a CoordinatorView<'a>) -> Self {
         let mut leads = BTreeMap::new();
         for (_, leadership) in view.epochs.iter() {
             *leads.entry(leadership.leader).or_default() += 1;
@@ -453,7 +468,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the incarnation of a node if the node responds.
-    fn life(&self, node: NodeId) -> Option<u64> {
+    fn incarnation_of(&self, node: NodeId) -> Option<u64> {
         if let Health::Alive { life } = self.health(node) { Some(life) } else { None }
     }
 
@@ -468,7 +483,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Proposes the epoch that the leader reported as established, and discards reports about past epochs.
-    fn establish(&mut self, partition: Partition<'_>, case: &mut Case) {
+    fn establish(&mut self, partition: Partition<'_>, case: &mut PartitionFailover) {
         let Some(current) = partition.current else { return };
         if case.given_up < current.epoch {
             case.given_up = Epoch::ZERO;
@@ -499,14 +514,19 @@ impl<'a> Plan<'a> {
         let wanted = &partition.wanted.quorum;
         let Some(current) = partition.current else { return wanted };
         let Some(newest) = current.quorums.last() else { return wanted };
-        let is_there = |node: &NodeId| newest.replicas.contains(node) || self.life(*node).is_some();
+        let is_there =
+            |node: &NodeId| newest.replicas.contains(node) || self.incarnation_of(*node).is_some();
         let changes = self.may_change(&current.quorums) && wanted.replicas.iter().all(is_there);
         if changes { wanted } else { newest }
     }
 
     /// Asks the replicas to seal the epoch, and proposes the next epoch once a replica is eligible to lead. Returns the
     /// new leader if this call proposes one.
-    fn advance(&mut self, partition: Partition<'_>, case: &mut Case) -> Option<NodeId> {
+    fn advance(
+        &mut self,
+        partition: Partition<'_>,
+        case: &mut PartitionFailover,
+    ) -> Option<NodeId> {
         let (now, key) = (self.now, partition.key);
         let sets = partition.quorums();
         let round = case.round.as_mut()?;
@@ -517,19 +537,19 @@ impl<'a> Plan<'a> {
                 Some(Reply::Asked | Reply::Sealed(_)) => continue,
             };
             self.wake_at(retry);
-            if retry <= now && self.life(*node).is_some() {
+            if retry <= now && self.incarnation_of(*node).is_some() {
                 self.seals.entry(*node).or_default().push((key, round.epoch));
                 round.replies.insert(*node, Reply::Asked);
             }
         }
-        let leader = self.choose(partition, case, &sets)?;
-        let life = self.life(leader)?;
+        let leader = self.choose_leader(partition, case, &sets)?;
+        let life = self.incarnation_of(leader)?;
         let newest = self.next_quorum(partition);
         let mut quorums = if partition.current.is_none() { sets } else { Vec::new() };
         quorums.retain(|set| set != newest);
         quorums.push(newest.clone());
         let epoch = partition.epoch().next()?;
-        let low = low_for(leader, &case.round.as_ref()?.replies);
+        let low = low_watermark_for(leader, &case.round.as_ref()?.replies);
         self.begin.insert(key, Leadership { epoch, leader, life, quorums, low });
         let propose = now + PROPOSAL_WAIT;
         case.round.as_mut()?.propose = propose;
@@ -538,7 +558,12 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the best replica that is eligible to lead the next epoch, unless a better one may still respond.
-    fn choose(&mut self, partition: Partition<'_>, case: &Case, sets: &[Quorum]) -> Option<NodeId> {
+    fn choose_leader(
+        &mut self,
+        partition: Partition<'_>,
+        case: &PartitionFailover,
+        sets: &[Quorum],
+    ) -> Option<NodeId> {
         let (round, order) = (case.round.as_ref()?, &partition.wanted.order);
         if self.now < round.propose {
             self.wake_at(round.propose);
@@ -562,13 +587,14 @@ impl<'a> Plan<'a> {
                 has_handed_over,
                 has_given_up,
                 rank,
-                case.moving != Some(Target::Node(*node)),
+                case.moving != Some(MoveTarget::Node(*node)),
                 is_avoided,
                 place,
             )
         };
-        let is_alive = |node: &NodeId| self.life(*node).is_some();
-        let has_finals = |own: &Sealed| has_finals(own.rank, sets, &answers, self.view.removed);
+        let is_alive = |node: &NodeId| self.incarnation_of(*node).is_some();
+        let has_finals =
+            |own: &Sealed| has_committed_records(own.rank, sets, &answers, self.view.removed);
         let may_lead = |node| sets.is_empty() || answers.get(node).is_some_and(has_finals);
         let candidates =
             answers.keys().chain(order).filter(|node| is_alive(node) && may_lead(node));

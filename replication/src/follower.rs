@@ -15,7 +15,7 @@ use crate::leader::{FollowError, Position};
 /// then reports its progress and the leader asks again. This lets the leader distinguish a slow disk from a dead node.
 ///
 /// 250 ms is a quarter of the timeout after which an unresponsive node is considered dead.
-pub const ANSWER_WITHIN: Duration = Duration::from_millis(250);
+pub const RESPONSE_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// Seals `epoch` and returns the replica's history. The replica accepts nothing more from the leaders of this or
 /// earlier epochs.
@@ -46,11 +46,11 @@ pub async fn follow(
 }
 
 /// Appends the batches from the leader of `epoch`, if there are any, and applies its commit point. Returns the offset
-/// to wait for at `level` with [`reach`].
+/// to wait for at `level` with [`wait_for_durability`].
 ///
 /// # Errors
 /// Fails if the replica is in a different epoch, the batches do not start at its log end, or it cannot accept them now.
-pub fn take(
+pub fn append_from_leader(
     partition: &Partition,
     epoch: Epoch,
     committed: Offset,
@@ -58,23 +58,25 @@ pub fn take(
     batches: &[u8],
 ) -> Result<Offset, FollowError> {
     if !batches.is_empty() {
-        partition.take(epoch, batches, level)?;
+        partition.append_replicated(epoch, batches, level)?;
     }
     partition.commit(epoch, committed)?;
     Ok(partition.watermarks().end)
 }
 
-/// Waits until every record below `offset` has reached `level`, for at most [`ANSWER_WITHIN`], and returns the
+/// Waits until every record below `offset` has reached `level`, for at most [`RESPONSE_DELAY_MAX`], and returns the
 /// replica's position.
 ///
 /// # Errors
 /// Fails if the disk fails or is full.
-pub async fn reach(
+pub async fn wait_for_durability(
     partition: &Partition,
     offset: Offset,
     level: Durability,
 ) -> Result<Position, FollowError> {
-    if let Ok(reached) = time::timeout(ANSWER_WITHIN, partition.reach(offset, level)).await {
+    if let Ok(reached) =
+        time::timeout(RESPONSE_DELAY_MAX, partition.wait_for_durability(offset, level)).await
+    {
         reached.map_err(ReplicaError::Append)?;
     }
     // The replica may have switched to the next leader during the wait. Records from that leader must not be reported

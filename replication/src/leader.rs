@@ -29,7 +29,7 @@ use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{Class, Task, spawn_into};
 
-use self::confirming::Rounds;
+use self::confirming::ConfirmationRounds;
 use crate::ids::NodeId;
 use crate::quorum::{CommitPoint, Progress, Quorum};
 
@@ -141,12 +141,12 @@ pub enum EpochState {
 /// A handle to an epoch that this core leads. If it is dropped, the replica keeps its role but stops replicating, so
 /// the caller must seal the epoch or follow another one.
 #[derive(Debug)]
-pub struct Leading {
+pub struct LeaderHandle {
     leader: Rc<Leader>,
     _task: Task<()>,
 }
 
-impl Leading {
+impl LeaderHandle {
     /// Returns the state of the epoch.
     #[must_use]
     pub fn state(&self) -> EpochState {
@@ -171,7 +171,7 @@ impl Leading {
         let leader = &self.leader;
         if leader.removing.get() < low {
             leader.removing.set(low);
-            leader.look();
+            leader.publish_log_state();
             leader.removed.notify_all(); // This replica may be a write quorum by itself.
         }
     }
@@ -214,7 +214,7 @@ impl Leading {
 
     /// Retries unresponsive followers without waiting for the backoff. Call this when one of them may be reachable
     /// again.
-    pub fn call_again(&self) {
+    pub fn retry_followers(&self) {
         self.leader.call_again.notify_all();
     }
 }
@@ -226,7 +226,7 @@ pub fn lead(
     partition: Partition,
     leadership: Leadership,
     followers: Vec<(NodeId, Rc<dyn Follower>)>,
-) -> Leading {
+) -> LeaderHandle {
     let peers = followers.into_iter().map(|(node, follower)| Peer::new(node, follower));
     let leader = Rc::new(Leader {
         partition,
@@ -242,10 +242,10 @@ pub fn lead(
         changed: Event::new(),
         removed: Event::new(),
         call_again: Event::new(),
-        rounds: Rounds::default(),
+        rounds: ConfirmationRounds::default(),
     });
     let task = spawn_into(Class::Replication, Rc::clone(&leader).run());
-    Leading { leader, _task: task }
+    LeaderHandle { leader, _task: task }
 }
 
 /// The leader's state for one follower.
@@ -294,7 +294,7 @@ impl Peer {
     }
 
     /// Records that a call to the follower has started.
-    fn calls(&self) {
+    fn record_call_start(&self) {
         let since = self.unanswered_since.get();
         self.unanswered_since.set(since.or_else(|| Some(time::now())));
     }
@@ -304,7 +304,7 @@ impl Peer {
     }
 
     /// Records the follower's position at `level` and at every weaker durability level.
-    fn note(&self, position: Position, level: Durability) {
+    fn record_position(&self, position: Position, level: Durability) {
         self.end.set(position.end);
         let mut reached = self.reached.get();
         for at_level in &mut reached[..=level as usize] {
@@ -351,7 +351,7 @@ struct Leader {
     /// Notified when a follower has removed records or the epoch ends.
     removed: Event,
     call_again: Event,
-    rounds: Rounds,
+    rounds: ConfirmationRounds,
 }
 
 impl Leader {
@@ -366,12 +366,13 @@ impl Leader {
         let began = began.expect("the leader's history contains its own epoch");
         self.commit_point.replace(CommitPoint::new(quorums.clone(), began));
         self.low.set(self.leadership.low.min(began));
-        let attend = |at| spawn_into(Class::Replication, Rc::clone(&self).attend(at));
+        let attend =
+            |at| spawn_into(Class::Replication, Rc::clone(&self).replicate_to_follower(at));
         let _followers: Vec<Task<()>> = (0..self.peers.len()).map(attend).collect();
         while self.partition.leads(*epoch) {
             let (stepped, removed) = (self.partition.stepped(), self.removed.listen());
             self.advance();
-            self.look();
+            self.publish_log_state();
             if let Some(low) = self.removable() {
                 if let Err(error) = self.partition.truncate_before(low).await {
                     return self
@@ -399,10 +400,10 @@ impl Leader {
     }
 
     /// Updates `log` from the partition, and wakes the replication tasks if it changed.
-    fn look(&self) {
+    fn publish_log_state(&self) {
         let marks = self.partition.watermarks();
         let log = Log {
-            departed: self.partition.departed(),
+            departed: self.partition.submitted_end(),
             committed: marks.high,
             low: marks.low,
             removing: marks.low.max(self.removing.get()),
@@ -436,8 +437,8 @@ impl Leader {
         let has_removed = || self.has_removed(&point, self.partition.watermarks().low);
         // A follower that has removed records may become the leader before a quorum has removed them. It must not serve
         // yet, because the next leader could expose those records again.
-        let can_serve =
-            self.is_serving() || point.covers_start() && !self.has_too_much() && has_removed();
+        let can_serve = self.is_serving()
+            || point.covers_start() && !self.has_removed_records_left() && has_removed();
         let was_established = self.state.get() == EpochState::Established;
         let state = match () {
             () if !can_serve => EpochState::Beginning,
@@ -449,7 +450,8 @@ impl Leader {
         drop(point);
         let in_sync = self.peers.iter().filter(|peer| peer.is_in_sync.get());
         let everywhere = in_sync.map(|peer| peer.position(level).reached).min();
-        self.partition.note_everywhere(self.leadership.epoch, everywhere.unwrap_or(Offset::MAX));
+        self.partition
+            .note_in_sync_offset(self.leadership.epoch, everywhere.unwrap_or(Offset::MAX));
         if committed > before {
             // An error means that this replica no longer leads, which `run` is about to notice.
             self.partition.commit(self.leadership.epoch, committed).ok();
@@ -458,7 +460,7 @@ impl Leader {
     }
 
     /// Returns whether this replica still has records that were removed before it became the leader.
-    fn has_too_much(&self) -> bool {
+    fn has_removed_records_left(&self) -> bool {
         self.partition.watermarks().low < self.low.get()
     }
 
@@ -485,7 +487,7 @@ impl Leader {
     }
 
     /// Records whether a call got a response, and updates whether the follower counts as unresponsive.
-    fn hear(&self, peer: &Peer, is_answered: bool) {
+    fn update_responsiveness(&self, peer: &Peer, is_answered: bool) {
         if is_answered {
             peer.unanswered_since.set(None);
         }
@@ -494,7 +496,7 @@ impl Leader {
     }
 
     /// Returns whether enough replicas respond and can get their missing records from this leader.
-    fn can_go_on(&self) -> bool {
+    fn has_usable_quorum(&self) -> bool {
         let can_follow = |node| {
             let peer = self.peers.iter().find(|peer| peer.node == node);
             peer.map_or(node == self.leadership.node, |peer| {

@@ -11,7 +11,7 @@ use std::fmt;
 
 use pyralog_log::ids::{LogId, PartitionId};
 
-use crate::failover::Wanted;
+use crate::failover::DesiredReplication;
 use crate::ids::{GroupId, NodeId, PartitionKey};
 use crate::limits::MEMBERS_MAX;
 use crate::placement;
@@ -89,18 +89,18 @@ pub struct Member {
 
 /// The placement of a log's partitions on nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct LogPlacement {
     /// The number of replicas that must have a record before it is committed.
     pub writes: u32,
     /// The node that stored the log alone before it was replicated.
     pub origin: Option<NodeId>,
     /// The placement of each partition, indexed by partition number.
-    pub partitions: Vec<PartitionPlace>,
+    pub partitions: Vec<PartitionPlacement>,
 }
 
 /// The placement of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartitionPlace {
+pub struct PartitionPlacement {
     /// The copyset that the partition belongs to.
     pub group: GroupId,
     /// The nodes that have a replica, with the preferred leader first.
@@ -136,7 +136,7 @@ pub enum Command {
         /// The id of the log.
         log: LogId,
         /// The new placement.
-        place: Place,
+        place: LogPlacement,
     },
     /// Removes the placement of a deleted log.
     Forget {
@@ -198,7 +198,7 @@ pub struct Members {
     /// The node that initializes each copyset's Raft group. It must always be the same node, or two such groups could
     /// form.
     founders: BTreeMap<GroupId, NodeId>,
-    places: BTreeMap<LogId, Place>,
+    places: BTreeMap<LogId, LogPlacement>,
     token: String,
     removed: BTreeSet<NodeId>,
     /// The high-water mark of ids for each member slot. No holder of the slot has issued an id with this timestamp or a
@@ -216,8 +216,8 @@ pub struct Members {
 encode_fields!(NodeInfo { name, rack, address, shards, key, level, limits, has_store });
 encode_fields!(NodeLimits { batch_bytes, partitions });
 encode_fields!(Member { slot, info, state });
-encode_fields!(Place { writes, origin, partitions });
-encode_fields!(PartitionPlace { group, order });
+encode_fields!(LogPlacement { writes, origin, partitions });
+encode_fields!(PartitionPlacement { group, order });
 encode_fields!(Members {
     nodes,
     next_slot,
@@ -292,7 +292,7 @@ impl Members {
                         if is_drained { MemberState::Draining } else { MemberState::Active };
                 }
             }
-            Command::Remove { node } if !self.keeps_any(node) => {
+            Command::Remove { node } if !self.has_any_replica(node) => {
                 self.removed.extend(self.nodes.remove(&node).map(|_| node));
                 for (group, nodes) in &mut self.copysets {
                     nodes.remove(&node);
@@ -303,10 +303,10 @@ impl Members {
                 if self.first == Some(node) {
                     self.first = self.by_slot().first().map(|(next, _)| *next);
                 }
-                self.follow_releases();
+                self.update_level_and_limits();
             }
             Command::Place { log, place } => {
-                let fits = |partition: &PartitionPlace| {
+                let fits = |partition: &PartitionPlacement| {
                     self.copysets.contains_key(&partition.group)
                         && !partition.order.is_empty()
                         && partition.order.iter().all(|node| self.nodes.contains_key(node))
@@ -336,12 +336,12 @@ impl Members {
     }
 
     fn join(&mut self, node: NodeId, info: NodeInfo) {
-        if !self.fits(&info) {
+        if !self.is_compatible(&info) {
             return;
         }
         if let Some(member) = self.nodes.get_mut(&node) {
             member.info = info;
-            return self.follow_releases();
+            return self.update_level_and_limits();
         }
         let is_free = |slot: &u16| self.nodes.values().all(|member| member.slot != *slot);
         let slots = (self.next_slot..MEMBERS_MAX).chain(0..self.next_slot);
@@ -356,18 +356,18 @@ impl Members {
                 let first = nodes.iter().min_by_key(|node| self.nodes[*node].slot);
                 self.founders.entry(*group).or_insert(*first.unwrap_or(&node));
             }
-            self.follow_releases();
+            self.update_level_and_limits();
         }
     }
 
     /// Returns whether a node's feature level and limits allow it to be a member.
     #[must_use]
-    pub fn fits(&self, info: &NodeInfo) -> bool {
+    pub fn is_compatible(&self, info: &NodeInfo) -> bool {
         info.level >= self.level && info.limits.smallest(self.limits) == self.limits
     }
 
     /// Recomputes the cluster's feature level and limits, because all members may now run a newer release.
-    fn follow_releases(&mut self) {
+    fn update_level_and_limits(&mut self) {
         let infos = || self.nodes.values().map(|member| &member.info);
         let lowest = infos().map(|info| info.level).min();
         self.level = self.level.max(lowest.unwrap_or_default());
@@ -375,7 +375,7 @@ impl Members {
             infos().map(|info| info.limits).reduce(NodeLimits::smallest).unwrap_or_default();
     }
 
-    /// Sets the placement of a newly created log from the output of [`Place::encode`].
+    /// Sets the placement of a newly created log from the output of [`LogPlacement::encode`].
     ///
     /// # Errors
     /// Fails in the same cases as [`Members::apply`].
@@ -449,45 +449,48 @@ impl Members {
 
     /// Returns whether `node` is the one that initializes a copyset's Raft group.
     #[must_use]
-    pub fn founds(&self, node: NodeId, group: GroupId) -> bool {
+    pub fn is_founder(&self, node: NodeId, group: GroupId) -> bool {
         self.founders.get(&group) == Some(&node)
     }
 
     /// Returns the placement of a log, or `None` if the log exists only on the first node.
     #[must_use]
-    pub fn place(&self, log: LogId) -> Option<&Place> {
+    pub fn placement_of(&self, log: LogId) -> Option<&LogPlacement> {
         self.places.get(&log)
     }
 
     /// Returns the placement of a partition, or `None` if the partition exists only on the first node.
     #[must_use]
-    pub fn partition(&self, key: PartitionKey) -> Option<&PartitionPlace> {
-        self.place(key.log)?.partitions.get(key.partition.get() as usize)
+    pub fn partition(&self, key: PartitionKey) -> Option<&PartitionPlacement> {
+        self.placement_of(key.log)?.partitions.get(key.partition.get() as usize)
     }
 
     /// Returns whether a node stores a replica or the only copy of a partition.
     #[must_use]
-    pub fn keeps(&self, node: NodeId, key: PartitionKey) -> bool {
+    pub fn has_replica(&self, node: NodeId, key: PartitionKey) -> bool {
         match self.partition(key) {
             Some(partition) => partition.order.contains(&node),
             None => self.first() == Some(node),
         }
     }
 
-    fn keeps_any(&self, node: NodeId) -> bool {
+    fn has_any_replica(&self, node: NodeId) -> bool {
         let mut partitions = self.places.values().flat_map(|place| &place.partitions);
         partitions.any(|partition| partition.order.contains(&node))
     }
 
     /// Returns the desired replication of each partition in a copyset.
     #[must_use]
-    pub fn wanted(&self, group: GroupId) -> BTreeMap<PartitionKey, Wanted> {
+    pub fn desired_replication(
+        &self,
+        group: GroupId,
+    ) -> BTreeMap<PartitionKey, DesiredReplication> {
         let mut wanted = BTreeMap::new();
         for (log, place) in &self.places {
             for (number, partition) in (0..).zip(&place.partitions) {
                 if partition.group == group {
                     let key = PartitionKey { log: *log, partition: PartitionId::new(number) };
-                    wanted.insert(key, place.wanted(partition));
+                    wanted.insert(key, place.desired_replication(partition));
                 }
             }
         }
@@ -500,13 +503,13 @@ impl Members {
     ///
     /// # Errors
     /// Returns the number of nodes if there are too few.
-    pub fn find_place(
+    pub fn compute_placement(
         &self,
         log: Option<LogId>,
         partitions: u32,
         (replicas, writes): (u32, u32),
         unavailable: &BTreeSet<NodeId>,
-    ) -> Result<Place, usize> {
+    ) -> Result<LogPlacement, usize> {
         placement::find(self, log, partitions, (replicas, writes), unavailable)
     }
 
@@ -534,7 +537,7 @@ impl Members {
     }
 
     /// Returns the placements of all logs.
-    pub(crate) fn places(&self) -> impl Iterator<Item = &Place> {
+    pub(crate) fn placements(&self) -> impl Iterator<Item = &LogPlacement> {
         self.places.values()
     }
 
@@ -553,7 +556,7 @@ impl Members {
     }
 }
 
-impl Place {
+impl LogPlacement {
     /// Encodes the placement for the global Raft group's command that creates the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -567,10 +570,10 @@ impl Place {
         u32::try_from(replicas).unwrap_or(u32::MAX)
     }
 
-    fn wanted(&self, partition: &PartitionPlace) -> Wanted {
+    fn desired_replication(&self, partition: &PartitionPlacement) -> DesiredReplication {
         let mut replicas = partition.order.clone();
         replicas.sort_unstable();
-        Wanted {
+        DesiredReplication {
             quorum: Quorum { replicas, writes: self.writes as usize },
             order: partition.order.clone(),
             // Partitions that were added later may be on other nodes, and were replicated from the start.

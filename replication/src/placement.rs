@@ -12,7 +12,7 @@ use pyralog_log::ids::LogId;
 
 use crate::ids::{GroupId, NodeId};
 use crate::limits::COPYSET_NODES_MAX;
-use crate::members::{Member, MemberState, Members, PartitionPlace, Place};
+use crate::members::{LogPlacement, Member, MemberState, Members, PartitionPlacement};
 
 /// Initial number of nodes in an additional copyset. It equals the usual number of replicas.
 const COPYSET_NODES_MIN: usize = 3;
@@ -50,8 +50,8 @@ pub(crate) fn find(
     partitions: u32,
     (replicas, writes): (u32, u32),
     unavailable: &BTreeSet<NodeId>,
-) -> Result<Place, usize> {
-    let (present, replicas) = (log.and_then(|log| members.place(log)), replicas as usize);
+) -> Result<LogPlacement, usize> {
+    let (present, replicas) = (log.and_then(|log| members.placement_of(log)), replicas as usize);
     let origin = match (log, present) {
         (Some(_), None) => members.first(),
         (_, present) => present.and_then(|place| place.origin),
@@ -59,12 +59,12 @@ pub(crate) fn find(
     let ring = Ring::new(members, unavailable);
     let mut places = present.map_or(Vec::new(), |place| place.partitions.clone());
     for place in &mut places {
-        fill(members, &ring, place, replicas)?;
+        resize_replica_set(members, &ring, place, replicas)?;
     }
-    let mut leads = Leads::new(members, &ring.preferred, &places);
+    let mut leads = LeaderCounts::new(members, &ring.preferred, &places);
     for number in places.len()..partitions as usize {
         let mut place = leads.next(members, origin.filter(|_| present.is_none()))?;
-        fill(members, &ring, &mut place, replicas)?;
+        resize_replica_set(members, &ring, &mut place, replicas)?;
         if let [_, others @ ..] = &mut place.order[..]
             && !others.is_empty()
         {
@@ -73,11 +73,15 @@ pub(crate) fn find(
         }
         places.push(place);
     }
-    Ok(Place { writes, origin, partitions: places })
+    Ok(LogPlacement { writes, origin, partitions: places })
 }
 
 /// Returns a log's placement without `node`, or `None` if other nodes cannot take over all of its replicas.
-pub(crate) fn replace(members: &Members, place: &Place, node: NodeId) -> Option<Place> {
+pub(crate) fn replace(
+    members: &Members,
+    place: &LogPlacement,
+    node: NodeId,
+) -> Option<LogPlacement> {
     let mut ring = Ring::new(members, &[node].into());
     ring.preferred.retain(|other| *other != node);
     ring.spare.retain(|other| *other != node);
@@ -85,7 +89,7 @@ pub(crate) fn replace(members: &Members, place: &Place, node: NodeId) -> Option<
     for partition in place.partitions.iter_mut().filter(|it| it.order.contains(&node)) {
         let replicas = partition.order.len();
         partition.order.retain(|other| *other != node);
-        fill(members, &ring, partition, replicas).ok()?;
+        resize_replica_set(members, &ring, partition, replicas).ok()?;
     }
     Some(place)
 }
@@ -117,19 +121,23 @@ impl Ring {
 
 /// The number of a log's partitions that each node is the preferred leader of. Each log starts at a different node, so
 /// that single-partition logs are spread too.
-struct Leads(Vec<(NodeId, usize)>);
+struct LeaderCounts(Vec<(NodeId, usize)>);
 
-impl Leads {
-    fn new(members: &Members, ring: &[NodeId], places: &[PartitionPlace]) -> Self {
+impl LeaderCounts {
+    fn new(members: &Members, ring: &[NodeId], places: &[PartitionPlacement]) -> Self {
         let count = |node| places.iter().filter(|place| place.order[0] == node).count();
         let mut leads: Vec<_> = ring.iter().map(|node| (*node, count(*node))).collect();
-        let turn = members.places().count() % leads.len().max(1);
+        let turn = members.placements().count() % leads.len().max(1);
         leads.rotate_left(turn);
         Self(leads)
     }
 
     /// Returns the initial placement of the next partition: its preferred leader, plus `origin`, which has its records.
-    fn next(&mut self, members: &Members, origin: Option<NodeId>) -> Result<PartitionPlace, usize> {
+    fn next(
+        &mut self,
+        members: &Members,
+        origin: Option<NodeId>,
+    ) -> Result<PartitionPlacement, usize> {
         let copyset_of = |node| {
             let has_both = |(_, nodes): &(GroupId, &BTreeSet<NodeId>)| {
                 nodes.contains(&node) && origin.is_none_or(|origin| nodes.contains(&origin))
@@ -142,7 +150,7 @@ impl Leads {
         let (group, (leader, count)) = candidates.min_by_key(|(_, lead)| lead.1).ok_or(nodes)?;
         *count += 1;
         let origin = origin.filter(|origin| origin != leader);
-        Ok(PartitionPlace { group, order: [*leader].into_iter().chain(origin).collect() })
+        Ok(PartitionPlacement { group, order: [*leader].into_iter().chain(origin).collect() })
     }
 }
 
@@ -152,10 +160,10 @@ impl Leads {
 ///
 /// # Errors
 /// Returns the number of nodes if there are too few.
-fn fill(
+fn resize_replica_set(
     members: &Members,
     Ring { preferred: ring, spare }: &Ring,
-    place: &mut PartitionPlace,
+    place: &mut PartitionPlacement,
     replicas: usize,
 ) -> Result<(), usize> {
     let copyset = members.copysets().find(|(group, _)| *group == place.group);
@@ -192,14 +200,14 @@ pub const fn internal_replicas(nodes: usize) -> u32 {
 /// Returns the placement of an internal log after `node` is removed, if the smaller cluster needs fewer replicas than
 /// the log has.
 #[must_use]
-pub fn shrink_internal(members: &Members, log: LogId, node: NodeId) -> Option<Place> {
+pub fn shrink_internal(members: &Members, log: LogId, node: NodeId) -> Option<LogPlacement> {
     let replicas = internal_replicas(members.by_slot().len().saturating_sub(1));
-    let mut place = members.place(log).filter(|place| place.replicas() > replicas)?.clone();
+    let mut place = members.placement_of(log).filter(|place| place.replicas() > replicas)?.clone();
     for partition in &mut place.partitions {
         partition.order.retain(|other| *other != node);
         partition.order.truncate(replicas as usize);
     }
-    Some(Place { writes: replicas / 2 + 1, ..place })
+    Some(LogPlacement { writes: replicas / 2 + 1, ..place })
 }
 
 /// Returns the nodes that should vote in the global Raft group.

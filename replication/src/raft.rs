@@ -12,7 +12,7 @@ mod type_config;
 
 pub use encoding::Malformed;
 pub use error::{GroupError, ProposeError};
-pub use group::{Group, GroupStatus, Host, Lead, Timing};
+pub use group::{Group, GroupStatus, Host, LeaderLease, Timing};
 pub use machine::StateMachine;
 pub use network::{Transport, Unreachable};
 pub use runtime::{CoreInstant, CoreRng, CoreRuntime, JoinHandle, Timeout};

@@ -113,7 +113,7 @@ impl AnkhRing {
         let mut points = Vec::new();
         for (member, index) in sorted.iter().zip(0_u32..) {
             let numbers = 0..member.weight * POINTS_PER_WEIGHT;
-            points.extend(numbers.map(|number| (place_of_point(member.id, number), index)));
+            points.extend(numbers.map(|number| (point_position(member.id, number), index)));
         }
         points.sort_unstable();
         let mut first_of_rack = BTreeMap::new();
@@ -162,7 +162,7 @@ impl AnkhRing {
 }
 
 /// Returns the position of a member's point on the ring. This function is part of the contract and must not change.
-fn place_of_point(member: u64, number: u32) -> u64 {
+fn point_position(member: u64, number: u32) -> u64 {
     let mut bytes = [0; 12];
     bytes[..8].copy_from_slice(&member.to_le_bytes());
     bytes[8..].copy_from_slice(&number.to_le_bytes());

@@ -107,14 +107,14 @@ impl std::error::Error for ClockUnset {}
 /// A clock that follows the wall clock only while it is plausible. Invariant: readings never decrease and are never
 /// below the floor.
 #[derive(Clone, Debug)]
-pub struct Discipline {
+pub struct DisciplinedClock {
     /// The last reading.
     last_ms: u64,
     /// The reading from which elapsed monotonic time is counted: the last steady reading, or one taken after a leap.
     anchor: (u64, Monotonic),
 }
 
-impl Discipline {
+impl DisciplinedClock {
     /// Creates the clock at startup. Ids with timestamps below `floor_ms` (since the Scarab epoch) may already have
     /// been issued.
     ///

@@ -171,19 +171,22 @@ impl Counter {
         options: Options,
     ) -> Result<Self, ObeliskError> {
         let (file, _) = ObeliskFile::open(directory, name, options).await?;
-        Ok(Self::over(file))
+        Ok(Self::from_file(file))
     }
 
-    /// Opens the existing counter `name` in `directory`; see [`ObeliskFile::open_made`].
+    /// Opens the existing counter `name` in `directory`; see [`ObeliskFile::open_existing`].
     ///
     /// # Errors
-    /// Fails in the same cases as [`ObeliskFile::open_made`].
+    /// Fails in the same cases as [`ObeliskFile::open_existing`].
     ///
     /// # Panics
     /// Panics if called outside a core.
-    pub async fn open_made(directory: impl AsRef<Path>, name: &str) -> Result<Self, ObeliskError> {
-        let (file, _) = ObeliskFile::open_made(directory, name).await?;
-        Ok(Self::over(file))
+    pub async fn open_existing(
+        directory: impl AsRef<Path>,
+        name: &str,
+    ) -> Result<Self, ObeliskError> {
+        let (file, _) = ObeliskFile::open_existing(directory, name).await?;
+        Ok(Self::from_file(file))
     }
 
     /// Opens the counter even if its files are corrupt or outdated, and raises it to at least `value` and above every
@@ -201,7 +204,7 @@ impl Counter {
         value: u64,
     ) -> Result<Self, ObeliskError> {
         let (file, _) = ObeliskFile::raise_to(directory, name, options, value).await?;
-        Ok(Self::over(file))
+        Ok(Self::from_file(file))
     }
 
     /// Creates a counter that has no file and starts at zero.
@@ -219,9 +222,9 @@ impl Counter {
     /// # Panics
     /// Panics if called outside a core.
     #[must_use]
-    pub fn over(file: ObeliskFile) -> Self {
+    pub fn from_file(file: ObeliskFile) -> Self {
         let mode = file.stat().mode;
-        Self::with(mode, file)
+        Self::with_reservations(mode, file)
     }
 
     /// Creates a counter that issues the numbers above those already reserved.
@@ -229,10 +232,10 @@ impl Counter {
     /// # Panics
     /// Panics if the mode is not [valid](Mode::is_valid), or if called outside a core.
     #[must_use]
-    pub fn with(mode: Mode, reservations: impl Reservations) -> Self {
+    pub fn with_reservations(mode: Mode, reservations: impl Reservations) -> Self {
         let value = if mode == Mode::Memory { 0 } else { reservations.value() };
         let shared = Rc::new(Shared::new(Obelisk::new(mode, value), reservations.stat()));
-        let keeper = spawn_durable("counter", keep(Rc::clone(&shared), reservations));
+        let keeper = spawn_durable("counter", run_keeper(Rc::clone(&shared), reservations));
         Self { shared, keeper: RefCell::new(Some(keeper)) }
     }
 
@@ -246,7 +249,7 @@ impl Counter {
     pub fn try_take(&self, count: NonZeroU64) -> Option<Range<u64>> {
         let mut state = self.shared.state.borrow_mut();
         let dealt = state.obelisk.try_take(count);
-        let is_stirred = state.obelisk.is_stirred();
+        let is_stirred = state.obelisk.needs_poll();
         drop(state);
         if is_stirred {
             self.shared.stirred.notify_all();
@@ -298,7 +301,7 @@ impl Counter {
             }
             state.obelisk.raise(value);
             state.raises.push((value, answer));
-            state.answer();
+            state.complete_waiters();
         }
         self.shared.stirred.notify_all();
         answered.await.unwrap_or(Err(CounterError::Closed))
@@ -379,7 +382,11 @@ impl State {
     }
 
     /// Handles the result of an extension.
-    fn settle(&mut self, result: Result<(), ObeliskError>, reservations: &impl Reservations) {
+    fn finish_extension(
+        &mut self,
+        result: Result<(), ObeliskError>,
+        reservations: &impl Reservations,
+    ) {
         self.file = reservations.stat();
         if self.ended.is_some() {
             return;
@@ -401,12 +408,12 @@ impl State {
                 }
             }
         }
-        self.answer();
+        self.complete_waiters();
     }
 
     /// Completes all waiting requests that can now be satisfied.
-    fn answer(&mut self) {
-        while let Some((waiter, dealt)) = self.obelisk.pop_dealt() {
+    fn complete_waiters(&mut self) {
+        while let Some((waiter, dealt)) = self.obelisk.pop_issued() {
             // An error means that the request was dropped. Its numbers are skipped.
             waiter.send(Ok(dealt)).ok();
         }
@@ -434,14 +441,17 @@ impl State {
 }
 
 /// The keeper task: extends the reservation whenever the state machine requests it, until the counter stops.
-async fn keep(shared: Rc<Shared>, mut reservations: impl Reservations) -> Result<(), ObeliskError> {
+async fn run_keeper(
+    shared: Rc<Shared>,
+    mut reservations: impl Reservations,
+) -> Result<(), ObeliskError> {
     loop {
         let stirred = shared.stirred.listen();
         let step = shared.state.borrow_mut().step();
         match step {
             Step::Extend(value) => {
                 let result = reservations.extend_to(value).await;
-                shared.state.borrow_mut().settle(result, &reservations);
+                shared.state.borrow_mut().finish_extension(result, &reservations);
             }
             // A timeout is not an error: the task was waiting for this deadline.
             Step::Rest(Some(deadline)) => time::timeout_at(deadline, stirred).await.unwrap_or(()),

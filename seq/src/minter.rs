@@ -216,7 +216,7 @@ impl Minter {
     /// # Panics
     /// Panics if `count` is zero or exceeds [`DEAL_COUNT_MAX`].
     #[inline]
-    pub fn deal(&mut self, count: u32, now_ms: u64) -> Result<Block, NotReady> {
+    pub fn allocate_block(&mut self, count: u32, now_ms: u64) -> Result<Block, NotReady> {
         assert!(
             count <= DEAL_COUNT_MAX,
             "requested a block of {count} ids, but the limit is {DEAL_COUNT_MAX}"
@@ -291,7 +291,7 @@ impl Minter {
 
     /// Returns the number of ids issued since the minter was created.
     #[must_use]
-    pub const fn dealt(&self) -> u64 {
+    pub const fn issued_count(&self) -> u64 {
         self.dealt
     }
 

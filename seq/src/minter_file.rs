@@ -19,7 +19,7 @@ use std::time::Duration;
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::{Task, spawn_durable, time};
 
-use crate::clock::{ClockUnset, Discipline, Reading, State, Trust};
+use crate::clock::{ClockUnset, DisciplinedClock, Reading, State, Trust};
 use crate::minter::{Minter, NotReady};
 use crate::obelisk_file::{self, ObeliskError, ObeliskFile};
 use crate::pharaoh::{Block, SlotSet};
@@ -136,7 +136,7 @@ pub struct Mint {
 /// State shared by the `Mint` and its keeper task.
 #[derive(Debug)]
 struct Inner {
-    clock: RefCell<Discipline>,
+    clock: RefCell<DisciplinedClock>,
     /// The clock state at the last reading. Changes of this state are logged.
     state: Cell<State>,
     minter: RefCell<Minter>,
@@ -149,7 +149,7 @@ struct Inner {
 }
 
 /// The result of a write of the high-water mark.
-enum Settled {
+enum MarkWriteOutcome {
     Moved,
     /// The write was rejected and changed nothing.
     Refused,
@@ -183,7 +183,7 @@ impl Mint {
             minter.extended();
         }
         let inner = Inner::new(clock, minter);
-        let keeper = spawn_durable("id high-water mark", keep(Rc::clone(&inner), file));
+        let keeper = spawn_durable("id high-water mark", run_keeper(Rc::clone(&inner), file));
         Ok(Self { inner, keeper: RefCell::new(Some(keeper)), is_durable: true })
     }
 
@@ -214,7 +214,7 @@ impl Mint {
     /// Panics if `count` exceeds [`READY_COUNT_MAX`](crate::limits::READY_COUNT_MAX).
     pub fn ready(&self, count: u64) -> Result<(), MintError> {
         let now_ms = self.inner.read_clock().time_ms;
-        self.inner.ask(now_ms, |minter| minter.ready(count, now_ms))
+        self.inner.call_minter(now_ms, |minter| minter.ready(count, now_ms))
     }
 
     /// Issues the next `count` of the ids that [`ready`](Self::ready) prepared, and returns the first. The others have
@@ -235,11 +235,11 @@ impl Mint {
     ///
     /// # Panics
     /// Panics if `count` is zero or exceeds [`DEAL_COUNT_MAX`](crate::limits::DEAL_COUNT_MAX).
-    pub async fn deal(&self, count: u32) -> Result<Block, MintError> {
+    pub async fn allocate_block(&self, count: u32) -> Result<Block, MintError> {
         loop {
             let settled = self.inner.settled.listen();
             let now_ms = self.inner.read_clock().time_ms;
-            match self.inner.ask(now_ms, |minter| minter.deal(count, now_ms)) {
+            match self.inner.call_minter(now_ms, |minter| minter.allocate_block(count, now_ms)) {
                 Err(MintError::NotReady(NotReady::NotDurable)) => settled.await,
                 answer => return answer,
             }
@@ -247,10 +247,10 @@ impl Mint {
     }
 
     /// Waits for a write of the mark that is in flight or due. Afterwards, retry any request that returned `NotReady`.
-    pub async fn settled(&self) {
+    pub async fn wait_for_mark(&self) {
         let settled = self.inner.settled.listen();
         let now_ms = self.inner.read_clock().time_ms;
-        if self.inner.is_unsettled(now_ms) {
+        if self.inner.is_mark_write_pending(now_ms) {
             settled.await;
         }
     }
@@ -271,7 +271,7 @@ impl Mint {
             ahead_ms: minter.ahead_ms(clock.time_ms),
             high_water_ms: self.is_durable.then(|| minter.high_water_ms()),
             slots: minter.slots(),
-            dealt: minter.dealt(),
+            dealt: minter.issued_count(),
         }
     }
 
@@ -297,7 +297,7 @@ impl MintOptions {
 }
 
 impl Inner {
-    fn new(clock: Discipline, minter: Minter) -> Rc<Self> {
+    fn new(clock: DisciplinedClock, minter: Minter) -> Rc<Self> {
         Rc::new(Self {
             clock: RefCell::new(clock),
             state: Cell::new(State::Steady),
@@ -330,7 +330,7 @@ impl Inner {
     }
 
     /// Runs `question` on the minter, wakes the keeper task if an extension is due, and converts the error.
-    fn ask<T>(
+    fn call_minter<T>(
         &self,
         now_ms: u64,
         question: impl FnOnce(&mut Minter) -> Result<T, NotReady>,
@@ -350,7 +350,7 @@ impl Inner {
     }
 
     /// Returns whether the keeper task is writing the mark or is about to.
-    fn is_unsettled(&self, now_ms: u64) -> bool {
+    fn is_mark_write_pending(&self, now_ms: u64) -> bool {
         let minter = self.minter.borrow();
         let is_due = minter.is_extending() || minter.extend_in_ms(now_ms) == Some(0);
         let is_kept = self.failure.borrow().as_ref().is_none_or(|error| error.is_retryable());
@@ -358,18 +358,19 @@ impl Inner {
     }
 
     /// Records the result of a write of the mark, and wakes the waiters.
-    fn settle(&self, written: Result<(), ObeliskError>) -> Settled {
+    fn finish_mark_write(&self, written: Result<(), ObeliskError>) -> MarkWriteOutcome {
         let mut minter = self.minter.borrow_mut();
         let (failure, settled) = match written {
             Ok(()) => {
                 minter.extended();
-                (None, Settled::Moved)
+                (None, MarkWriteOutcome::Moved)
             }
             Err(error) => {
                 minter.not_extended();
                 tracing::error!(%error, "cannot write the high-water mark of ids");
                 let refused = error.is_retryable();
-                let settled = if refused { Settled::Refused } else { Settled::Poisoned };
+                let settled =
+                    if refused { MarkWriteOutcome::Refused } else { MarkWriteOutcome::Poisoned };
                 (Some(Rc::new(error)), settled)
             }
         };
@@ -392,10 +393,10 @@ async fn open_mark(directory: &Path, shard: usize) -> Result<(ObeliskFile, u64),
     Ok((file, highest_ms))
 }
 
-fn start_clock(floor_ms: u64, trust: Trust) -> Result<(Discipline, u64), OpenError> {
+fn start_clock(floor_ms: u64, trust: Trust) -> Result<(DisciplinedClock, u64), OpenError> {
     let (wall_unix_ms, now) = (wall_unix_ms(), time::now());
     let mut clock =
-        Discipline::start(floor_ms, trust, wall_unix_ms, now).map_err(OpenError::Clock)?;
+        DisciplinedClock::start(floor_ms, trust, wall_unix_ms, now).map_err(OpenError::Clock)?;
     let reading = clock.observe(wall_unix_ms, now);
     Ok((clock, reading.time_ms))
 }
@@ -406,7 +407,7 @@ fn wall_unix_ms() -> u64 {
 }
 
 /// The keeper task: extends the mark until the `Mint` is closed or the file is poisoned.
-async fn keep(inner: Rc<Inner>, mut file: ObeliskFile) -> ObeliskFile {
+async fn run_keeper(inner: Rc<Inner>, mut file: ObeliskFile) -> ObeliskFile {
     while !inner.is_closed.get() {
         let due = inner.due.listen();
         let now_ms = inner.read_clock().time_ms;
@@ -422,11 +423,11 @@ async fn keep(inner: Rc<Inner>, mut file: ObeliskFile) -> ObeliskFile {
             }
             continue;
         };
-        match inner.settle(file.extend_to(mark_ms).await) {
-            Settled::Moved => {}
+        match inner.finish_mark_write(file.extend_to(mark_ms).await) {
+            MarkWriteOutcome::Moved => {}
             // Requests that need the extension fail during this backoff.
-            Settled::Refused => time::sleep(RETRY).await,
-            Settled::Poisoned => break,
+            MarkWriteOutcome::Refused => time::sleep(RETRY).await,
+            MarkWriteOutcome::Poisoned => break,
         }
     }
     file

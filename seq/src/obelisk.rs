@@ -147,7 +147,7 @@ impl<W> Obelisk<W> {
             not_before: Monotonic::ZERO,
             is_fresh: true,
         };
-        obelisk.settle(value);
+        obelisk.set_durable(value);
         obelisk
     }
 
@@ -162,11 +162,11 @@ impl<W> Obelisk<W> {
             count.get() <= TAKE_COUNT_MAX,
             "requested {count} numbers, but the limit is {TAKE_COUNT_MAX}"
         );
-        if self.line.is_empty() { self.deal(count) } else { None }
+        if self.line.is_empty() { self.issue_range(count) } else { None }
     }
 
     #[inline]
-    fn deal(&mut self, count: NonZeroU64) -> Option<Range<u64>> {
+    fn issue_range(&mut self, count: NonZeroU64) -> Option<Range<u64>> {
         let end = self.next.checked_add(count.get())?;
         if end > self.dealable {
             return None;
@@ -180,11 +180,11 @@ impl<W> Obelisk<W> {
     /// call.
     #[inline]
     #[must_use]
-    pub fn is_stirred(&self) -> bool {
+    pub fn needs_poll(&self) -> bool {
         self.next > self.calm_until
     }
 
-    /// Queues a request. [`pop_dealt`](Self::pop_dealt) or [`pop_waiting`](Self::pop_waiting) later returns the waiter.
+    /// Queues a request. [`pop_issued`](Self::pop_issued) or [`pop_waiting`](Self::pop_waiting) later returns the waiter.
     ///
     /// # Errors
     /// Returns `waiter` if the queue is full or the numbers are exhausted.
@@ -232,7 +232,7 @@ impl<W> Obelisk<W> {
         }
         let is_needed = !self.line.is_empty() || self.floor > self.dealable;
         if !is_needed && !self.is_low() {
-            self.calm_until = self.calm_level();
+            self.calm_until = self.extension_threshold();
             return None;
         }
         if !is_needed && now < self.not_before {
@@ -265,11 +265,11 @@ impl<W> Obelisk<W> {
 
     /// Returns whether a background extension is due.
     fn is_low(&self) -> bool {
-        self.next > self.calm_level()
+        self.next > self.extension_threshold()
     }
 
     /// Returns the value up to which numbers can be issued before the next extension is due.
-    fn calm_level(&self) -> u64 {
+    fn extension_threshold(&self) -> u64 {
         match self.mode {
             // Every number is already reserved, so no further extension is possible.
             _ if self.durable == u64::MAX => u64::MAX,
@@ -295,7 +295,7 @@ impl<W> Obelisk<W> {
             self.requested
         );
         self.is_fresh = false;
-        self.settle(value);
+        self.set_durable(value);
     }
 
     /// Records that the extension was rejected and changed nothing. It is retried after a backoff, or earlier if a
@@ -306,14 +306,14 @@ impl<W> Obelisk<W> {
     pub fn refused(&mut self, now: Monotonic) {
         assert!(self.requested > self.durable, "no extension was requested");
         self.not_before = now.after(REFUSED_PAUSE);
-        self.settle(self.durable);
+        self.set_durable(self.durable);
         self.calm_until = u64::MAX;
         // Abandon a raise that cannot be persisted. The operator gets an error.
         self.floor = self.next;
     }
 
     /// Sets the durable value, with no extension in flight.
-    fn settle(&mut self, durable: u64) {
+    fn set_durable(&mut self, durable: u64) {
         self.durable = durable;
         self.requested = durable;
         self.dealable = match self.mode {
@@ -323,7 +323,7 @@ impl<W> Obelisk<W> {
         if self.floor <= self.dealable {
             self.next = self.next.max(self.floor);
         }
-        self.calm_until = self.calm_level();
+        self.calm_until = self.extension_threshold();
         assert!(
             self.next <= self.dealable,
             "the next number {} exceeds the issuable limit {}",
@@ -333,9 +333,9 @@ impl<W> Obelisk<W> {
     }
 
     /// Dequeues the first waiter together with its numbers, if they can be issued.
-    pub fn pop_dealt(&mut self) -> Option<(W, Range<u64>)> {
+    pub fn pop_issued(&mut self) -> Option<(W, Range<u64>)> {
         let (count, _) = self.line.front()?;
-        let dealt = self.deal(*count)?;
+        let dealt = self.issue_range(*count)?;
         let (count, waiter) = self.line.pop_front()?;
         self.asked -= count.get();
         Some((waiter, dealt))

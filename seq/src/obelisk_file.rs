@@ -116,7 +116,7 @@ impl ObeliskFile {
         options: Options,
     ) -> Result<(Self, u64), ObeliskError> {
         options.check();
-        Self::take(directory.as_ref(), name, move |directory, name| {
+        Self::open_on_pool(directory.as_ref(), name, move |directory, name| {
             Store::open(directory, name, Some(options))
         })
         .await
@@ -130,12 +130,14 @@ impl ObeliskFile {
     ///
     /// # Panics
     /// Panics if called outside a core.
-    pub async fn open_made(
+    pub async fn open_existing(
         directory: impl AsRef<Path>,
         name: &str,
     ) -> Result<(Self, u64), ObeliskError> {
-        Self::take(directory.as_ref(), name, |directory, name| Store::open(directory, name, None))
-            .await
+        Self::open_on_pool(directory.as_ref(), name, |directory, name| {
+            Store::open(directory, name, None)
+        })
+        .await
     }
 
     /// Like [`open`](Self::open), but accepts corrupt or outdated files, and raises the obelisk to at least `value` and
@@ -156,13 +158,13 @@ impl ObeliskFile {
         value: u64,
     ) -> Result<(Self, u64), ObeliskError> {
         options.check();
-        Self::take(directory.as_ref(), name, move |directory, name| {
+        Self::open_on_pool(directory.as_ref(), name, move |directory, name| {
             Store::raise(directory, name, options, value)
         })
         .await
     }
 
-    async fn take(
+    async fn open_on_pool(
         directory: &Path,
         name: &str,
         call: impl FnOnce(&Path, &str) -> Result<Store, ObeliskError> + Send + 'static,

@@ -66,7 +66,7 @@ impl Node {
         program: &str,
         data: PathBuf,
         [clients, nodes]: [String; 2],
-        steps: &'static Steps,
+        steps: &'static FailoverSteps,
     ) -> Outcome<Self> {
         let mut process = Command::new(program)
             .args(["serve", "--json", "--listen", &clients, "--http", "off", "--shards", "1"])
@@ -88,7 +88,7 @@ impl Node {
         Ok(Self { program: program.to_owned(), data, id, addresses: [clients, nodes], process })
     }
 
-    fn start_again(&mut self, steps: &'static Steps) -> Outcome<()> {
+    fn start_again(&mut self, steps: &'static FailoverSteps) -> Outcome<()> {
         *self = Self::start(&self.program, self.data.clone(), self.addresses.clone(), steps)?;
         Ok(())
     }
@@ -110,9 +110,9 @@ impl Drop for Node {
     }
 }
 
-/// The times at which the servers last logged each failover step, in microseconds since the first call of `Steps::now`.
+/// The times at which the servers last logged each failover step, in microseconds since the first call of `FailoverSteps::now`.
 #[derive(Default)]
-struct Steps {
+struct FailoverSteps {
     /// The time at which a node detected that another is unresponsive.
     noticed: AtomicU64,
     /// The time at which the replicas' Raft group elected a leader.
@@ -123,7 +123,7 @@ struct Steps {
     partitions: AtomicU64,
 }
 
-impl Steps {
+impl FailoverSteps {
     /// Resets the state for a new failover, and returns the current time.
     fn begin(&self) -> u64 {
         self.noticed.store(0, Ordering::Release);
@@ -169,12 +169,12 @@ impl Steps {
 
 /// The producer's measurements.
 #[derive(Default)]
-struct Seen {
+struct ProducerMeasurements {
     records: AtomicU64,
     longest_us: AtomicU64,
 }
 
-fn write(client: &Client, seen: &Seen) -> Outcome<()> {
+fn write(client: &Client, seen: &ProducerMeasurements) -> Outcome<()> {
     let config = ProducerConfig { linger: Duration::ZERO, ..ProducerConfig::default() };
     let mut producer = client.producer(LOG, config)?;
     loop {
@@ -221,8 +221,8 @@ fn pause(
     fault: Fault,
     nodes: &mut [Node],
     client: &Client,
-    seen: &Seen,
-    steps: &'static Steps,
+    seen: &ProducerMeasurements,
+    steps: &'static FailoverSteps,
 ) -> Outcome<[u64; 4]> {
     thread::sleep(BETWEEN);
     let leader = settle(client);
@@ -255,7 +255,7 @@ fn pause_many(
     nodes: &mut [Node],
     client: &Client,
     keys: &[String],
-    steps: &'static Steps,
+    steps: &'static FailoverSteps,
 ) -> Outcome<[u64; 4]> {
     let write = || -> Outcome<()> {
         let config = ProducerConfig { linger: Duration::ZERO, ..ProducerConfig::default() };
@@ -273,7 +273,7 @@ fn pause_many(
     let start = steps.begin();
     nodes[0].kill()?;
     write()?;
-    let took = Steps::now() - start;
+    let took = FailoverSteps::now() - start;
     let [noticed, elected, led] = steps.since(start);
     let (partitions, pause) =
         (steps.partitions.load(Ordering::Acquire), Duration::from_micros(took));
@@ -315,7 +315,7 @@ fn main() -> Outcome<()> {
         return Err("usage: pauses PROGRAM TIMES".into());
     };
     let (times, place) = (times.parse::<usize>()?, tempfile::tempdir()?);
-    let steps: &Steps = Box::leak(Box::default());
+    let steps: &FailoverSteps = Box::leak(Box::default());
     let (mut nodes, mut token) = (Vec::<Node>::new(), String::new());
     for name in ["0", "1", "2"] {
         let data = place.path().join(name);
@@ -339,7 +339,7 @@ fn main() -> Outcome<()> {
     }
     client.create_log(LOG, LogConfig { partitions: 1, ..LogConfig::default() })?;
 
-    let seen: &Seen = Box::leak(Box::default());
+    let seen: &ProducerMeasurements = Box::leak(Box::default());
     let writer = client.clone();
     thread::spawn(move || write(&writer, seen).expect("every record is written"));
     for fault in [Fault::HandsOver, Fault::IsKilled, Fault::IsHalted] {

@@ -30,14 +30,14 @@ pub(crate) use show::whoami;
 /// Lifetime of the temporary login that `user recover` writes to the data directory.
 const RECOVERY_TIME: Duration = Duration::from_mins(1);
 
-type Done = Result<(), Failure>;
+type CommandResult = Result<(), Failure>;
 
 /// Runs one of the `user` commands.
 ///
 /// # Errors
 /// Fails if the arguments are invalid, or the server rejects the request or is unreachable. The other commands in this
 /// module fail for the same reasons.
-pub(crate) fn user(session: Session, command: UserCommand) -> Done {
+pub(crate) fn user(session: Session, command: UserCommand) -> CommandResult {
     match command {
         UserCommand::Add(args) => add_user(&session, &args),
         UserCommand::List(args) => show::list(&session, &args.client),
@@ -47,8 +47,8 @@ pub(crate) fn user(session: Session, command: UserCommand) -> Done {
             let verifier = connected.client.verifier(&new.password);
             change(&connected.client, ChangeAccount::Password(args.name, verifier))?;
             let is_saved = Credentials::saved_user(&connected.servers)?.as_ref() == Some(&new.user);
-            tell_password(session.output, "changed", &new, &args.password)?;
-            keep_if(is_saved, session.output, &connected, &new);
+            print_password_change(session.output, "changed", &new, &args.password)?;
+            save_login_if(is_saved, session.output, &connected, &new);
             Ok(())
         }
         UserCommand::Limit(args) => limit(&session, &args),
@@ -56,7 +56,7 @@ pub(crate) fn user(session: Session, command: UserCommand) -> Done {
             let client = connect(&session, &args.client)?.client;
             let expires = expiry(&client, &args.after)?;
             change(&client, ChangeAccount::Expire(args.name.clone(), expires))?;
-            show::one(session.output, &find(&client, &args.name)?)
+            show::print_account(session.output, &find(&client, &args.name)?)
         }
         UserCommand::Remove(args) => remove(&session, &args, AccountKind::User),
         UserCommand::Recover(args) => recover(session, args),
@@ -64,21 +64,24 @@ pub(crate) fn user(session: Session, command: UserCommand) -> Done {
 }
 
 /// Runs one of the `role` commands.
-pub(crate) fn role(session: &Session, command: RoleCommand) -> Done {
+pub(crate) fn role(session: &Session, command: RoleCommand) -> CommandResult {
     match command {
         RoleCommand::Add(args) => {
             let (grants, roles) = parse_grants(&args.grants)?;
-            let role =
-                Account { grants, roles, ..Account::new(checked(&args.name)?, AccountKind::Role) };
+            let role = Account {
+                grants,
+                roles,
+                ..Account::new(validate_account_name(&args.name)?, AccountKind::Role)
+            };
             change(&connect(session, &args.client)?.client, ChangeAccount::Add(role, None))?;
-            tell(session.output, "added", &args.name)
+            print_account_change(session.output, "added", &args.name)
         }
         RoleCommand::Remove(args) => remove(session, &args, AccountKind::Role),
     }
 }
 
 /// Runs one of the `token` commands.
-pub(crate) fn token(session: &Session, command: TokenCommand) -> Done {
+pub(crate) fn token(session: &Session, command: TokenCommand) -> CommandResult {
     match command {
         TokenCommand::Add(args) => add_token(session, args),
         TokenCommand::Remove(args) => remove(session, &args, AccountKind::Token),
@@ -86,12 +89,16 @@ pub(crate) fn token(session: &Session, command: TokenCommand) -> Done {
 }
 
 /// Builds an account change from the account's name, grants and roles.
-type Regrant = fn(String, Vec<Grant>, Vec<String>) -> ChangeAccount;
+type GrantChangeBuilder = fn(String, Vec<Grant>, Vec<String>) -> ChangeAccount;
 
 /// Runs `grant` or `revoke`, depending on `make`.
-pub(crate) fn grant(session: &Session, args: &GrantArgs, (word, make): (&str, Regrant)) -> Done {
+pub(crate) fn grant(
+    session: &Session,
+    args: &GrantArgs,
+    (word, make): (&str, GrantChangeBuilder),
+) -> CommandResult {
     let (grants, roles) = parse_grants(&args.grants)?;
-    let wanted = make(checked(&args.name)?.to_owned(), grants, roles);
+    let wanted = make(validate_account_name(&args.name)?.to_owned(), grants, roles);
     change(&connect(session, &args.client)?.client, wanted)?;
     let output = session.output;
     if output.json() {
@@ -102,8 +109,8 @@ pub(crate) fn grant(session: &Session, args: &GrantArgs, (word, make): (&str, Re
 }
 
 /// Verifies a password with the server and saves it.
-pub(crate) fn login(session: &Session, args: &LoginArgs) -> Done {
-    let user = checked(&args.name)?.to_owned();
+pub(crate) fn login(session: &Session, args: &LoginArgs) -> CommandResult {
+    let user = validate_account_name(&args.name)?.to_owned();
     let typed = Credentials { user, password: credentials::read_password()? };
     let connected = connect_as(session, &args.client, Some(&typed))?;
     if connected.client.rights().map_err(|error| explain(&error))?.account.is_empty() {
@@ -112,20 +119,20 @@ pub(crate) fn login(session: &Session, args: &LoginArgs) -> Done {
     }
     let path = credentials::save(&connected.servers, Some(&typed))?;
     session.output.note(&format!("the password is saved in {}", path.display()));
-    tell(session.output, "logged in as", &typed.user)
+    print_account_change(session.output, "logged in as", &typed.user)
 }
 
 /// Deletes the saved password.
-pub(crate) fn logout(session: &Session, args: &ClientArgs) -> Done {
+pub(crate) fn logout(session: &Session, args: &ClientArgs) -> CommandResult {
     let servers = servers(&session.settings()?, args)?;
     let Some(user) = Credentials::saved_user(&servers)? else {
         return Err(Failure::failed(format!("no login is saved for {}", servers.join(", "))));
     };
     credentials::save(&servers, None)?;
-    tell(session.output, "logged out", &user)
+    print_account_change(session.output, "logged out", &user)
 }
 
-fn add_user(session: &Session, args: &UserAddArgs) -> Done {
+fn add_user(session: &Session, args: &UserAddArgs) -> CommandResult {
     let (mut grants, roles) = parse_grants(&args.grants)?;
     let new = new_credentials(&args.name, &args.password)?;
     let connected = connect(session, &args.client)?;
@@ -136,18 +143,18 @@ fn add_user(session: &Session, args: &UserAddArgs) -> Done {
     let user = Account { grants, roles, expires, ..Account::new(&new.user, AccountKind::User) };
     change(client, ChangeAccount::Add(user, Some(client.verifier(&new.password))))?;
     let output = session.output;
-    tell_password(output, "added", &new, &args.password)?;
+    print_password_change(output, "added", &new, &args.password)?;
     if is_first && !output.json() {
         output.note(&format!(
             "{} is the first user and an admin; from now on every client must log in",
             new.user
         ));
     }
-    keep_if(is_first, output, &connected, &new);
+    save_login_if(is_first, output, &connected, &new);
     Ok(())
 }
 
-fn add_token(session: &Session, args: TokenAddArgs) -> Done {
+fn add_token(session: &Session, args: TokenAddArgs) -> CommandResult {
     let client = connect(session, &args.client)?.client;
     let own = client.rights().map_err(|error| explain(&error))?.account;
     if own.is_empty() {
@@ -155,22 +162,23 @@ fn add_token(session: &Session, args: TokenAddArgs) -> Done {
             .hint("create a user with `pyralog user add NAME`"));
     }
     let user = args.user.unwrap_or_else(|| name::user_of(&own).to_owned());
-    let (name, secret) = (format!("{user}+{}", args.label), credentials::draw_password());
+    let (name, secret) = (format!("{user}+{}", args.label), credentials::generate_password());
     let expires = expiry(&client, &args.expires)?;
-    let token = Account { expires, ..Account::new(checked(&name)?, AccountKind::Token) };
+    let token =
+        Account { expires, ..Account::new(validate_account_name(&name)?, AccountKind::Token) };
     change(&client, ChangeAccount::Add(token, Some(client.verifier(&secret))))?;
     let (output, text) = (session.output, format!("{name}~{secret}"));
     if output.json() {
         return output.document(
-            &json!({ "added": name, "token": text, "expires": expires.map(show::moment) }),
+            &json!({ "added": name, "token": text, "expires": expires.map(show::format_timestamp_seconds) }),
         );
     }
-    let until = expires.map_or("never".to_owned(), show::moment);
+    let until = expires.map_or("never".to_owned(), show::format_timestamp_seconds);
     output.note(&format!("added {name} (expires: {until}); the token is shown only once"));
     output.line(&text)
 }
 
-fn limit(session: &Session, args: &LimitArgs) -> Done {
+fn limit(session: &Session, args: &LimitArgs) -> CommandResult {
     let size = |flag, text: &Option<String>| {
         let parse = |text| {
             parse_size(text).map_err(|error| Failure::usage(format!("--{flag} {text}: {error}")))
@@ -187,12 +195,12 @@ fn limit(session: &Session, args: &LimitArgs) -> Done {
         stored_bytes: storage.unwrap_or(before.quota.stored_bytes),
     };
     change(&client, ChangeAccount::Limit(args.name.clone(), quota))?;
-    show::one(session.output, &Account { quota, ..before })
+    show::print_account(session.output, &Account { quota, ..before })
 }
 
-fn remove(session: &Session, args: &AccountRemoveArgs, kind: AccountKind) -> Done {
+fn remove(session: &Session, args: &AccountRemoveArgs, kind: AccountKind) -> CommandResult {
     let connected = connect(session, &args.client)?;
-    let (client, name) = (&connected.client, checked(&args.name)?);
+    let (client, name) = (&connected.client, validate_account_name(&args.name)?);
     let all = client.accounts().map_err(|error| explain(&error))?;
     if let Some(other) = all.iter().find(|it| it.name == name && it.kind != kind) {
         let kind = show::kind(other.kind);
@@ -209,12 +217,12 @@ fn remove(session: &Session, args: &AccountRemoveArgs, kind: AccountKind) -> Don
         .hint("use --open to remove the user anyway"));
     }
     change(client, ChangeAccount::Remove(name.to_owned()))?;
-    tell(session.output, "removed", name)
+    print_account_change(session.output, "removed", name)
 }
 
 /// Runs `user recover`: writes the verifier of a temporary password to the data directory, logs in with that password,
 /// and makes the user an admin.
-fn recover(mut session: Session, args: RecoverArgs) -> Done {
+fn recover(mut session: Session, args: RecoverArgs) -> CommandResult {
     session.flag("data-dir", "server.data_dir", args.data_dir);
     let DataConfig::Dir(data) = session.settings()?.server.data else {
         return Err(Failure::usage(
@@ -222,10 +230,12 @@ fn recover(mut session: Session, args: RecoverArgs) -> Done {
         ));
     };
     let new = new_credentials(&args.name, &args.password)?;
-    let machine =
-        Credentials { user: MACHINE_ACCOUNT.to_owned(), password: credentials::draw_password() };
+    let machine = Credentials {
+        user: MACHINE_ACCOUNT.to_owned(),
+        password: credentials::generate_password(),
+    };
     let stranger = connect_as(&session, &args.client, None)?.client;
-    let expires = after(&stranger, RECOVERY_TIME);
+    let expires = server_time_after(&stranger, RECOVERY_TIME);
     let login = MachineLogin { verifier: *stranger.verifier(&machine.password), expires };
     let path = data.join(MACHINE_FILE);
     // The file is not private, because the server may run as another user. It contains no password.
@@ -255,12 +265,12 @@ fn recover(mut session: Session, args: RecoverArgs) -> Done {
         let admin = Account { grants, ..Account::new(&name, AccountKind::User) };
         change(client, ChangeAccount::Add(admin, Some(verifier)))?;
     }
-    tell_password(session.output, "recovered", &new, &args.password)?;
-    keep_if(true, session.output, &connected, &new);
+    print_password_change(session.output, "recovered", &new, &args.password)?;
+    save_login_if(true, session.output, &connected, &new);
     Ok(())
 }
 
-fn change(client: &Client, change: ChangeAccount) -> Done {
+fn change(client: &Client, change: ChangeAccount) -> CommandResult {
     client.change_account(change).map_err(|error| explain(&error))
 }
 
@@ -276,18 +286,18 @@ fn find(client: &Client, name: &str) -> Result<Account, Failure> {
     })
 }
 
-fn checked(name: &str) -> Result<&str, Failure> {
+fn validate_account_name(name: &str) -> Result<&str, Failure> {
     name::check_account(name)
         .map(|()| name)
         .map_err(|rule| Failure::usage(format!("{name:?}: {rule}")))
 }
 
 fn new_credentials(name: &str, source: &NewPassword) -> Result<Credentials, Failure> {
-    let user = checked(name)?.to_owned();
+    let user = validate_account_name(name)?.to_owned();
     let password = if source.password_stdin {
         credentials::read_new_password()?
     } else {
-        credentials::draw_password()
+        credentials::generate_password()
     };
     Ok(Credentials { user, password })
 }
@@ -297,7 +307,7 @@ fn parse_grants(words: &[String]) -> Result<(Vec<Grant>, Vec<String>), Failure> 
     let (mut grants, mut roles) = (Vec::new(), Vec::new());
     for word in words {
         match word.strip_prefix("role:") {
-            Some(role) => roles.push(checked(role)?.to_owned()),
+            Some(role) => roles.push(validate_account_name(role)?.to_owned()),
             None => grants.push(
                 word.parse().map_err(|problem| Failure::usage(format!("{word:?}: {problem}")))?,
             ),
@@ -309,19 +319,19 @@ fn parse_grants(words: &[String]) -> Result<(Vec<Grant>, Vec<String>), Failure> 
 fn expiry(client: &Client, text: &str) -> Result<Option<Timestamp>, Failure> {
     let wrong = |error| Failure::usage(format!("expiry {text:?}: {error}, or `never`"));
     (text != "never")
-        .then(|| parse_duration(text).map(|time| after(client, time)).map_err(wrong))
+        .then(|| parse_duration(text).map(|time| server_time_after(client, time)).map_err(wrong))
         .transpose()
 }
 
 /// Returns the timestamp that is `time` from now on the server's clock.
-fn after(client: &Client, time: Duration) -> Timestamp {
+fn server_time_after(client: &Client, time: Duration) -> Timestamp {
     let micros = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
     client.now().checked_add_us(micros).unwrap_or(Timestamp::MAX)
 }
 
 /// Saves the login for later commands if `is_wanted`. The account change has already succeeded, so a failure to save
 /// only prints a note.
-fn keep_if(is_wanted: bool, output: Output, connected: &Connected, new: &Credentials) {
+fn save_login_if(is_wanted: bool, output: Output, connected: &Connected, new: &Credentials) {
     match is_wanted.then(|| credentials::save(&connected.servers, Some(new))) {
         Some(Ok(path)) if !output.json() => {
             output.note(&format!(
@@ -335,7 +345,7 @@ fn keep_if(is_wanted: bool, output: Output, connected: &Connected, new: &Credent
     }
 }
 
-fn tell(output: Output, word: &str, name: &str) -> Done {
+fn print_account_change(output: Output, word: &str, name: &str) -> CommandResult {
     if output.json() {
         return output.document(&json!({ word.replace(' ', "_"): name }));
     }
@@ -343,13 +353,18 @@ fn tell(output: Output, word: &str, name: &str) -> Done {
 }
 
 /// Prints the result of an account change, and the password if this process generated it.
-fn tell_password(output: Output, word: &str, new: &Credentials, source: &NewPassword) -> Done {
+fn print_password_change(
+    output: Output,
+    word: &str,
+    new: &Credentials,
+    source: &NewPassword,
+) -> CommandResult {
     if source.password_stdin {
-        return tell(output, word, &new.user);
+        return print_account_change(output, word, &new.user);
     }
     if output.json() {
         return output.document(&json!({ word: new.user, "password": new.password }));
     }
-    tell(output, word, &new.user)?;
+    print_account_change(output, word, &new.user)?;
     output.line(&format!("password {}", output.paint(Tone::Strong, &new.password)))
 }

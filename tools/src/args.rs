@@ -36,7 +36,7 @@ pub(crate) use cluster::{
     ClusterCommand, ClusterInitArgs, ClusterJoinArgs, ClusterNodeArgs, ClusterStatusArgs,
     ClusterTokenArgs, PartitionCommand, PartitionListArgs, PartitionTransferArgs,
 };
-pub(crate) use consume::{ConsumeArgs, NewnessArgs, OutputFormat};
+pub(crate) use consume::{ConsumeArgs, OutputFormat, ReadConsistencyArgs};
 pub(crate) use group::{GroupCommand, GroupListArgs, GroupNameArgs, GroupResetArgs};
 pub(crate) use keep::{BackupArgs, BackupCommand, InspectArgs, RestoreArgs};
 pub(crate) use kv::{

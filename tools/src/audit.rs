@@ -21,15 +21,15 @@ use crate::args::AuditArgs;
 use crate::connect::{connect, explain};
 use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone, plain};
-use crate::progress::interrupt::say_on_interrupt;
+use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::quantity::counted;
 use crate::session::Session;
 use crate::stopwatch::pause;
-use server::Served;
-use state::{Audited, State};
+use server::ServerPartitionSource;
+use state::{AuditedPartition, PartitionAuditState};
 
 /// Interval between audit rounds with `--follow`. The server creates a signed checkpoint once per second.
-const ROUND: Duration = Duration::from_secs(1);
+const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs `audit`.
 ///
@@ -44,7 +44,7 @@ pub(crate) fn run(session: &Session, args: &AuditArgs) -> Result<(), Failure> {
         output: session.output,
         client: connected.client,
         keys,
-        known: state::audited(&args.state)?,
+        known: state::list_audited_partitions(&args.state)?,
         parts: Vec::new(),
         lost: BTreeSet::new(),
         alarms: 0,
@@ -53,7 +53,7 @@ pub(crate) fn run(session: &Session, args: &AuditArgs) -> Result<(), Failure> {
     let state = args.state.display();
     let next =
         format!("the audit's progress is saved in {state}: the next audit resumes from there");
-    say_on_interrupt(session.output, next)?;
+    exit_with_hint_on_interrupt(session.output, next)?;
     let mut full = args.full;
     loop {
         let outcome = audit.round(args, full);
@@ -73,16 +73,16 @@ pub(crate) fn run(session: &Session, args: &AuditArgs) -> Result<(), Failure> {
             }
             Err(failure) => return Err(failure),
         }
-        pause(ROUND);
+        pause(AUDIT_INTERVAL);
     }
 }
 
 /// The audit state of one partition.
-struct Part {
+struct PartitionAudit {
     log: String,
     subject: Subject,
     auditor: Auditor,
-    state: State,
+    state: PartitionAuditState,
     /// Alarms that were already reported.
     told: Vec<Alarm>,
 }
@@ -93,8 +93,8 @@ struct Audit {
     client: Client,
     keys: Vec<PublicKey>,
     /// Previously audited partitions that are not in `parts`.
-    known: Vec<Audited>,
-    parts: Vec<Part>,
+    known: Vec<AuditedPartition>,
+    parts: Vec<PartitionAudit>,
     /// Partitions in `known` that were already reported as missing from the server.
     lost: BTreeSet<Subject>,
     /// Number of alarms reported.
@@ -113,7 +113,7 @@ impl Audit {
                 || self.parts.iter().any(|part| part.log == *name);
             let found = logs.iter().find(|log| log.name == *name);
             if !is_known {
-                may_audit(name, found.map(|log| log.config.integrity))?;
+                check_auditable(name, found.map(|log| log.config.integrity))?;
             }
         }
         let cluster = self.client.server().cluster;
@@ -133,22 +133,28 @@ impl Audit {
         self.known.extend(gone.filter_map(|part| {
             let end = part.auditor.last()?.checkpoint().end_offset;
             let file = part.state.file().to_owned();
-            Some(Audited { subject: part.subject, log: part.log, end, file })
+            Some(AuditedPartition { subject: part.subject, log: part.log, end, file })
         }));
-        let lost = |known: &&Audited| is_wanted(&known.log) && !subjects.contains(&known.subject);
+        let lost =
+            |known: &&AuditedPartition| is_wanted(&known.log) && !subjects.contains(&known.subject);
         for known in self.known.iter().filter(lost) {
             if self.lost.insert(known.subject) {
                 self.alarms += 1;
                 let partition = known.subject.partition;
-                tell(self.output, &known.log, partition, &gone_alarm(known), None)?;
+                report_alarms(self.output, &known.log, partition, &missing_log_alarm(known), None)?;
             }
         }
         Ok(())
     }
 
     /// Loads the saved audit state of a partition.
-    fn open(&self, args: &AuditArgs, subject: Subject, log: &str) -> Result<Part, Failure> {
-        let (state, known) = State::open(&args.state, subject, log)?;
+    fn open(
+        &self,
+        args: &AuditArgs,
+        subject: Subject,
+        log: &str,
+    ) -> Result<PartitionAudit, Failure> {
+        let (state, known) = PartitionAuditState::open(&args.state, subject, log)?;
         let mut trust = Trust::new(subject, self.keys.clone());
         let mut entries = Vec::new();
         if let Some((last, remembered)) = known {
@@ -157,9 +163,9 @@ impl Audit {
         }
         let auditor = Auditor::new(trust, entries);
         if !auditor.is_sound() {
-            return Err(state::damaged(state.file()));
+            return Err(state::corrupt_state_error(state.file()));
         }
-        Ok(Part { log: log.to_owned(), subject, auditor, state, told: Vec::new() })
+        Ok(PartitionAudit { log: log.to_owned(), subject, auditor, state, told: Vec::new() })
     }
 
     /// Audits every partition up to its newest checkpoint. If `full` is set, also rereads previously audited records. A
@@ -169,7 +175,7 @@ impl Audit {
         let mut outcome = Ok(());
         for part in &mut self.parts {
             let audited = part.audit(&self.client, full);
-            self.alarms += part.tell(self.output)?;
+            self.alarms += part.report_alarms(self.output)?;
             let Err(failure) = audited else { continue };
             let is_over = failure.status() == Status::Unavailable;
             match &outcome {
@@ -196,7 +202,7 @@ impl Audit {
         let said = counted(alarms as u64, "alarm");
         if self.output.json() {
             self.output.document(&json!({
-                "partitions": self.parts.iter().map(covered).collect::<Vec<Value>>(),
+                "partitions": self.parts.iter().map(audited_range_json).collect::<Vec<Value>>(),
                 "batches_read": sum.batches,
                 "records_read": sum.records,
                 "bytes_read": sum.bytes,
@@ -223,11 +229,11 @@ impl Audit {
     }
 }
 
-impl Part {
+impl PartitionAudit {
     /// Runs one audit round for this partition and saves the result.
     fn audit(&mut self, client: &Client, full: bool) -> Result<(), Failure> {
         self.auditor.alarms.clear();
-        let mut served = Served::new(client, &self.log, self.subject.partition)?;
+        let mut served = ServerPartitionSource::new(client, &self.log, self.subject.partition)?;
         let mut audited = self.auditor.round(&mut served);
         if full && audited.is_ok() {
             audited = self.auditor.reread(&mut served);
@@ -250,7 +256,7 @@ impl Part {
     }
 
     /// Prints the new alarms with their evidence, and returns their count.
-    fn tell(&mut self, output: Output) -> Result<usize, Failure> {
+    fn report_alarms(&mut self, output: Output) -> Result<usize, Failure> {
         let alarms = self.auditor.alarms.iter();
         let new: Vec<Alarm> = alarms.filter(|alarm| !self.told.contains(alarm)).cloned().collect();
         for alarm in &new {
@@ -259,7 +265,7 @@ impl Part {
                 output.note(&format!("cannot save the evidence: {failure}"));
                 None
             });
-            tell(output, &self.log, self.subject.partition, alarm, evidence)?;
+            report_alarms(output, &self.log, self.subject.partition, alarm, evidence)?;
         }
         let count = new.len();
         self.told.extend(new);
@@ -268,7 +274,7 @@ impl Part {
 }
 
 /// Checks that a requested log that has not been audited before exists and is signed.
-fn may_audit(name: &str, found: Option<Integrity>) -> Result<(), Failure> {
+fn check_auditable(name: &str, found: Option<Integrity>) -> Result<(), Failure> {
     match found {
         Some(Integrity::Signed) => Ok(()),
         None => Err(Failure::failed(format!("there is no log `{name}`"))),
@@ -282,7 +288,7 @@ fn may_audit(name: &str, found: Option<Integrity>) -> Result<(), Failure> {
 }
 
 /// Builds the alarm for a previously audited partition whose log no longer exists.
-fn gone_alarm(known: &Audited) -> Alarm {
+fn missing_log_alarm(known: &AuditedPartition) -> Alarm {
     let Subject { cluster, log, .. } = known.subject;
     let what = format!(
         "these offsets were audited in log {log} of cluster {cluster}, but the server has no such \
@@ -293,7 +299,7 @@ fn gone_alarm(known: &Audited) -> Alarm {
 }
 
 /// Returns the audited range of a partition as JSON.
-fn covered(part: &Part) -> Value {
+fn audited_range_json(part: &PartitionAudit) -> Value {
     let last = part.auditor.last().map(|last| *last.checkpoint());
     json!({
         "log": part.log,
@@ -305,7 +311,7 @@ fn covered(part: &Part) -> Value {
 }
 
 /// Prints an alarm for a partition, and the path of its evidence file.
-fn tell(
+fn report_alarms(
     output: Output,
     log: &str,
     partition: PartitionId,

@@ -29,7 +29,7 @@ use crate::exit::Failure;
 use crate::id_command::issued_unix_ms;
 use crate::limits::{BACKUP_ID_MARGIN_MS, LOCK_BYTES_MAX};
 use crate::output::{Output, Tone};
-use crate::progress::interrupt::say_on_interrupt;
+use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::progress::{Progress, rates};
 use crate::quantity::{bytes_human, counted, seconds_human};
 use crate::session::Session;
@@ -37,9 +37,9 @@ use files::{failed, name, parse_name};
 pub(crate) use verify::verified;
 
 use manifest::{LogBackup, Manifest, PartitionBackup, to_hex};
-use source::{Source, SourceLog, require_grants};
-use take::{Copied, Tally, Target};
-use tree::Stated;
+use source::{BackupSource, SourceLog, require_grants};
+use take::{BackupProgress, BackupTarget, CopyTotals};
+use tree::ServerCheckpoint;
 
 /// Name of the file that holds the id of the backed-up cluster. It is written before the first manifest.
 const CLUSTER_NAME: &str = "cluster";
@@ -69,9 +69,9 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
         "does not hold a complete backup yet"
     };
     let next = format!("{} {before}; run the command again to complete the backup", dir.display());
-    say_on_interrupt(output, next)?;
+    exit_with_hint_on_interrupt(output, next)?;
     let taken_us = connected.client.now().get();
-    let source = Source::open(&connected, rights)?;
+    let source = BackupSource::open(&connected, rights)?;
     if source.is_isolated() && known.is_some() {
         return Err(would_replace_newer_backup(dir));
     }
@@ -79,19 +79,19 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let watermarks = logs.iter().flat_map(|log| log.watermarks.iter().flatten());
     let wanted = watermarks.map(|(low, high)| high.saturating_sub(*low)).sum();
     let progress = Progress::start(output, "backup", Some(wanted), args.quiet);
-    let mut tally = Tally { copied: Copied::default(), progress };
+    let mut tally = BackupProgress { copied: CopyTotals::default(), progress };
     let mut manifest = Manifest { cluster, taken_us, ..Manifest::default() };
-    let age_us = taken_us.saturating_sub(begun_us(dir, known.as_ref()));
+    let age_us = taken_us.saturating_sub(oldest_file_time_us(dir, known.as_ref()));
     for log in &logs {
         let LogDescription { id, name, .. } = &log.description;
-        let before = Before::of(&log.description, known.as_ref(), age_us);
+        let before = PreviousLogBackup::of(&log.description, known.as_ref(), age_us);
         if before.log.is_some() && before.is_too_old {
             output.note(&format!(
                 "{name} is copied in full: compaction may have removed tombstones since the last \
                  backup, so deleted keys could otherwise reappear",
             ));
         }
-        match take_log(&source, log, dir, before, &mut tally) {
+        match back_up_log(&source, log, dir, before, &mut tally) {
             Ok(taken) => manifest.logs.push(taken),
             Err(failure) => {
                 if source.is_isolated() || source.describe(name)?.is_some_and(|it| it.id == *id) {
@@ -121,7 +121,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
         // An unavailable partition is only as recent as the previous backup.
         manifest.taken_us = known.as_ref().map_or(taken_us, |it| it.taken_us);
     }
-    manifest.keep(known.unwrap_or_default(), |log| {
+    manifest.carry_over_from(known.unwrap_or_default(), |log| {
         !has_seen_all && !logs.iter().any(|it| it.description.name == log.name)
     });
     manifest.write(dir)?;
@@ -131,7 +131,8 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     if source.is_isolated() {
         output.note("warning: the node has no quorum, so this is a backup of its own replicas: the newest records, accounts and counter values may be missing");
     }
-    let done = Done { copied: tally.copied, elapsed, left, is_isolated: source.is_isolated() };
+    let done =
+        BackupOutcome { copied: tally.copied, elapsed, left, is_isolated: source.is_isolated() };
     report(output, dir, &manifest, &done)?;
     require_all_partitions(&manifest)?;
     require_all_records(&logs)
@@ -238,14 +239,14 @@ fn open(output: Output, dir: &Path, cluster: u64) -> Result<(FileLock, Option<Ma
 
 /// The previous backup of a log in the backup directory.
 #[derive(Clone, Copy)]
-struct Before<'a> {
+struct PreviousLogBackup<'a> {
     log: Option<&'a LogBackup>,
     /// Whether the previous backup is so old that compaction may have removed the tombstones of keys whose values it
     /// contains.
     is_too_old: bool,
 }
 
-impl<'a> Before<'a> {
+impl<'a> PreviousLogBackup<'a> {
     fn of(log: &LogDescription, known: Option<&'a Manifest>, age_us: i64) -> Self {
         let before = known.and_then(|known| known.log(log.id.get()));
         let configured =
@@ -260,7 +261,7 @@ impl<'a> Before<'a> {
 
 /// Returns a lower bound on the creation time of the files that the next backup builds on, in microseconds since the
 /// Unix epoch.
-fn begun_us(dir: &Path, known: Option<&Manifest>) -> i64 {
+fn oldest_file_time_us(dir: &Path, known: Option<&Manifest>) -> i64 {
     if let Some(known) = known {
         return known.taken_us;
     }
@@ -269,12 +270,12 @@ fn begun_us(dir: &Path, known: Option<&Manifest>) -> i64 {
     begun.and_then(|begun| i64::try_from(begun.as_micros()).ok()).unwrap_or(0)
 }
 
-fn take_log(
-    source: &Source<'_>,
+fn back_up_log(
+    source: &BackupSource<'_>,
     SourceLog { description: log, space, replication, watermarks, .. }: &SourceLog,
     dir: &Path,
-    before: Before<'_>,
-    tally: &mut Tally,
+    before: PreviousLogBackup<'_>,
+    tally: &mut BackupProgress,
 ) -> Result<LogBackup, Failure> {
     let (connected, is_isolated) = (source.connected, source.is_isolated());
     let key = connected.client.wrapped_key(&log.name, log.id).map_err(|error| explain(&error))?;
@@ -302,15 +303,16 @@ fn take_log(
             continue;
         };
         // Only a leader signs checkpoints.
-        let stated = if is_isolated { None } else { stated(connected, log, number.into())? };
-        let target = Target {
+        let stated =
+            if is_isolated { None } else { fetch_tree_checkpoint(connected, log, number.into())? };
+        let target = BackupTarget {
             log: log.id.get(),
             name: log.name.clone(),
             partition: number,
             low,
             // The backup must include all records that the checkpoint covers, which may have been appended after the
             // log was described.
-            high: high.max(stated.as_ref().map_or(0, Stated::end)),
+            high: high.max(stated.as_ref().map_or(0, ServerCheckpoint::end)),
             is_copied_whole: before.is_too_old,
             is_encrypted,
             has_leader: !is_isolated,
@@ -319,8 +321,8 @@ fn take_log(
         let known = known.and_then(|known| known.tree.as_ref());
         copy.tree = match &stated {
             Some(stated) => {
-                let folder = files::folder(dir, target.log, number);
-                Some(tree::take(&connected.client, &target, &folder, known, stated)?)
+                let folder = files::backup_partition_dir(dir, target.log, number);
+                Some(tree::copy_tree_nodes(&connected.client, &target, &folder, known, stated)?)
             }
             None => known.cloned(),
         };
@@ -331,17 +333,17 @@ fn take_log(
 
 /// Requests the newest checkpoint of a partition's Merkle tree. Returns `None` if the log has no proofs or no
 /// checkpoint yet. Fails if the tree has stalled, because a backup that ignored this would appear complete.
-fn stated(
+fn fetch_tree_checkpoint(
     connected: &Connected,
     log: &LogDescription,
     partition: PartitionId,
-) -> Result<Option<Stated>, Failure> {
+) -> Result<Option<ServerCheckpoint>, Failure> {
     if log.config.integrity == Integrity::None {
         return Ok(None);
     }
     let state = connected.client.checkpoint(&log.name, partition);
-    match Stated::of(state.map_err(|error| explain(&error))?) {
-        (Some(stated), _) if !stated.is_about(log, connected.client.server().cluster) => {
+    match ServerCheckpoint::of(state.map_err(|error| explain(&error))?) {
+        (Some(stated), _) if !stated.belongs_to_log(log, connected.client.server().cluster) => {
             Err(Failure::failed(format!(
                 "{} has been replaced by another log with the same name",
                 log.name
@@ -367,8 +369,8 @@ struct Leftovers {
 }
 
 /// The result of a backup.
-struct Done {
-    copied: Copied,
+struct BackupOutcome {
+    copied: CopyTotals,
     elapsed: Duration,
     left: Leftovers,
     /// Whether the node had no quorum.
@@ -386,7 +388,7 @@ fn leftovers(
     let mut named = BTreeSet::new();
     for log in &manifest.logs {
         for partition in &log.partitions {
-            let folder = files::folder(dir, log.id, partition.partition);
+            let folder = files::backup_partition_dir(dir, log.id, partition.partition);
             named.extend(
                 partition.files.iter().map(|file| folder.join(name(file.first, file.next))),
             );
@@ -421,8 +423,13 @@ fn leftovers(
     Ok(Leftovers { files: count, bytes, are_removed: prune })
 }
 
-fn report(output: Output, dir: &Path, manifest: &Manifest, done: &Done) -> Result<(), Failure> {
-    let Done { copied, elapsed, left, is_isolated } = done;
+fn report(
+    output: Output,
+    dir: &Path,
+    manifest: &Manifest,
+    done: &BackupOutcome,
+) -> Result<(), Failure> {
+    let BackupOutcome { copied, elapsed, left, is_isolated } = done;
     let (bytes, records) = manifest.totals();
     let holes: u64 = manifest
         .logs
@@ -498,7 +505,7 @@ fn report(output: Output, dir: &Path, manifest: &Manifest, done: &Done) -> Resul
 impl Manifest {
     /// Carries over from the previous manifest everything that this backup did not copy: the logs that `is_kept`
     /// accepts, counters and accounts.
-    fn keep(&mut self, previous: Self, is_kept: impl Fn(&LogBackup) -> bool) {
+    fn carry_over_from(&mut self, previous: Self, is_kept: impl Fn(&LogBackup) -> bool) {
         let copied = self.logs.len();
         self.logs.extend(previous.logs.into_iter().filter(is_kept));
         if self.logs.len() > copied {
@@ -543,7 +550,7 @@ mod tests {
         };
         for (is_kept, taken_us) in [(true, 1), (false, 2)] {
             let mut manifest = Manifest { taken_us: 2, ..Manifest::default() };
-            manifest.keep(previous.clone(), |_| is_kept);
+            manifest.carry_over_from(previous.clone(), |_| is_kept);
             assert_eq!((manifest.taken_us, manifest.accounts), (taken_us, None));
         }
     }

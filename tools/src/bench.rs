@@ -1,6 +1,6 @@
 //! `pyralog bench`: the command line of the load generator, which is the separate library `pyralog-perf`.
 
-use pyralog_perf::{BenchArgs, Form};
+use pyralog_perf::{BenchArgs, OutputFormat};
 
 use crate::exit::{Failure, Status};
 use crate::output::Output;
@@ -11,7 +11,7 @@ use crate::output::Output;
 /// Fails with exit code 2 if the scenario is invalid, 3 if no server responds, 130 if the run is interrupted, and 1 if
 /// the run fails or its results are not valid.
 pub(crate) fn run(output: Output, args: &BenchArgs) -> Result<(), Failure> {
-    let form = if output.json() { Form::Json } else { Form::Text };
+    let form = if output.json() { OutputFormat::Json } else { OutputFormat::Text };
     pyralog_perf::run(args, form).map_err(|error| failure(&error))
 }
 

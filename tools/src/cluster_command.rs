@@ -8,7 +8,7 @@ use pyralog_client::{
     ClusterDescription, ClusterMember, ClusterNode, MemberChange, MemberHealth, MemberState,
 };
 use pyralog_shard::data_dir::ExpectedOwner;
-use pyralog_shard::data_dir::membership::{self, Joining};
+use pyralog_shard::data_dir::membership::{self, JoiningNode};
 use pyralog_shard::data_dir::offline::recover::RecoveryMode;
 use pyralog_shard::{DataConfig, ServerConfig};
 use serde_json::{Value, json};
@@ -26,8 +26,8 @@ use crate::{cluster_recover, inspect};
 
 /// Number of times that a running node's data directory is polled for a new token. With the interval below, this takes
 /// 10 s in total.
-const TOKEN_LOOKS: u32 = 200;
-const TOKEN_LOOK: Duration = Duration::from_millis(50);
+const TOKEN_POLL_ATTEMPTS: u32 = 200;
+const TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs one of the `cluster` commands.
 ///
@@ -68,12 +68,12 @@ fn init(session: &Session, args: &ClusterInitArgs) -> Result<(), Failure> {
     let (done, data) = (output.paint(Tone::Good, "began"), data.display());
     output.line(&format!("{done} a cluster with the node in {data}\n"))?;
     output.line(&format!("Start it:          pyralog serve --data-dir {data}"))?;
-    say_how_to_join(output, &reachable(&server), &founded.token)?;
+    print_join_command(output, &reachable(&server), &founded.token)?;
     warn_of_loopback(output, &server);
     Ok(())
 }
 
-fn say_how_to_join(output: Output, address: &str, token: &str) -> Result<(), Failure> {
+fn print_join_command(output: Output, address: &str, token: &str) -> Result<(), Failure> {
     output.line(&format!(
         "Add another node:  pyralog cluster join --server {address} --token {token} --data-dir NEW_DIR"
     ))
@@ -87,12 +87,12 @@ fn token(session: &Session, args: &ClusterTokenArgs) -> Result<(), Failure> {
         let (client, before) = (connect(session, &args.client)?.client, token.clone());
         client.renew_token().map_err(|error| explain(&error))?;
         // The node that owns this directory receives the new token with its leader's next message.
-        for _ in 0..TOKEN_LOOKS {
+        for _ in 0..TOKEN_POLL_ATTEMPTS {
             token = read()?;
             if token != before {
                 break;
             }
-            pause(TOKEN_LOOK);
+            pause(TOKEN_POLL_INTERVAL);
         }
         if token == before {
             return Err(Failure::failed(
@@ -108,7 +108,7 @@ fn token(session: &Session, args: &ClusterTokenArgs) -> Result<(), Failure> {
         return session.output.document(&json!({ "token": token }));
     }
     let address = args.client.server.first().cloned().unwrap_or_else(|| reachable(&server));
-    say_how_to_join(session.output, &address, &token)
+    print_join_command(session.output, &address, &token)
 }
 
 /// Returns the address at which clients on other machines can reach the server, according to its settings.
@@ -135,7 +135,7 @@ fn warn_of_loopback(output: Output, server: &ServerConfig) {
 fn join(session: &Session, args: &ClusterJoinArgs) -> Result<(), Failure> {
     let (server, data) = (session.settings()?.server, data_dir(session, args.data_dir.as_ref())?);
     let failed = |error: pyralog_shard::DataDirError| Failure::failed(error.to_string());
-    let joining = Joining::begin(&data).map_err(failed)?;
+    let joining = JoiningNode::begin(&data).map_err(failed)?;
     let node = ClusterNode {
         node: joining.node(),
         name: server.node_name.clone(),

@@ -21,10 +21,10 @@ use crate::stopwatch::{Stopwatch, pause};
 
 /// Delay before a command reports that it is waiting for a server. A server that a script has just started is ready
 /// sooner, and a user who mistyped the address gets feedback.
-const SILENT_WAIT: Duration = Duration::from_secs(1);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Backoff between attempts to connect to a server that is not listening yet. It is too short for a user to notice.
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
+const CONNECT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The extra time in which a request that has timed out can report its own, more specific error.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
@@ -143,20 +143,22 @@ fn await_server(
             Ok(client) => return Ok(client),
             Err(error) => error,
         };
-        if !may_come(&error) || waiting.elapsed() + ATTEMPT_PAUSE >= config.connect_timeout {
+        if !is_transient_connect_error(&error)
+            || waiting.elapsed() + CONNECT_BACKOFF >= config.connect_timeout
+        {
             return Err(explain(&error));
         }
-        if !has_told && waiting.elapsed() >= SILENT_WAIT {
+        if !has_told && waiting.elapsed() >= WAIT_NOTICE_DELAY {
             has_told = true;
             let (most, servers) = (duration_exact(config.connect_timeout), servers.join(", "));
             output.note(&format!("waiting up to {most} for a server at {servers} (--timeout)"));
         }
-        pause(ATTEMPT_PAUSE);
+        pause(CONNECT_BACKOFF);
     }
 }
 
 /// Returns whether a server that is starting or stopping could cause this error.
-fn may_come(error: &ClientError) -> bool {
+fn is_transient_connect_error(error: &ClientError) -> bool {
     match error {
         ClientError::Connect { source, .. } => source.kind() == io::ErrorKind::ConnectionRefused,
         // `InvalidData` means that the TLS handshake was rejected.
@@ -232,7 +234,7 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
         ClientError::MixedClusters { .. } => {
             failure.hint("all servers of a cluster must have the same server.cluster_id")
         }
-        error => match error.reply().and_then(|reply| advice(reply.code()?)) {
+        error => match error.reply().and_then(|reply| hint_for_error_code(reply.code()?)) {
             Some(hint) => failure.hint(hint),
             None => failure,
         },
@@ -250,7 +252,7 @@ fn cause_of(error: &ClientError) -> &ClientError {
 }
 
 /// Returns a command-line hint for a server error code, because the server's messages do not mention commands.
-fn advice(code: ErrorCode) -> Option<&'static str> {
+fn hint_for_error_code(code: ErrorCode) -> Option<&'static str> {
     match code {
         ErrorCode::NoSpace => Some(
             "`pyralog log truncate`, `log delete` and `log alter --retention-size` work on a full disk",
@@ -350,11 +352,11 @@ mod tests {
 
     #[test]
     fn only_a_server_that_may_come_is_awaited() {
-        assert!(may_come(&unreachable(io::ErrorKind::ConnectionRefused)));
-        assert!(may_come(&refused(ErrorCode::ShuttingDown)));
+        assert!(is_transient_connect_error(&unreachable(io::ErrorKind::ConnectionRefused)));
+        assert!(is_transient_connect_error(&refused(ErrorCode::ShuttingDown)));
         for other in [unreachable(io::ErrorKind::TimedOut), refused(ErrorCode::UnsupportedVersion)]
         {
-            assert!(!may_come(&other), "{other:?}");
+            assert!(!is_transient_connect_error(&other), "{other:?}");
         }
     }
 

@@ -29,12 +29,12 @@ use crate::quantity::counted;
 use crate::session::Session;
 
 use format::{Formatter, OutRecord};
-use member::Member;
-use source::Source;
+use member::OffsetCommitter;
+use source::ConsumeSource;
 pub(crate) use template::Template;
 
 /// Maximum time to wait for records before the command checks its output, signals and consumer group.
-const LOOK: Duration = Duration::from_millis(100);
+const FETCH_POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs `consume`.
 ///
@@ -56,7 +56,7 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
     let (consumer, member) = open(session.output, &client, &args, keys)?;
     let interrupted = Arc::default();
     if args.group.is_some() {
-        member::take_interrupts(&interrupted)?;
+        member::install_interrupt_handlers(&interrupted)?;
     }
     let unread_hint = match &args.group {
         Some(group) => {
@@ -67,7 +67,7 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
         }
         None => "--from earliest starts at the oldest record of each partition".to_owned(),
     };
-    let mut work = Work {
+    let mut work = ConsumeLoop {
         output: session.output,
         consumer,
         member,
@@ -81,11 +81,13 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
         deleted: 0,
         unread: Vec::new(),
     };
-    let poured = work.pour();
-    let verdict = work.verdict(&unread_hint);
+    let poured = work.consume_records();
+    let verdict = work.fail_if_records_skipped(&unread_hint);
     let finished = match work.consumer {
-        Source::Chosen(_) => work.member.map_or(Ok(()), Member::finish),
-        Source::Assigned(consumer) => consumer.leave().map_err(|error| member::uncommitted(&error)),
+        ConsumeSource::Chosen(_) => work.member.map_or(Ok(()), OffsetCommitter::finish),
+        ConsumeSource::Assigned(consumer) => {
+            consumer.leave().map_err(|error| member::uncommitted(&error))
+        }
     };
     match poured {
         Err(failure) if failure.status() != Status::Ok => return Err(failure),
@@ -126,7 +128,7 @@ fn warn_of_first_use(output: Output, client: &Client, args: &ConsumeArgs) -> Res
 
 /// Returns the start position that applies to every partition, or `None` for [`Start::Last`], which differs per
 /// partition.
-pub(crate) fn everywhere(start: Start, now: Timestamp) -> Option<StartFrom> {
+pub(crate) fn common_start_position(start: Start, now: Timestamp) -> Option<StartFrom> {
     match start {
         Start::Earliest => Some(StartFrom::Earliest),
         Start::Latest => Some(StartFrom::Latest),
@@ -142,12 +144,12 @@ fn open(
     client: &Client,
     args: &ConsumeArgs,
     keys: Vec<PublicKey>,
-) -> Result<(Source, Option<Member>), Failure> {
+) -> Result<(ConsumeSource, Option<OffsetCommitter>), Failure> {
     // A consumer group should read every record once, so it starts at the earliest offset even with `--follow`.
     let is_tail = args.follow && args.group.is_none();
     let start = args.from.unwrap_or(if is_tail { Start::Latest } else { Start::Earliest });
     let config = ConsumerConfig {
-        from: everywhere(start, client.now()).unwrap_or(StartFrom::Latest),
+        from: common_start_position(start, client.now()).unwrap_or(StartFrom::Latest),
         partitions: args.partition.iter().copied().map(PartitionId::new).collect(),
         stop: if args.follow { Stop::Never } else { Stop::AtEnd },
         verify: args.verify,
@@ -164,11 +166,17 @@ fn open(
         let starts = newest().map_err(|error| explain(&error))?;
         let starts = starts.into_iter().map(|(partition, at)| (partition, StartFrom::Offset(at)));
         let consumer = client.consumer_at(&args.log, starts, config);
-        return Ok((Source::Chosen(Box::new(consumer.map_err(|error| explain(&error))?)), None));
+        return Ok((
+            ConsumeSource::Chosen(Box::new(consumer.map_err(|error| explain(&error))?)),
+            None,
+        ));
     };
     if args.split {
         let consumer = client.group_consumer(group, &args.log, config);
-        return Ok((Source::Assigned(Box::new(consumer.map_err(|error| explain(&error))?)), None));
+        return Ok((
+            ConsumeSource::Assigned(Box::new(consumer.map_err(|error| explain(&error))?)),
+            None,
+        ));
     }
     let mut member = client.join_group(group, &args.log).map_err(|error| explain(&error))?;
     if member.positions().is_empty() {
@@ -183,7 +191,10 @@ fn open(
         ));
     }
     let consumer = member.consumer(config).map_err(|error| explain(&error))?;
-    Ok((Source::Chosen(Box::new(consumer)), Some(Member::new(member, &args.log, output))))
+    Ok((
+        ConsumeSource::Chosen(Box::new(consumer)),
+        Some(OffsetCommitter::new(member, &args.log, output)),
+    ))
 }
 
 /// Appends one record to `out`.
@@ -207,17 +218,21 @@ fn write_record(
 }
 
 /// Returns one record formatted as `consume` prints it in `format`.
-pub(crate) fn written(format: OutputFormat, partition: u32, record: &FetchedRecord<'_>) -> Vec<u8> {
+pub(crate) fn format_record(
+    format: OutputFormat,
+    partition: u32,
+    record: &FetchedRecord<'_>,
+) -> Vec<u8> {
     let mut out = Vec::new();
     write_record(&Formatter::new(format, None), partition, record, &mut out);
     out
 }
 
-struct Work {
+struct ConsumeLoop {
     output: Output,
-    consumer: Source,
+    consumer: ConsumeSource,
     /// The group membership, if this consumer reads the whole log for a consumer group.
-    member: Option<Member>,
+    member: Option<OffsetCommitter>,
     /// Whether a group consumer has received Ctrl-C or SIGTERM.
     interrupted: Arc<AtomicBool>,
     formatter: Formatter,
@@ -235,16 +250,16 @@ struct Work {
     unread: Vec<ClientError>,
 }
 
-impl Work {
-    fn pour(&mut self) -> Result<(), Failure> {
+impl ConsumeLoop {
+    fn consume_records(&mut self) -> Result<(), Failure> {
         while self.left > 0 {
-            match self.consumer.next(LOOK) {
+            match self.consumer.next(FETCH_POLL_TIMEOUT) {
                 Ok(Some(batch)) => self.write(&batch)?,
                 Ok(None) => break,
                 Err(ClientError::Timeout { operation: "next", .. }) => self.wait()?,
-                Err(error) => self.pass(&error)?,
+                Err(error) => self.handle_fetch_error(&error)?,
             }
-            self.look_after_group()?;
+            self.commit_or_stop()?;
         }
         self.flush()
     }
@@ -255,9 +270,9 @@ impl Work {
         if is_closed(&io::stdout()) { Err(Failure::output_closed()) } else { Ok(()) }
     }
 
-    fn look_after_group(&mut self) -> Result<(), Failure> {
+    fn commit_or_stop(&mut self) -> Result<(), Failure> {
         let is_interrupted = self.interrupted.load(Ordering::Relaxed);
-        if !is_interrupted && !self.member.as_ref().is_some_and(Member::is_due) {
+        if !is_interrupted && !self.member.as_ref().is_some_and(OffsetCommitter::is_due) {
             return Ok(());
         }
         self.flush()?;
@@ -267,11 +282,11 @@ impl Work {
                      written",
             ));
         }
-        self.member.as_mut().map_or(Ok(()), Member::commit)
+        self.member.as_mut().map_or(Ok(()), OffsetCommitter::commit)
     }
 
     const fn is_split(&self) -> bool {
-        matches!(self.consumer, Source::Assigned(_))
+        matches!(self.consumer, ConsumeSource::Assigned(_))
     }
 
     fn write(&mut self, batch: &FetchedBatch) -> Result<(), Failure> {
@@ -310,7 +325,7 @@ impl Work {
 
     /// Skips unreadable records and partitions in which the start position is out of range, and continues after being
     /// fenced. Any other error ends the command.
-    fn pass(&mut self, error: &ClientError) -> Result<(), Failure> {
+    fn handle_fetch_error(&mut self, error: &ClientError) -> Result<(), Failure> {
         match error {
             ClientError::Damaged { partition, offsets }
             | ClientError::Corrupt { partition, offsets, .. } => {
@@ -371,7 +386,7 @@ impl Work {
     }
 
     /// Fails if any requested records were skipped or could not be read.
-    fn verdict(&self, unread_hint: &str) -> Result<(), Failure> {
+    fn fail_if_records_skipped(&self, unread_hint: &str) -> Result<(), Failure> {
         // If `--max` was reached, all requested records were written, even if some partition could not be read.
         if let Some(first) = self.unread.first().filter(|_| self.left > 0) {
             let failure = explain(first);

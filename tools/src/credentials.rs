@@ -25,7 +25,7 @@ pub(crate) struct Credentials {
 }
 
 /// The content of the logins file: credentials keyed by server address.
-type Saved = BTreeMap<String, Credentials>;
+type SavedLogins = BTreeMap<String, Credentials>;
 
 impl Credentials {
     /// Returns the credentials from the environment, or else the saved credentials for one of `servers`.
@@ -92,7 +92,7 @@ pub(crate) fn save(servers: &[String], kept: Option<&Credentials>) -> Result<Pat
 }
 
 /// Generates a password from 128 random bits.
-pub(crate) fn draw_password() -> String {
+pub(crate) fn generate_password() -> String {
     format!("{:016x}{:016x}", rng::entropy_u64(), rng::entropy_u64())
 }
 
@@ -140,10 +140,10 @@ fn path() -> Option<PathBuf> {
     Some(config?.join("pyralog").join("logins"))
 }
 
-fn read() -> Result<Saved, Failure> {
+fn read() -> Result<SavedLogins, Failure> {
     // An inaccessible home directory is treated as having no saved logins.
     let Some(path) = path().filter(|path| fs::metadata(path).is_ok()) else {
-        return Ok(Saved::new());
+        return Ok(SavedLogins::new());
     };
     let failed = |problem: String| {
         Failure::usage(format!("cannot read the logins in {}: {problem}", path.display()))

@@ -15,7 +15,7 @@ use crate::output::{Output, Tone};
 use crate::quantity::counted;
 use crate::session::Session;
 
-use judge::{Level, Verdict};
+use judge::{DoctorCheckResult, Level};
 
 /// Runs `doctor`.
 ///
@@ -26,7 +26,7 @@ pub(crate) fn run(mut session: Session, args: DoctorArgs) -> Result<(), Failure>
     session.flag("data-dir", "server.data_dir", args.data_dir);
     let settings = session.settings()?;
     let facts = facts::collect(&settings, args.read_only);
-    let verdicts = judge::all(&facts);
+    let verdicts = judge::run_all_checks(&facts);
     print(session.output, &verdicts)?;
     let failed = verdicts.iter().filter(|verdict| verdict.level == Level::Fail).count();
     match failed {
@@ -35,7 +35,7 @@ pub(crate) fn run(mut session: Session, args: DoctorArgs) -> Result<(), Failure>
     }
 }
 
-fn print(output: Output, verdicts: &[Verdict]) -> Result<(), Failure> {
+fn print(output: Output, verdicts: &[DoctorCheckResult]) -> Result<(), Failure> {
     if output.json() {
         let checks: Vec<Value> = verdicts
             .iter()

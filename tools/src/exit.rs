@@ -84,7 +84,7 @@ impl Failure {
     }
 
     /// Prefixes the message with `what`, the object that it refers to.
-    pub(crate) fn about(mut self, what: &str) -> Self {
+    pub(crate) fn with_context(mut self, what: &str) -> Self {
         self.message = format!("{what}: {}", self.message);
         self
     }

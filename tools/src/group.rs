@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::args::{GroupCommand, GroupListArgs, GroupNameArgs, GroupResetArgs};
 use crate::connect::{connect, explain};
-use crate::consume::{everywhere, last};
+use crate::consume::{common_start_position, last};
 use crate::exit::Failure;
 use crate::output::{Output, Tone, plain};
 use crate::quantity::{count_human, counted};
@@ -35,10 +35,10 @@ pub(crate) fn run(session: &Session, command: &GroupCommand) -> Result<(), Failu
 }
 
 /// A consumer group's progress in one log, together with the current state of that log.
-struct Reading {
+struct GroupLogProgress {
     group: String,
     log_name: String,
-    log: Log,
+    log: GroupLogState,
     /// The committed offsets, or `None` if the group has not committed any yet.
     progress: Option<GroupProgress>,
     /// The group members, such as Kafka clients, that are currently reading the log.
@@ -47,14 +47,14 @@ struct Reading {
     group_type: Option<String>,
 }
 
-enum Log {
+enum GroupLogState {
     There(LogDescription),
     Deleted,
     /// The log was deleted, and another log now has its name.
     Replaced,
 }
 
-impl Log {
+impl GroupLogState {
     fn find(client: &Client, name: &str, read: Option<&GroupProgress>) -> Result<Self, Failure> {
         match client.describe_log(name) {
             Ok(log) if read.is_none_or(|read| read.log_id == log.id) => Ok(Self::There(log)),
@@ -65,10 +65,10 @@ impl Log {
     }
 }
 
-impl Reading {
+impl GroupLogProgress {
     /// Returns the log's partitions, each with the group's committed offset.
     fn partitions(&self) -> Vec<(&PartitionInfo, Option<&CommittedPosition>)> {
-        let Log::There(log) = &self.log else { return Vec::new() };
+        let GroupLogState::There(log) = &self.log else { return Vec::new() };
         let positions = self.progress.iter().flat_map(|progress| &progress.positions);
         let committed = |info: &PartitionInfo| {
             positions.clone().find(|position| position.partition == info.partition)
@@ -79,7 +79,7 @@ impl Reading {
     /// Returns the number of unread records, or `None` if the log no longer exists.
     fn lag(&self) -> Option<u64> {
         let lags = self.partitions().into_iter().map(|(info, committed)| lag(info, committed));
-        matches!(self.log, Log::There(_)).then(|| lags.sum())
+        matches!(self.log, GroupLogState::There(_)).then(|| lags.sum())
     }
 
     /// Returns the native consumer that is reading the log, if any.
@@ -103,10 +103,12 @@ impl Reading {
 
     fn state(&self) -> &'static str {
         match &self.log {
-            Log::There(_) if self.reader().is_some() || !self.members.is_empty() => "reading",
-            Log::There(_) => "stopped",
-            Log::Deleted => "log deleted",
-            Log::Replaced => "log replaced",
+            GroupLogState::There(_) if self.reader().is_some() || !self.members.is_empty() => {
+                "reading"
+            }
+            GroupLogState::There(_) => "stopped",
+            GroupLogState::Deleted => "log deleted",
+            GroupLogState::Replaced => "log replaced",
         }
     }
 
@@ -144,10 +146,13 @@ fn lag(info: &PartitionInfo, committed: Option<&CommittedPosition>) -> u64 {
 }
 
 /// The type of each consumer group, keyed by group name.
-type Types = BTreeMap<String, String>;
+type GroupTypes = BTreeMap<String, String>;
 
 /// Returns the progress of all consumer groups, or only of `group`, sorted by group and log.
-fn readings(client: &Client, group: Option<&str>) -> Result<Vec<Reading>, Failure> {
+fn fetch_group_progress(
+    client: &Client,
+    group: Option<&str>,
+) -> Result<Vec<GroupLogProgress>, Failure> {
     let mut found: BTreeMap<_, (Option<GroupProgress>, Vec<Member>)> = BTreeMap::new();
     let groups = client.groups().map_err(|error| explain(&error))?;
     for progress in groups.into_iter().filter(|found| group.is_none_or(|it| found.group == it)) {
@@ -161,15 +166,15 @@ fn readings(client: &Client, group: Option<&str>) -> Result<Vec<Reading>, Failur
         }
     }
     let readings = found.into_iter().map(|((group, log_name), (progress, members))| {
-        let log = Log::find(client, &log_name, progress.as_ref())?;
+        let log = GroupLogState::find(client, &log_name, progress.as_ref())?;
         let group_type = types.get(&group).cloned();
-        Ok(Reading { group, log_name, log, progress, members, group_type })
+        Ok(GroupLogProgress { group, log_name, log, progress, members, group_type })
     });
     readings.collect()
 }
 
 /// Returns the types of all groups that have members, and the members of those groups, or only of `group`.
-fn members(client: &Client, group: Option<&str>) -> Result<(Types, Vec<Member>), Failure> {
+fn members(client: &Client, group: Option<&str>) -> Result<(GroupTypes, Vec<Member>), Failure> {
     let ask = |request| match client.ask_coordinator(request) {
         Ok(answer) => Ok(Some(answer)),
         // No consumer group has been created yet.
@@ -183,25 +188,26 @@ fn members(client: &Client, group: Option<&str>) -> Result<(Types, Vec<Member>),
         Err(error) => Err(explain(&error)),
     };
     let unreadable = |error: Malformed| Failure::failed(error.to_string());
-    let Some(answer) = ask(members::ask_names())? else { return Ok(Default::default()) };
-    let types = members::read_names(answer).map_err(unreadable)?;
+    let Some(answer) = ask(members::encode_list_groups())? else { return Ok(Default::default()) };
+    let types = members::decode_group_names(answer).map_err(unreadable)?;
     let names = types.keys().filter(|name| group.is_none_or(|group| group == *name));
-    let members = ask(members::ask_members(names.cloned().collect()))?.map(members::read_members);
+    let members = ask(members::encode_describe_groups(names.cloned().collect()))?
+        .map(members::decode_group_members);
     Ok((types, members.transpose().map_err(unreadable)?.unwrap_or_default()))
 }
 
 fn list(session: &Session, args: &GroupListArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
-    let readings = readings(&connected.client, None)?;
+    let readings = fetch_group_progress(&connected.client, None)?;
     let output = session.output;
     if output.json() {
-        return output.document(&readings.iter().map(Reading::json).collect());
+        return output.document(&readings.iter().map(GroupLogProgress::json).collect());
     }
     if readings.is_empty() {
         output.note("no groups; `pyralog consume LOG --group NAME` creates one");
         return Ok(());
     }
-    let row = |reading: &Reading| {
+    let row = |reading: &GroupLogProgress| {
         vec![
             plain(&reading.group),
             reading.log_name.clone(),
@@ -215,18 +221,18 @@ fn list(session: &Session, args: &GroupListArgs) -> Result<(), Failure> {
 
 fn describe(session: &Session, args: &GroupNameArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
-    let readings = readings(&connected.client, Some(&args.name))?;
+    let readings = fetch_group_progress(&connected.client, Some(&args.name))?;
     let output = session.output;
     if readings.is_empty() {
         return Err(unknown(&args.name));
     }
     if output.json() {
-        return output.document(&readings.iter().map(Reading::json).collect());
+        return output.document(&readings.iter().map(GroupLogProgress::json).collect());
     }
     readings.iter().try_for_each(|reading| print(output, reading))
 }
 
-fn print(output: Output, reading: &Reading) -> Result<(), Failure> {
+fn print(output: Output, reading: &GroupLogProgress) -> Result<(), Failure> {
     let who = match (reading.reader(), reading.members.len()) {
         (Some(name), _) => format!(" by {}", plain(name)),
         (None, 0) => String::new(),
@@ -296,7 +302,7 @@ fn positions(
     if partitions.is_empty() {
         partitions.extend(log.partitions.iter().map(|info| info.partition));
     }
-    let Some(at) = everywhere(args.to, client.now()) else {
+    let Some(at) = common_start_position(args.to, client.now()) else {
         let Start::Last(count) = args.to else { return Ok(BTreeMap::new()) };
         return last::starts(client, &args.log, &partitions, count);
     };

@@ -24,11 +24,11 @@ use crate::exit::Failure;
 use crate::output::Output;
 use crate::session::Session;
 use files::unreadable;
-use partition::{Depth, PartitionReport, gather};
+use partition::{InspectDepth, PartitionReport, inspect_partition};
 
 /// The segment, partition or data directory that the path refers to.
 #[derive(Debug, PartialEq, Eq)]
-enum Subject {
+enum InspectTarget {
     Segment { dir: PathBuf, base: Offset },
     Partition(PathBuf),
     Data(PathBuf),
@@ -40,17 +40,24 @@ enum Subject {
 /// Fails with exit code 1 if a file is unreadable or corrupt.
 pub(crate) fn run(session: &Session, args: &InspectArgs) -> Result<(), Failure> {
     let output = session.output;
-    let subject = subject(&args.path)?;
-    let depth = if args.verify || args.batches { Depth::Everything } else { Depth::Summary };
+    let subject = resolve_inspect_target(&args.path)?;
+    let depth =
+        if args.verify || args.batches { InspectDepth::Everything } else { InspectDepth::Summary };
     if args.repair {
         return repair::run(output, &subject, args.yes);
     }
     match subject {
-        Subject::Segment { dir, base } => {
-            one(output, &dir, Some(base), Depth::Everything, args.batches)
+        InspectTarget::Segment { dir, base } => inspect_and_print_partition(
+            output,
+            &dir,
+            Some(base),
+            InspectDepth::Everything,
+            args.batches,
+        ),
+        InspectTarget::Partition(dir) => {
+            inspect_and_print_partition(output, &dir, None, depth, args.batches)
         }
-        Subject::Partition(dir) => one(output, &dir, None, depth, args.batches),
-        Subject::Data(dir) => data_dir::run(output, &dir, depth, args.batches),
+        InspectTarget::Data(dir) => data_dir::run(output, &dir, depth, args.batches),
     }
 }
 
@@ -62,35 +69,38 @@ pub(crate) fn end_on_disk(dir: &Path) -> Result<Offset, Failure> {
     if !blocking::is_dir(dir).unwrap_or(false) {
         return Ok(Offset::ZERO);
     }
-    let summary = gather(dir, None, Depth::Summary, &mut |_, _| Ok(()))?;
+    let summary = inspect_partition(dir, None, InspectDepth::Summary, &mut |_, _| Ok(()))?;
     let Some(newest) = summary.segments.last() else {
         return Ok(summary.end().unwrap_or_default());
     };
-    let report = gather(dir, Some(newest.found.base), Depth::Everything, &mut |_, _| Ok(()))?;
+    let report =
+        inspect_partition(dir, Some(newest.found.base), InspectDepth::Everything, &mut |_, _| {
+            Ok(())
+        })?;
     Ok(report.end().unwrap_or_default())
 }
 
 /// Inspects and prints a partition, or only the segment whose base offset is `only`.
-fn one(
+fn inspect_and_print_partition(
     output: Output,
     dir: &Path,
     only: Option<Offset>,
-    depth: Depth,
+    depth: InspectDepth,
     batches: bool,
 ) -> Result<(), Failure> {
     let mut batch = show::batches(output, batches);
-    let report = gather(dir, only, depth, &mut batch)?;
+    let report = inspect_partition(dir, only, depth, &mut batch)?;
     if let Some(base) = only.filter(|_| report.segments.is_empty()) {
         return Err(Failure::failed(format!("segment {base} was removed before it could be read")));
     }
     show::partition(output, &report)?;
-    verdict(&[&report])
+    fail_on_corruption(&[&report])
 }
 
 /// Fails if any report contains corrupt ranges or invalid metadata files.
-fn verdict(found: &[&PartitionReport]) -> Result<(), Failure> {
+fn fail_on_corruption(found: &[&PartitionReport]) -> Result<(), Failure> {
     let ranges: usize = found.iter().map(|report| report.damages().len()).sum();
-    let files: usize = found.iter().map(|report| report.wrong_files()).sum();
+    let files: usize = found.iter().map(|report| report.invalid_file_count()).sum();
     let counted = |count, one: &str, more: &str| match count {
         0 => None,
         1 => Some(format!("1 {one}")),
@@ -106,7 +116,7 @@ fn verdict(found: &[&PartitionReport]) -> Result<(), Failure> {
     if wrong.is_empty() {
         return Ok(());
     }
-    Err(Failure::failed(wrong.join(", ")).hint(if found.iter().any(|report| report.moves()) {
+    Err(Failure::failed(wrong.join(", ")).hint(if found.iter().any(|report| report.changed_during_read()) {
         "files changed during the inspection, possibly because a server is running: run the \
          command again"
     } else if ranges > 0 {
@@ -119,7 +129,7 @@ fn verdict(found: &[&PartitionReport]) -> Result<(), Failure> {
 }
 
 /// Determines whether `path` is a segment file, a partition or a data directory.
-fn subject(path: &Path) -> Result<Subject, Failure> {
+fn resolve_inspect_target(path: &Path) -> Result<InspectTarget, Failure> {
     if !blocking::is_dir(path).map_err(|error| unreadable(path, &error))? {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let Some(base) = parse_segment_name(name) else {
@@ -129,16 +139,16 @@ fn subject(path: &Path) -> Result<Subject, Failure> {
             ));
         };
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        return Ok(Subject::Segment { dir: dir.to_owned(), base });
+        return Ok(InspectTarget::Segment { dir: dir.to_owned(), base });
     }
     let names = files::list(path)?;
     let has = |wanted: &str| names.iter().any(|(name, _)| name == wanted);
     if has("node.toml") {
-        return Ok(Subject::Data(path.to_owned()));
+        return Ok(InspectTarget::Data(path.to_owned()));
     }
     let segments = names.iter().any(|(name, _)| parse_segment_name(name).is_some());
     if segments || has(pyralog_log::checkpoint::CHECKPOINT_NAME) {
-        return Ok(Subject::Partition(path.to_owned()));
+        return Ok(InspectTarget::Partition(path.to_owned()));
     }
     Err(Failure::usage(format!("{} is neither a partition nor a data directory", path.display()))
         .hint("a data directory has a node.toml; a partition, <data>/logs/<log id>/<number>, has segments"))
@@ -147,7 +157,7 @@ fn subject(path: &Path) -> Result<Subject, Failure> {
 /// Returns whether a data directory has user accounts, according to its files. A cluster node is assumed to have them,
 /// because only a running server knows a cluster's accounts.
 pub(crate) fn has_accounts(data: &Path) -> bool {
-    data.join("cluster").exists() || catalog(data).is_some_and(|it| !it.accounts().are_open())
+    data.join("cluster").exists() || catalog(data).is_some_and(|it| !it.accounts().has_no_users())
 }
 
 /// Returns the catalog in the data directory of a single server, or `None` if the directory is new or unreadable.

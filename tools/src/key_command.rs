@@ -21,7 +21,7 @@ pub(crate) fn run(mut session: Session, args: KeyArgs) -> Result<(), Failure> {
         return Err(Failure::usage("a memory-only server has no persistent key"));
     };
     let key = node_key::read(&data).map_err(|error| Failure::failed(error.to_string()))?;
-    let key = key.ok_or_else(|| none(&data))?.public();
+    let key = key.ok_or_else(|| missing_key_error(&data))?.public();
     let output = session.output;
     if output.json() {
         let file = data.join(node_key::KEY_FOLDER).join(node_key::KEY_FILE);
@@ -35,7 +35,7 @@ pub(crate) fn run(mut session: Session, args: KeyArgs) -> Result<(), Failure> {
     output.line(&output.paint(Tone::Faint, &format!("fingerprint {}", key.fingerprint())))
 }
 
-fn none(data: &Path) -> Failure {
+fn missing_key_error(data: &Path) -> Failure {
     Failure::failed(format!("{} has no key", data.display())).hint(
         "`pyralog serve` generates the key at its first start; use --data-dir DIR to select \
              another directory",

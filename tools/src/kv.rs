@@ -38,13 +38,13 @@ pub(crate) fn run(session: &Session, command: &KvCommand) -> Result<(), Failure>
     }
 }
 
-fn told<T>(outcome: Result<T, ClientError>) -> Result<T, Failure> {
+fn explain_result<T>(outcome: Result<T, ClientError>) -> Result<T, Failure> {
     outcome.map_err(|error| explain(&error))
 }
 
 fn find(session: &Session, args: &KvSpaceArgs) -> Result<(Client, SpaceInfo), Failure> {
     let (client, name) = (connect(session, &args.client)?.client, &args.name);
-    let found = told(client.list_spaces())?.into_iter().find(|space| space.name == *name);
+    let found = explain_result(client.list_spaces())?.into_iter().find(|space| space.name == *name);
     let unknown = Failure::failed(format!("there is no space {name}")).hint(format!(
         "`pyralog kv list` lists the existing spaces; `pyralog kv create {name}` creates this one"
     ));
@@ -52,7 +52,7 @@ fn find(session: &Session, args: &KvSpaceArgs) -> Result<(Client, SpaceInfo), Fa
 }
 
 fn open(session: &Session, args: &KvSpaceArgs) -> Result<Space, Failure> {
-    told(find(session, args)?.0.space(&args.name))
+    explain_result(find(session, args)?.0.space(&args.name))
 }
 
 fn changed(args: &KvAlterArgs, old: SpaceConfig) -> SpaceConfig {
@@ -110,19 +110,20 @@ fn create(session: &Session, args: &KvCreateArgs) -> Result<(), Failure> {
         master: args.encrypt.clone(),
         ..CreateSpace::new(name, changed(&args.rest, SpaceConfig::default()))
     };
-    let created = told(connect(session, client)?.client.create_space(create))?;
+    let created = explain_result(connect(session, client)?.client.create_space(create))?;
     show(session.output, "created", &created)
 }
 
 fn alter(session: &Session, args: &KvAlterArgs) -> Result<(), Failure> {
     let (client, mut space) = find(session, &args.space)?;
     space.config = changed(args, space.config);
-    told(client.alter_space(&space.name, space.config))?;
+    explain_result(client.alter_space(&space.name, space.config))?;
     show(session.output, "altered", &space)
 }
 
 fn list(session: &Session, args: &ClientArgs) -> Result<(), Failure> {
-    let (spaces, output) = (told(connect(session, args)?.client.list_spaces())?, session.output);
+    let (spaces, output) =
+        (explain_result(connect(session, args)?.client.list_spaces())?, session.output);
     if output.json() {
         return output.document(&spaces.iter().map(space_json).collect());
     }
@@ -146,7 +147,7 @@ fn list(session: &Session, args: &ClientArgs) -> Result<(), Failure> {
 
 fn stats(session: &Session, args: &KvSpaceArgs) -> Result<(), Failure> {
     let ((client, space), output) = (find(session, args)?, session.output);
-    let stats = told(client.space(&space.name).and_then(|space| space.stats()))?.named();
+    let stats = explain_result(client.space(&space.name).and_then(|space| space.stats()))?.named();
     if output.json() {
         let mut all = space_json(&space);
         let numbers = stats.into_iter().map(|(name, number)| (name.to_owned(), number.into()));
@@ -182,7 +183,7 @@ fn no_key(args: &KvKeyArgs) -> Failure {
 }
 
 fn get(session: &Session, args: &KvKeyArgs) -> Result<(), Failure> {
-    let found = told(open(session, &args.space)?.get_versioned(args.key.as_bytes()))?;
+    let found = explain_result(open(session, &args.space)?.get_versioned(args.key.as_bytes()))?;
     let (value, output) = (found.value.ok_or_else(|| no_key(args))?, session.output);
     if output.json() {
         return json_line(
@@ -214,22 +215,22 @@ fn put(session: &Session, args: &KvPutArgs) -> Result<(), Failure> {
     let value = args.value.as_ref().map_or_else(standard_input, |it| Ok(it.as_bytes().to_vec()))?;
     let (space, key) = (open(session, &args.at.space)?, args.at.key.as_bytes());
     let ttl = args.ttl.map(Duration::from_millis);
-    let Some(version) = args.if_version else { return told(space.put(key, &value, ttl)) };
-    told(space.put_if(key, version, &value, ttl))?.map(drop).ok_or_else(|| {
+    let Some(version) = args.if_version else { return explain_result(space.put(key, &value, ttl)) };
+    explain_result(space.put_if(key, version, &value, ttl))?.map(drop).ok_or_else(|| {
         Failure::failed(format!("the version of {} is not {version}", args.at.key.display()))
             .hint("nothing was changed; `pyralog kv get --json` shows its version")
     })
 }
 
 fn delete(session: &Session, args: &KvKeyArgs) -> Result<(), Failure> {
-    let was_there = told(open(session, &args.space)?.delete(args.key.as_bytes()))?;
+    let was_there = explain_result(open(session, &args.space)?.delete(args.key.as_bytes()))?;
     if was_there { Ok(()) } else { Err(no_key(args)) }
 }
 
 fn scan(session: &Session, args: &KvPrefixArgs) -> Result<(), Failure> {
     let (space, output, mut next) = (open(session, &args.space)?, session.output, Some(0));
     while let Some(cursor) = next {
-        let page = told(space.scan(args.prefix.as_bytes(), cursor))?;
+        let page = explain_result(space.scan(args.prefix.as_bytes(), cursor))?;
         for key in &page.keys {
             if output.json() {
                 json_line(output, ("key", Some(key)), "")?;
@@ -243,10 +244,11 @@ fn scan(session: &Session, args: &KvPrefixArgs) -> Result<(), Failure> {
 }
 
 fn watch(session: &Session, args: &KvPrefixArgs) -> Result<(), Failure> {
-    let (mut watcher, output) = (told(open(session, &args.space)?.watch())?, session.output);
+    let (mut watcher, output) =
+        (explain_result(open(session, &args.space)?.watch())?, session.output);
     output.note(&format!("watching {}", args.space.name));
     loop {
-        for change in told(watcher.changes())? {
+        for change in explain_result(watcher.changes())? {
             let (word, key) = match &change {
                 KeyChange::Set(key) => ("set", Some(&key[..])),
                 KeyChange::Removed(key) => ("removed", Some(&key[..])),

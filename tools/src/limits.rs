@@ -26,7 +26,7 @@ pub(crate) const READ_BYTES: usize = 256 * 1024;
 pub(crate) const HEAD_BYTES: usize = 1 << 20;
 
 /// Number of [`READ_BYTES`] chunks that `produce` reads ahead, which is enough for reading and sending to overlap.
-pub(crate) const PIECES_MAX: usize = 4;
+pub(crate) const READ_AHEAD_CHUNKS_MAX: usize = 4;
 
 /// Bytes buffered for standard output before they are written. The size has the same derivation as `READ_BYTES`.
 pub(crate) const WRITE_BYTES: usize = 256 * 1024;

@@ -194,7 +194,7 @@ fn delete(session: &Session, args: &DeleteArgs) -> Result<(), Failure> {
     let log = match describe_available(&connected.client, &args.name) {
         Ok(log) => log,
         Err(ClientError::UnknownLog { .. }) if args.if_exists => {
-            return gone(output, &args.name, false);
+            return print_delete_result(output, &args.name, false);
         }
         Err(error) => return Err(explain(&error)),
     };
@@ -202,19 +202,21 @@ fn delete(session: &Session, args: &DeleteArgs) -> Result<(), Failure> {
     let what = if log.partitions.is_empty() {
         format!("{}, whose size is unknown because partitions are unavailable", log.name)
     } else {
-        format!("{} with {}", log.name, usage.sentence())
+        format!("{} with {}", log.name, usage.to_message_text())
     };
     if !args.yes && !confirmed(output, &log.name, &what)? {
         return Err(Failure::failed("not deleted"));
     }
     match connected.client.delete_log(&args.name) {
-        Ok(_) => gone(output, &args.name, true),
-        Err(ClientError::UnknownLog { .. }) if args.if_exists => gone(output, &args.name, false),
+        Ok(_) => print_delete_result(output, &args.name, true),
+        Err(ClientError::UnknownLog { .. }) if args.if_exists => {
+            print_delete_result(output, &args.name, false)
+        }
         Err(error) => Err(explain(&error)),
     }
 }
 
-fn gone(output: Output, name: &str, deleted: bool) -> Result<(), Failure> {
+fn print_delete_result(output: Output, name: &str, deleted: bool) -> Result<(), Failure> {
     if output.json() {
         return output.document(&json!({ "name": name, "deleted": deleted }));
     }
@@ -312,11 +314,11 @@ fn summary(log: &LogDescription) -> String {
         ),
     };
     let keys = if config.key_index { ", keys indexed" } else { "" };
-    format!("{partitions}, {storage}{keys}{}", life_summary(config))
+    format!("{partitions}, {storage}{keys}{}", lifecycle_summary(config))
 }
 
 /// Summarizes the retention, compaction, tiering and integrity settings that differ from a log that keeps everything.
-fn life_summary(config: &LogConfig) -> String {
+fn lifecycle_summary(config: &LogConfig) -> String {
     let (retention, compaction) = (config.retention, config.compaction);
     let age = |ms| duration_exact(std::time::Duration::from_millis(ms));
     let parts = [

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use pyralog_runtime::{memory, probe};
 
-use crate::settings::Machine;
+use crate::settings::HostResources;
 
 /// Returns the properties of this machine. A value that cannot be determined is 0, which the checks treat as unknown.
-pub(crate) fn facts() -> Machine {
-    Machine {
+pub(crate) fn facts() -> HostResources {
+    HostResources {
         processors: std::thread::available_parallelism().map_or(0, usize::from),
         memory_bytes: memory::limit_bytes(),
         file_bytes_max: probe::file_size_limit().soft.unwrap_or(0),

@@ -10,7 +10,7 @@ use pyralog_shard::data_dir::SCARAB_FOLDER;
 
 /// The high-water mark of one shard, which may exist only from an earlier run of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct IdHighWaterMark {
     /// The mark's name, such as `shard-0`.
     pub(crate) name: String,
     /// The mark in milliseconds since the Unix epoch, or the reason why it is unknown. The shard has issued no id with
@@ -23,7 +23,7 @@ pub(crate) struct Mark {
 /// # Errors
 /// Returns a one-sentence message if the marks cannot be listed.
 #[expect(clippy::disallowed_types, reason = "an ordinary thread waits for the executor's result")]
-pub(crate) fn read(data: &Path) -> Result<Vec<Mark>, String> {
+pub(crate) fn read(data: &Path) -> Result<Vec<IdHighWaterMark>, String> {
     let folder = data.join(SCARAB_FOLDER);
     let config = MachineConfig {
         shards: 1,
@@ -32,7 +32,8 @@ pub(crate) fn read(data: &Path) -> Result<Vec<Mark>, String> {
         name: "marks".to_owned(),
         ..MachineConfig::default()
     };
-    let (answer, answered): (_, mpsc::Receiver<Result<Vec<Mark>, String>>) = mpsc::sync_channel(1);
+    let (answer, answered): (_, mpsc::Receiver<Result<Vec<IdHighWaterMark>, String>>) =
+        mpsc::sync_channel(1);
     let machine = pyralog_runtime::start(&config, move |core| {
         let (answer, folder) = (answer.clone(), folder.clone());
         async move {
@@ -46,12 +47,12 @@ pub(crate) fn read(data: &Path) -> Result<Vec<Mark>, String> {
     answered.try_recv().map_err(|_| "the executor ended early".to_owned())?
 }
 
-async fn collect(folder: &Path) -> Result<Vec<Mark>, String> {
+async fn collect(folder: &Path) -> Result<Vec<IdHighWaterMark>, String> {
     let mut marks = Vec::new();
     for name in names(folder).await.map_err(|error| error.to_string())? {
         let value = peek(folder, &name).await;
         let unix_ms = value.map(|ms| EPOCH_UNIX_MS.saturating_add(ms));
-        marks.push(Mark { name, unix_ms: unix_ms.map_err(|error| error.to_string()) });
+        marks.push(IdHighWaterMark { name, unix_ms: unix_ms.map_err(|error| error.to_string()) });
     }
     Ok(marks)
 }

@@ -28,14 +28,14 @@ use crate::progress::Progress;
 use crate::quantity::counted;
 use crate::session::Session;
 use crate::stopwatch::pause;
-use copy::{Counts, Work, shares};
-use groups::Moved;
-use place::Trouble;
-use topic::Topic;
+use copy::{MigrationContext, MigrationProgress, assign_to_workers};
+use groups::GroupCopyResult;
+use place::MigrationError;
+use topic::TopicMigration;
 
 /// Maximum number of attempts to find a partition's leader without making progress.
-const TRIES: u32 = 10;
-const TRY_PAUSE: Duration = Duration::from_secs(1);
+const LEADER_ATTEMPTS_MAX: u32 = 10;
+const LEADER_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Runs `migrate`.
 ///
@@ -52,7 +52,7 @@ fn unreachable(address: &str, error: &SourceError) -> Failure {
 }
 
 /// Connects to the first broker that responds, and returns the connection and the cluster's topology.
-fn find(
+fn connect_to_any_broker(
     args: &MigrateKafkaArgs,
     timeout: Duration,
 ) -> Result<(Source<TcpStream>, Topology), Failure> {
@@ -83,7 +83,7 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&stop)))
             .map_err(|error| Failure::failed(format!("cannot handle signals: {error}")))?;
     }
-    let (mut source, topology) = find(args, timeout)?;
+    let (mut source, topology) = connect_to_any_broker(args, timeout)?;
     if let Some(unknown) = args.topics.iter().find(|name| !topology.topics.contains_key(*name)) {
         return Err(Failure::usage(format!("Kafka has no topic {}", plain(unknown))));
     }
@@ -93,34 +93,34 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
     let mut topics = BTreeMap::new();
     for (name, leaders) in &topology.topics {
         let settings = settings.get(name).map_or(&[][..], |settings| settings);
-        topics.insert(name.clone(), Topic::prepare(client, name, leaders.len(), settings));
+        topics.insert(name.clone(), TopicMigration::prepare(client, name, leaders.len(), settings));
     }
-    let work = Work {
+    let work = MigrationContext {
         client,
         timeout,
         follows: args.follow,
         skips_unfit: args.skip_unfit,
         stop: &stop,
         has_moved: AtomicBool::new(false),
-        counts: Counts::default(),
+        counts: MigrationProgress::default(),
     };
     copy_all(&work, args, output, topology, &mut topics)?;
     if stop.load(Relaxed) && !args.follow {
         let failure = Failure::new(Status::Interrupted, "stopped");
         return Err(failure.hint("run the command again: it resumes where it stopped"));
     }
-    let (_, topology) = find(args, timeout)?;
+    let (_, topology) = connect_to_any_broker(args, timeout)?;
     let groups = groups::copy(client, &topology, &topics, timeout)?;
     report(output, &topics, &groups)
 }
 
 /// Copies all partitions, and retries if their leaders change during the copy.
 fn copy_all(
-    work: &Work<'_>,
+    work: &MigrationContext<'_>,
     args: &MigrateKafkaArgs,
     output: Output,
     mut topology: Topology,
-    topics: &mut BTreeMap<String, Topic>,
+    topics: &mut BTreeMap<String, TopicMigration>,
 ) -> Result<(), Failure> {
     let mut tries = 0;
     let mut progress = Progress::start(output, "copying", (!args.follow).then_some(0), false);
@@ -130,15 +130,15 @@ fn copy_all(
         let before = work.counts.done.load(Relaxed);
         work.has_moved.store(false, Relaxed);
         let outcomes = std::thread::scope(|scope| {
-            let threads = shares(&topology).into_iter();
+            let threads = assign_to_workers(&topology).into_iter();
             let threads =
                 threads.map(|(address, parts)| scope.spawn(move || work.copy(&address, parts)));
             copy::join(threads.collect(), || {
-                let Counts { all, done, records, bytes } = &work.counts;
+                let MigrationProgress { all, done, records, bytes } = &work.counts;
                 let done = done.load(Relaxed);
                 if std::mem::replace(&mut told, done) != done {
-                    progress.aim(all.load(Relaxed));
-                    progress.at(done, records.load(Relaxed), bytes.load(Relaxed));
+                    progress.set_total(all.load(Relaxed));
+                    progress.update_progress(done, records.load(Relaxed), bytes.load(Relaxed));
                 }
             })
         });
@@ -153,22 +153,23 @@ fn copy_all(
             topic.unfit += outcome.unfit;
             topic.waiting += outcome.waiting;
             match outcome.trouble {
-                Some(Trouble::Source(error)) if error.has_moved() => moved = Some(error),
+                Some(MigrationError::Source(error)) if error.has_moved() => moved = Some(error),
                 Some(trouble) => {
                     let failure = Failure::from(trouble);
-                    topic.problem = Some(failure.about(&format!("partition {partition}")));
+                    topic.problem = Some(failure.with_context(&format!("partition {partition}")));
                 }
                 None => {}
             }
         }
         let Some(error) = moved.filter(|_| !work.stop.load(Relaxed)) else { break };
         tries = if work.counts.done.load(Relaxed) > before { 0 } else { tries + 1 };
-        if tries == TRIES {
+        if tries == LEADER_ATTEMPTS_MAX {
             return Err(unreachable(&args.from.join(","), &error));
         }
-        pause(TRY_PAUSE);
+        pause(LEADER_RETRY_BACKOFF);
         // If the lookup fails, the old topology is kept, because the next attempt may succeed.
-        topology = find(args, work.timeout).map_or(topology, |(_, topology)| topology);
+        topology =
+            connect_to_any_broker(args, work.timeout).map_or(topology, |(_, topology)| topology);
     }
     progress.finish();
     Ok(())
@@ -176,11 +177,11 @@ fn copy_all(
 
 fn report(
     output: Output,
-    topics: &BTreeMap<String, Topic>,
-    groups: &[Moved],
+    topics: &BTreeMap<String, TopicMigration>,
+    groups: &[GroupCopyResult],
 ) -> Result<(), Failure> {
     if output.json() {
-        let group = |it: &Moved| json!({ "group": it.name, "members_in_kafka": it.members, "problem": it.problem });
+        let group = |it: &GroupCopyResult| json!({ "group": it.name, "members_in_kafka": it.members, "problem": it.problem });
         output.document(&json!({
             "topics": topics.iter().map(|(name, topic)| topic.json(name)).collect::<Vec<_>>(),
             "groups": groups.iter().map(group).collect::<Vec<_>>(),

@@ -41,7 +41,7 @@ pub(crate) fn verify(output: Output, args: &VerifyArgs) -> Result<(), Failure> {
             receipt.committed.length
         )));
     }
-    tell(output, &receipt, &record, pinned.is_some())
+    print_verification(output, &receipt, &record, pinned.is_some())
 }
 
 /// Returns the BLAKE3 hash and the length of a file.
@@ -51,7 +51,7 @@ fn hash_file(path: &Path) -> Result<([u8; 32], u64), Failure> {
 }
 
 /// Prints the facts that the receipt proves, its signer, and the facts that it does not prove.
-fn tell(
+fn print_verification(
     output: Output,
     receipt: &Receipt,
     record: &ProvenRecord,

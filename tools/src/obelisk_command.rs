@@ -37,18 +37,18 @@ pub(crate) fn run(session: &Session, command: &ObeliskCommand) -> Result<(), Fai
 }
 
 fn create(session: &Session, args: &CounterCreateArgs) -> Result<(), Failure> {
-    let config = wanted(args)?;
+    let config = counter_config_from_flags(args)?;
     let connected = connect(session, &args.client)?;
     let output = session.output;
     // Creating a counter is idempotent. This lookup only serves to report whether the counter is new.
     let is_there = match connected.client.describe_counter(&args.name) {
         Ok(_) => true,
-        Err(error) if is(&error, ErrorCode::UnknownCounter) => false,
+        Err(error) if has_error_code(&error, ErrorCode::UnknownCounter) => false,
         Err(error) => return Err(explain(&error)),
     };
     let counter = match connected.client.create_counter(&args.name, config) {
         Ok(counter) => counter,
-        Err(error) if is(&error, ErrorCode::CounterExists) => {
+        Err(error) if has_error_code(&error, ErrorCode::CounterExists) => {
             return Err(
                 explain(&error).hint(format!("`pyralog obelisk stat {}` shows it", args.name))
             );
@@ -69,7 +69,7 @@ fn create(session: &Session, args: &CounterCreateArgs) -> Result<(), Failure> {
 }
 
 /// Builds the counter configuration from the flags.
-fn wanted(args: &CounterCreateArgs) -> Result<CounterConfig, Failure> {
+fn counter_config_from_flags(args: &CounterCreateArgs) -> Result<CounterConfig, Failure> {
     let refused = |flag, mode| Err(Failure::usage(format!("{flag} is for --mode {mode} only")));
     if args.block.is_some() && args.mode != CounterModeArg::Reserve {
         return refused("--block", "reserve");
@@ -136,7 +136,7 @@ fn list(session: &Session, args: &CounterListArgs) -> Result<(), Failure> {
 
 fn get(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
     // A counter that cannot be opened has no last number, so the command also fails with `--json`.
-    fine(counter)?;
+    require_usable_counter(counter)?;
     if output.json() {
         return output.document(&json!({ "name": counter.name, "last": counter.last }));
     }
@@ -144,7 +144,7 @@ fn get(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
 }
 
 /// Fails with the counter's problem if the counter cannot issue numbers.
-fn fine(counter: &CounterInfo) -> Result<(), Failure> {
+fn require_usable_counter(counter: &CounterInfo) -> Result<(), Failure> {
     if counter.problem.is_empty() { Ok(()) } else { Err(Failure::failed(&counter.problem)) }
 }
 
@@ -172,7 +172,7 @@ fn stat(session: &Session, args: &CounterStatArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let counter = connected.client.describe_counter(name).map_err(|error| explain(&error))?;
     print(session.output, &counter)?;
-    fine(&counter)
+    require_usable_counter(&counter)
 }
 
 fn raise(session: &Session, args: &CounterRaiseArgs) -> Result<(), Failure> {
@@ -252,7 +252,7 @@ fn counter_json(counter: &CounterInfo) -> Value {
     })
 }
 
-fn is(error: &ClientError, code: ErrorCode) -> bool {
+fn has_error_code(error: &ClientError, code: ErrorCode) -> bool {
     error.reply().is_some_and(|reply| reply.is(code))
 }
 
@@ -271,7 +271,9 @@ mod tests {
     #[test]
     fn flags_of_another_mode_are_refused_and_ranges_kept() {
         let reserve = CounterModeArg::Reserve;
-        let config = wanted(&CounterCreateArgs { block: Some(7), ..asked(reserve) }).unwrap();
+        let config =
+            counter_config_from_flags(&CounterCreateArgs { block: Some(7), ..asked(reserve) })
+                .unwrap();
         assert_eq!(summary(&config), "reserve, blocks of 7");
         let interval = Some(Duration::from_millis(250));
         let wrong = [
@@ -284,10 +286,13 @@ mod tests {
             },
         ];
         for args in wrong {
-            let failure = wanted(&args).unwrap_err();
+            let failure = counter_config_from_flags(&args).unwrap_err();
             assert_eq!(failure.status(), crate::exit::Status::Usage, "{args:?}");
         }
         let unsafe_one = CounterCreateArgs { interval, ..asked(CounterModeArg::UnsafeInterval) };
-        assert_eq!(summary(&wanted(&unsafe_one).unwrap()), "unsafe-interval, synced every 250ms");
+        assert_eq!(
+            summary(&counter_config_from_flags(&unsafe_one).unwrap()),
+            "unsafe-interval, synced every 250ms"
+        );
     }
 }

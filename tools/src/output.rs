@@ -88,7 +88,7 @@ impl Output {
     }
 
     /// Returns whether standard error is a terminal in text mode, so that a progress bar is useful.
-    pub(crate) fn watched(self) -> bool {
+    pub(crate) fn is_interactive(self) -> bool {
         self.stderr_terminal && self.form == Form::Text
     }
 

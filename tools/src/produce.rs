@@ -1,7 +1,7 @@
 //! `pyralog produce`: appends lines or JSON documents from standard input or files as records.
 //!
 //! Records are added to the client's batches without waiting for earlier acknowledgements. At least every
-//! [`LOOK_EVERY`], even while the input is idle or the client's buffer is full, the command checks for failed records
+//! [`FAILURE_CHECK_INTERVAL`], even while the input is idle or the client's buffer is full, the command checks for failed records
 //! and signals. After a failure it stops reading, because sending the rest of a large file would be pointless. After a
 //! signal it sends the records already read. In both cases it waits for the outcome of every sent record, and then
 //! reports how many are in the log.
@@ -36,20 +36,20 @@ use crate::stopwatch::{Stopwatch, pause};
 
 pub(crate) use input::Charset;
 
-use input::{Input, Piece, Shared};
+use input::{Input, InputMessage, InputSharedState};
 use pace::Pace;
-use record::{Layout, Parsed};
-use source::Source;
+use record::{LineFormat, ParsedLine};
+use source::InputSource;
 use summary::Summary;
 
 /// Maximum interval between checks for failures and signals.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const FAILURE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Minimum number of records between progress lines, so that a slow pipe that runs for weeks does not fill the journal.
 const RECORDS_PER_LINE: u64 = 1024;
 
 /// Backoff when the client's buffer is full. The client sends a small part of its buffer in this time.
-const FULL_PAUSE: Duration = Duration::from_millis(1);
+const BUFFER_FULL_BACKOFF: Duration = Duration::from_millis(1);
 
 /// Runs `produce`.
 ///
@@ -63,24 +63,24 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
             "--format json takes the key of each line: omit --key-field and --key-separator",
         ));
     }
-    let sources = Source::all(&args.files)?;
-    let layout = Layout::of(args);
+    let sources = InputSource::all(&args.files)?;
+    let layout = LineFormat::of(args);
     for source in sources.iter().filter(|source| source.is_file()) {
         input::check(source, &layout).map_err(|error| unreadable(source.name(), &error))?;
     }
-    let total_bytes = Source::total_bytes(&sources);
+    let total_bytes = InputSource::total_bytes(&sources);
     let connected = connect(session, &args.client)?;
     let config = producer_config(args)?;
     let client = connected.client.with_acks(args.acks.into());
     let producer = client.producer(&args.log, config).map_err(|error| explain(&error))?;
-    let mut work = Work {
+    let mut work = ProduceLoop {
         args,
         output: session.output,
         producer,
         pace: args.rate.map(Pace::new),
         progress: Progress::start(session.output, "produce", total_bytes, args.quiet),
         watch: Stopwatch::start(),
-        shared: take_signals()?,
+        shared: install_signal_handlers()?,
         is_interrupted: false,
         sent: 0,
         keyless: 0,
@@ -88,7 +88,7 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
         remarks: Vec::new(),
         shown: 0,
     };
-    let outcome = sources.into_iter().try_for_each(|source| work.pour(source, &layout));
+    let outcome = sources.into_iter().try_for_each(|source| work.send_source(source, &layout));
     work.finish(outcome)
 }
 
@@ -123,8 +123,8 @@ fn producer_config(args: &ProduceArgs) -> Result<ProducerConfig, Failure> {
 
 /// Installs signal handlers. The first Ctrl-C or SIGTERM requests a graceful stop, and the second terminates the
 /// process.
-fn take_signals() -> Result<Shared, Failure> {
-    let shared = Shared::default();
+fn install_signal_handlers() -> Result<InputSharedState, Failure> {
+    let shared = InputSharedState::default();
     for signal in [SIGINT, SIGTERM] {
         let (status, flag) = (Status::Interrupted as i32, &shared.interrupted);
         // The order matters: on the first signal, the shutdown handler must run before the flag is set.
@@ -140,7 +140,7 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
 }
 
 /// The reason why an input was not read to its end.
-enum Stop {
+enum InputStopReason {
     /// The last line read cannot be converted into a record.
     Line(Failure),
     /// Reading the input failed.
@@ -151,14 +151,14 @@ enum Stop {
     Undelivered,
 }
 
-struct Work<'a> {
+struct ProduceLoop<'a> {
     args: &'a ProduceArgs,
     output: Output,
     producer: Producer,
     pace: Option<Pace>,
     progress: Progress,
     watch: Stopwatch,
-    shared: Shared,
+    shared: InputSharedState,
     /// Whether a signal was received and the command has started to stop.
     is_interrupted: bool,
     /// Number of records that the client accepted. `keyless` counts those without a key.
@@ -171,13 +171,13 @@ struct Work<'a> {
     shown: u64,
 }
 
-impl Work<'_> {
+impl ProduceLoop<'_> {
     /// Sends every record of `source`. An error reports where reading stopped.
-    fn pour(&mut self, source: Source, layout: &Layout) -> Result<(), Failure> {
+    fn send_source(&mut self, source: InputSource, layout: &LineFormat) -> Result<(), Failure> {
         let name = source.name().to_owned();
         let mut lines = Lines::new(layout.line_bytes_max());
         let mut done = 0;
-        let Err(stop) = self.pour_lines(source, layout.clone(), &mut lines, &mut done) else {
+        let Err(stop) = self.send_lines(source, layout.clone(), &mut lines, &mut done) else {
             return Ok(());
         };
         let place = match done {
@@ -185,73 +185,77 @@ impl Work<'_> {
             done => format!("stopped after line {done} of {name}"),
         };
         Err(match stop {
-            Stop::Line(failure) => {
+            InputStopReason::Line(failure) => {
                 let problem = format!("{name}: line {}: {}", lines.line(), failure.message());
                 Failure::new(failure.status(), problem)
             }
-            Stop::Unreadable(error) if done == 0 => unreadable(&name, &error),
-            Stop::Unreadable(error) => {
+            InputStopReason::Unreadable(error) if done == 0 => unreadable(&name, &error),
+            InputStopReason::Unreadable(error) => {
                 Failure::failed(format!("{}; {place}", unreadable(&name, &error)))
             }
-            Stop::Interrupted => Failure::new(Status::Interrupted, format!("interrupted: {place}")),
-            Stop::Undelivered => Failure::failed(place),
+            InputStopReason::Interrupted => {
+                Failure::new(Status::Interrupted, format!("interrupted: {place}"))
+            }
+            InputStopReason::Undelivered => Failure::failed(place),
         })
     }
 
-    fn pour_lines(
+    fn send_lines(
         &mut self,
-        source: Source,
-        mut layout: Layout,
+        source: InputSource,
+        mut layout: LineFormat,
         lines: &mut Lines,
         done: &mut u64,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), InputStopReason> {
         let name = source.name().to_owned();
         let input = Input::start(source, layout.clone(), self.shared.clone());
-        let input = input.map_err(Stop::Unreadable)?;
+        let input = input.map_err(InputStopReason::Unreadable)?;
         loop {
             let was_interrupted = self.is_interrupted;
-            let piece = input.pieces.recv_timeout(LOOK_EVERY);
-            self.look()?;
+            let piece = input.pieces.recv_timeout(FAILURE_CHECK_INTERVAL);
+            self.check_failures_and_signals()?;
             match piece {
-                Ok(Ok(Piece::Opened(nature))) => {
+                Ok(Ok(InputMessage::Opened(nature))) => {
                     self.remarks.extend(nature.remark.map(|remark| format!("{name} {remark}")));
                     if nature.is_text {
                         layout = layout.of_text();
                     }
                 }
-                Ok(Ok(Piece::Bytes(buffer, count))) => {
+                Ok(Ok(InputMessage::Bytes(buffer, count))) => {
                     lines.push(&buffer[..count]);
                     // If the channel is full, the reader already has enough buffers.
                     input.spent.try_send(buffer).ok();
                     while let Some(line) = lines.next_line().map_err(bad_line)? {
-                        self.take(&layout, line)?;
+                        self.send_line(&layout, line)?;
                         *done += 1;
                     }
                 }
-                Ok(Err(_)) if self.is_interrupted => return Err(Stop::Interrupted),
-                Ok(Err(error)) => return Err(Stop::Unreadable(error)),
+                Ok(Err(_)) if self.is_interrupted => return Err(InputStopReason::Interrupted),
+                Ok(Err(error)) => return Err(InputStopReason::Unreadable(error)),
                 // Only a timeout after the interrupt guarantees that all data already read has arrived.
-                Err(RecvTimeoutError::Timeout) if was_interrupted => return Err(Stop::Interrupted),
+                Err(RecvTimeoutError::Timeout) if was_interrupted => {
+                    return Err(InputStopReason::Interrupted);
+                }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
-                    return lines.last_line().map_or(Ok(()), |line| self.take(&layout, line));
+                    return lines.last_line().map_or(Ok(()), |line| self.send_line(&layout, line));
                 }
             }
         }
     }
 
     /// Parses a line and sends its record, unless the line is blank. Then waits as long as `--rate` requires.
-    fn take(&mut self, layout: &Layout, line: &[u8]) -> Result<(), Stop> {
+    fn send_line(&mut self, layout: &LineFormat, line: &[u8]) -> Result<(), InputStopReason> {
         let (args, parsed) = (self.args, layout.parse(line).map_err(bad_line)?);
         let (record, own) = match &parsed {
-            Parsed::Blank => {
+            ParsedLine::Blank => {
                 self.blank += 1;
                 return Ok(());
             }
-            Parsed::Record { key, value } => {
+            ParsedLine::Record { key, value } => {
                 (Record { key: key.as_deref(), value: *value, ..Record::default() }, &[][..])
             }
-            Parsed::Whole(InRecord { time_us, key, value, headers }) => {
+            ParsedLine::Whole(InRecord { time_us, key, value, headers }) => {
                 let (key, value, create_time) =
                     (key.as_deref(), value.as_deref(), time_us.map(Timestamp::new));
                 (Record { key, value, create_time, ..Record::default() }, &headers[..])
@@ -266,29 +270,33 @@ impl Work<'_> {
         while let Some(pace) = self.pace
             && let Some(wait) = pace.wait(self.sent, self.watch.elapsed())
         {
-            self.look()?;
-            pause(wait.min(LOOK_EVERY));
+            self.check_failures_and_signals()?;
+            pause(wait.min(FAILURE_CHECK_INTERVAL));
         }
         Ok(())
     }
 
-    fn send(&mut self, record: Record<'_>) -> Result<(), Stop> {
+    fn send(&mut self, record: Record<'_>) -> Result<(), InputStopReason> {
         loop {
             match self.producer.try_send_detached(record) {
                 Ok(()) => return Ok(()),
                 Err(ClientError::BufferFull) => {
-                    self.look()?;
-                    pause(FULL_PAUSE);
+                    self.check_failures_and_signals()?;
+                    pause(BUFFER_FULL_BACKOFF);
                 }
-                Err(error) => return Err(Stop::Line(explain(&error))),
+                Err(error) => return Err(InputStopReason::Line(explain(&error))),
             }
         }
     }
 
     /// Updates the progress, handles an interrupt, and stops if a record has failed.
-    fn look(&mut self) -> Result<(), Stop> {
+    fn check_failures_and_signals(&mut self) -> Result<(), InputStopReason> {
         self.show();
-        if self.producer.first_failure().is_some() { Err(Stop::Undelivered) } else { Ok(()) }
+        if self.producer.first_failure().is_some() {
+            Err(InputStopReason::Undelivered)
+        } else {
+            Ok(())
+        }
     }
 
     fn show(&mut self) {
@@ -297,8 +305,8 @@ impl Work<'_> {
         let read = u128::from(self.shared.bytes_read.load(Ordering::Relaxed));
         let done = read * u128::from(delivered) / u128::from(self.sent.max(1));
         let done = u64::try_from(done).unwrap_or(u64::MAX);
-        if self.output.watched() || delivered >= self.shown + RECORDS_PER_LINE {
-            self.progress.at(done, delivered, self.producer.payload_delivered());
+        if self.output.is_interactive() || delivered >= self.shown + RECORDS_PER_LINE {
+            self.progress.update_progress(done, delivered, self.producer.payload_delivered());
             self.shown = delivered;
         }
         if !self.is_interrupted && self.shared.interrupted.load(Ordering::Relaxed) {
@@ -346,7 +354,7 @@ impl Work<'_> {
     fn flush(&mut self) -> Result<(), ClientError> {
         let mut is_told = false;
         loop {
-            match self.producer.flush_timeout(LOOK_EVERY) {
+            match self.producer.flush_timeout(FAILURE_CHECK_INTERVAL) {
                 Err(ClientError::Timeout { .. }) => self.show(),
                 outcome => return outcome,
             }
@@ -359,8 +367,8 @@ impl Work<'_> {
     }
 }
 
-fn bad_line(problem: String) -> Stop {
-    Stop::Line(Failure::failed(problem))
+fn bad_line(problem: String) -> InputStopReason {
+    InputStopReason::Line(Failure::failed(problem))
 }
 
 /// Returns the error for undelivered records. The exit code is 1, or 3 if no attempt reached a server.

@@ -16,14 +16,14 @@ use crate::stopwatch::Stopwatch;
 pub(crate) struct Progress {
     output: Output,
     title: String,
-    shown: Shown,
+    shown: ProgressDisplay,
     watch: Stopwatch,
     total: Option<u64>,
     last: Duration,
 }
 
 #[derive(Debug)]
-enum Shown {
+enum ProgressDisplay {
     Bar(ProgressBar),
     Lines,
     Nothing,
@@ -34,33 +34,33 @@ impl Progress {
     /// `None`, and nothing if `quiet` is set or the output is JSON.
     pub(crate) fn start(output: Output, title: &str, total: Option<u64>, quiet: bool) -> Self {
         let shown = if quiet || output.json() {
-            Shown::Nothing
-        } else if output.watched() {
-            Shown::Bar(bar(title, total))
+            ProgressDisplay::Nothing
+        } else if output.is_interactive() {
+            ProgressDisplay::Bar(bar(title, total))
         } else {
-            Shown::Lines
+            ProgressDisplay::Lines
         };
         let watch = Stopwatch::start();
         Self { output, title: title.to_owned(), shown, watch, total, last: Duration::ZERO }
     }
 
     /// Updates the total. Has no effect if the display was started without a total.
-    pub(crate) fn aim(&mut self, total: u64) {
+    pub(crate) fn set_total(&mut self, total: u64) {
         let Some(known) = &mut self.total else { return };
         *known = total;
-        if let Shown::Bar(bar) = &self.shown {
+        if let ProgressDisplay::Bar(bar) = &self.shown {
             bar.set_length(total);
         }
     }
 
     /// Updates the progress. `done` counts towards the total; `records` and `bytes` determine the rate.
-    pub(crate) fn at(&mut self, done: u64, records: u64, bytes: u64) {
-        if matches!(self.shown, Shown::Nothing) {
+    pub(crate) fn update_progress(&mut self, done: u64, records: u64, bytes: u64) {
+        if matches!(self.shown, ProgressDisplay::Nothing) {
             return;
         }
         let elapsed = self.watch.elapsed();
         let every = match self.shown {
-            Shown::Bar(_) => Duration::from_millis(80),
+            ProgressDisplay::Bar(_) => Duration::from_millis(80),
             _ => Duration::from_secs(PROGRESS_LINE_SECONDS),
         };
         if elapsed < self.last + every {
@@ -69,22 +69,22 @@ impl Progress {
         self.last = elapsed;
         let rate = rates(records, bytes, elapsed);
         match &self.shown {
-            Shown::Bar(bar) => {
+            ProgressDisplay::Bar(bar) => {
                 bar.set_position(done);
                 bar.set_message(format!("{}  {rate}", counted(records, "record")));
             }
-            Shown::Lines => {
+            ProgressDisplay::Lines => {
                 let share = self.total.map_or(String::new(), |total| percent(done, total));
                 let records = counted(records, "record");
                 self.output.note(&format!("{}: {share}{records}, {rate}", self.title));
             }
-            Shown::Nothing => {}
+            ProgressDisplay::Nothing => {}
         }
     }
 
     /// Clears the display and returns the elapsed time.
     pub(crate) fn finish(self) -> Duration {
-        if let Shown::Bar(bar) = &self.shown {
+        if let ProgressDisplay::Bar(bar) = &self.shown {
             bar.finish_and_clear();
         }
         self.watch.elapsed()

@@ -31,8 +31,8 @@ use crate::session::Session;
 use crate::stopwatch::Stopwatch;
 
 use digest::Digest;
-use report::{Findings, Report};
-use scratch::Scratch;
+use report::{Report, TourResults};
+use scratch::ScratchDir;
 use stream::Stream;
 
 /// Log names. `LOG` is ingested at full speed, and `SINGLE` is written one record at a time.
@@ -49,11 +49,11 @@ const SEGMENT_BYTES: u64 = 128 << 20;
 /// records read back differ from the records sent (exit code 4).
 pub(crate) fn run(session: &Session, args: &QuickstartArgs) -> Result<(), Failure> {
     let output = session.output;
-    let interrupted = take_signals()?;
-    let scratch = Scratch::make(args)?;
-    let show = Show { output, interrupted };
-    show.head(args, scratch.path())?;
-    let outcome: Result<Box<dyn Findings>, Failure> = if args.cluster {
+    let interrupted = install_tour_signal_handlers()?;
+    let scratch = ScratchDir::make(args)?;
+    let show = TourProgress { output, interrupted };
+    show.print_tour_header(args, scratch.path())?;
+    let outcome: Result<Box<dyn TourResults>, Failure> = if args.cluster {
         cluster::tour(&show, args, scratch.path()).map(|report| Box::new(report) as _)
     } else {
         tour(&show, args, scratch.path()).map(|report| Box::new(report) as _)
@@ -74,7 +74,7 @@ pub(crate) fn run(session: &Session, args: &QuickstartArgs) -> Result<(), Failur
 }
 
 /// Runs the single-node demonstration in `directory`, which the caller creates and removes.
-fn tour(show: &Show, args: &QuickstartArgs, directory: &Path) -> Result<Report, Failure> {
+fn tour(show: &TourProgress, args: &QuickstartArgs, directory: &Path) -> Result<Report, Failure> {
     let config = server_config(args, directory);
     let mut report = Report::new(args, config.shards);
 
@@ -92,12 +92,12 @@ fn tour(show: &Show, args: &QuickstartArgs, directory: &Path) -> Result<Report, 
     let mut stream = Stream::new(args);
     report.ingest = stream.ingest(show, &client)?;
     show.step("ingest", &report.ingest.summary())?;
-    report.under_load = acknowledged(&client)?;
+    report.under_load = server_append_latencies(&client)?;
     report.batch_bytes = batch_bytes(&client)?;
     report.alone = stream.one_at_a_time(show, &client, |_| ())?;
     report.digests = stream.digests().to_vec();
 
-    report.read = read(show, &client, "read back", &stream)?;
+    report.read = read_and_verify(show, &client, "read back", &stream)?;
     drop(client);
     let watch = Stopwatch::start();
     server
@@ -108,7 +108,7 @@ fn tour(show: &Show, args: &QuickstartArgs, directory: &Path) -> Result<Report, 
     show.step("restart", &format!("stopped and ready again in {}", report.restart_human()))?;
 
     let client = connect(&server)?;
-    report.reread = read(show, &client, "read again", &stream)?;
+    report.reread = read_and_verify(show, &client, "read again", &stream)?;
     drop(client);
     server
         .shutdown()
@@ -117,15 +117,16 @@ fn tour(show: &Show, args: &QuickstartArgs, directory: &Path) -> Result<Report, 
 }
 
 /// Reads both logs back, compares them with the records that were sent, and prints the result.
-fn read(
-    show: &Show,
+fn read_and_verify(
+    show: &TourProgress,
     client: &Client,
     title: &str,
     stream: &Stream,
-) -> Result<stream::Pass, Failure> {
-    let (pass, found) = stream::read_back(show, &stream::Read { client, log: LOG, title })?;
+) -> Result<stream::PassStats, Failure> {
+    let (pass, found) =
+        stream::read_back(show, &stream::ReadBackParams { client, log: LOG, title })?;
     compare(stream.digests(), &found)?;
-    let single = stream::Read { client, log: SINGLE, title };
+    let single = stream::ReadBackParams { client, log: SINGLE, title };
     compare(&[stream.single()], &stream::read_back(show, &single)?.1)?;
     show.step(title, &format!("{}, verified", pass.summary()))?;
     Ok(pass)
@@ -183,7 +184,7 @@ fn connect(server: &Server) -> Result<Client, Failure> {
 
 /// Returns the p50, p99 and p99.9 append latency on the server, from arrival to acknowledgement. Each value is the
 /// maximum over all shards.
-fn acknowledged(client: &Client) -> Result<[Duration; 3], Failure> {
+fn server_append_latencies(client: &Client) -> Result<[Duration; 3], Failure> {
     let stats = client.stats().map_err(|error| explain(&error))?;
     let worst = |of: fn(&ShardStats) -> u64| {
         Duration::from_micros(stats.shards.iter().map(of).max().unwrap_or(0))
@@ -199,7 +200,7 @@ fn batch_bytes(client: &Client) -> Result<u64, Failure> {
 
 /// Installs the signal handlers. The first signal sets the returned flag, which makes the tour stop and clean up. The
 /// second signal terminates the process.
-fn take_signals() -> Result<Arc<AtomicBool>, Failure> {
+fn install_tour_signal_handlers() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         // The conditional shutdown must be registered first, so that it sees the flag still unset on the first signal.
@@ -216,13 +217,13 @@ fn take_signals() -> Result<Arc<AtomicBool>, Failure> {
 
 /// The progress output of the tour and its interrupt flag.
 #[derive(Debug)]
-struct Show {
+struct TourProgress {
     output: Output,
     interrupted: Arc<AtomicBool>,
 }
 
-impl Show {
-    fn head(&self, args: &QuickstartArgs, directory: &Path) -> Result<(), Failure> {
+impl TourProgress {
+    fn print_tour_header(&self, args: &QuickstartArgs, directory: &Path) -> Result<(), Failure> {
         if self.output.json() {
             return Ok(());
         }

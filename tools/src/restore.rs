@@ -3,19 +3,19 @@
 use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_seq::clock::BACK_MS_MAX;
 use pyralog_shard::data_dir::offline::restore::{
-    RestoreCounter, RestoreLog, RestoreOrder, RestorePartition, RestoreTree, restore,
+    RestoreCounter, RestoreLog, RestorePartition, RestorePlan, RestoreTree, restore,
 };
 use pyralog_wire::message::CounterConfig;
 use pyralog_wire::name::is_internal;
 use serde_json::json;
 
 use crate::args::RestoreArgs;
-use crate::backup::files::{folder, name};
+use crate::backup::files::{backup_partition_dir, name};
 use crate::backup::manifest::{CounterBackup, LogBackup, Manifest};
 use crate::backup::{tree, verified};
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
-use crate::progress::interrupt::say_on_interrupt;
+use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::quantity::{bytes_human, counted, seconds_human};
 use crate::session::Session;
 use crate::stopwatch::Stopwatch;
@@ -29,9 +29,9 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
     let (output, watch) = (session.output, Stopwatch::start());
     // Verify the whole backup first, so that no directory is created for a corrupt backup.
     let manifest = verified(output, &args.dir)?;
-    let order = order(&args.dir, &manifest)?;
+    let order = build_restore_order(&args.dir, &manifest)?;
     let next = format!("remove {} before you try again", args.data_dir.display());
-    say_on_interrupt(output, next)?;
+    exit_with_hint_on_interrupt(output, next)?;
     let gone = |problem: String| {
         let hint = format!("remove {} before you try again", args.data_dir.display());
         Failure::failed(problem).hint(hint)
@@ -112,10 +112,10 @@ fn report_catalog(output: Output, manifest: &Manifest) {
     }
 }
 
-fn order(dir: &std::path::Path, manifest: &Manifest) -> Result<RestoreOrder, Failure> {
+fn build_restore_order(dir: &std::path::Path, manifest: &Manifest) -> Result<RestorePlan, Failure> {
     let logs: Result<Vec<_>, _> = manifest.logs.iter().map(|one| log(dir, one)).collect();
     let counters: Result<Vec<_>, _> = manifest.counters.iter().map(counter).collect();
-    Ok(RestoreOrder {
+    Ok(RestorePlan {
         logs: logs.map_err(Failure::failed)?,
         counters: counters.map_err(Failure::failed)?,
         accounts: manifest.account_changes().map_err(Failure::failed)?,
@@ -126,7 +126,7 @@ fn order(dir: &std::path::Path, manifest: &Manifest) -> Result<RestoreOrder, Fai
 fn log(dir: &std::path::Path, log: &LogBackup) -> Result<RestoreLog, String> {
     let (entry, key) = log.creation()?;
     let partitions = log.partitions.iter().map(|partition| {
-        let folder = folder(dir, log.id, partition.partition);
+        let folder = backup_partition_dir(dir, log.id, partition.partition);
         let tree = partition.tree.as_ref().map(|kept| {
             let nodes = kept.files.iter().map(|file| tree::name(file.first, file.next));
             let files = nodes.map(|name| folder.join(name)).collect();

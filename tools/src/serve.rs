@@ -27,7 +27,7 @@ use crate::settings::Settings;
 /// # Errors
 /// Fails if the settings are invalid (exit code 2), or if the server cannot start or stops unexpectedly (exit code 1).
 pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> {
-    pyralog_runtime::take_file_size_signal();
+    pyralog_runtime::install_file_size_signal_handler();
     session.flag("data-dir", "server.data_dir", args.data_dir);
     session.flag("listen", "server.listen", args.listen);
     session.flag("http", "http.listen", args.http);
@@ -53,7 +53,8 @@ pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> 
         .map_err(|error| Failure::failed(format!("cannot handle signals: {error}")))?;
     let server = Server::start(settings.server.clone()).map_err(|error| explain(&error))?;
     let has_certificate = server.certificates().current().is_some();
-    if let Some(warning) = settings.server.exposure(server.had_accounts(), has_certificate) {
+    if let Some(warning) = settings.server.exposure_warning(server.had_accounts(), has_certificate)
+    {
         tracing::warn!("{warning}");
     }
     let announced = announce(output, &settings.server, &server, args.ready_file.as_deref());
@@ -148,7 +149,7 @@ fn announce(
     let shards = format!("{} {}", addresses.shards.len(), plural(addresses.shards.len()));
     output.line(&format!("{}   {shards}", faint("shards")))?;
     output.line(&format!("{}     {}", faint("role"), role_line(config.role, server)))?;
-    output.line(&format!("{} {}", faint("promises"), promise(config)))?;
+    output.line(&format!("{} {}", faint("promises"), durability_guarantee_line(config)))?;
     for line in server.recovery() {
         output.line(&format!("{} {line}", output.paint(Tone::Caution, "recovery")))?;
     }
@@ -191,7 +192,7 @@ fn protocol_lines(config: &ServerConfig, server: &Server) -> Vec<String> {
     let (addresses, mut lines) = (server.addresses(), Vec::new());
     if let Some(kafka) = &config.kafka {
         lines.push(line("kafka", addresses.kafka));
-        let told = kafka.told(config.shards);
+        let told = kafka.describe_advertised(config.shards);
         lines.extend(addresses.kafka.map(|_| format!("Kafka clients are directed to {told}")));
     }
     lines.extend(config.redis.map(|_| line("redis", addresses.redis)));
@@ -229,7 +230,7 @@ fn role_line(role: Role, server: &Server) -> String {
 }
 
 /// Describes the guarantee that an acknowledgement from this server gives.
-fn promise(config: &ServerConfig) -> &'static str {
+fn durability_guarantee_line(config: &ServerConfig) -> &'static str {
     match (&config.data, config.role) {
         (DataConfig::MemoryOnly { .. }, _) => "memory: all data is lost when this process exits",
         (DataConfig::Dir(_), Role::Obelisk) => {

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-/// The largest latency that [`latencies`] can distinguish, in nanoseconds. No measured operation is allowed to take
+/// The largest latency that [`new_latency_histogram`] can distinguish, in nanoseconds. No measured operation is allowed to take
 /// longer.
 const LATENCY_NANOS_MAX: u64 = 100_000_000_000;
 
 /// Returns an empty histogram of nanoseconds with three significant digits. Add values with `saturating_record`.
-pub(crate) fn latencies() -> Histogram<u64> {
+pub(crate) fn new_latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, 3).expect("the bounds and precision are valid")
 }
 

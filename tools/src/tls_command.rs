@@ -56,7 +56,7 @@ pub(crate) fn run(mut session: Session, command: &TlsCommand) -> Result<(), Fail
         TlsCommand::Init(args) => {
             init(&folder()?, &server, args)?;
             show(output, &TlsConfig::default(), data.as_deref())?;
-            advise(output, &folder()?, &server);
+            print_tls_next_steps(output, &folder()?, &server);
             Ok(())
         }
         TlsCommand::Issue(args) => issue(output, &folder()?, args),
@@ -136,7 +136,7 @@ fn host(text: &str) -> Option<String> {
     text.strip_prefix("*.").unwrap_or(text).split('.').all(is_label).then(|| text.to_lowercase())
 }
 
-fn advise(output: Output, folder: &Path, server: &ServerConfig) {
+fn print_tls_next_steps(output: Output, folder: &Path, server: &ServerConfig) {
     if output.json() {
         return;
     }
@@ -273,7 +273,8 @@ impl Authority {
     }
 
     fn params(key: &KeyPair, expires: u64) -> CertificateParams {
-        let mut params = described(CertificateParams::default(), &Self::name(key), expires);
+        let mut params =
+            with_name_and_validity(CertificateParams::default(), &Self::name(key), expires);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params
@@ -288,7 +289,7 @@ impl Authority {
         days: u64,
     ) -> Result<(String, KeyPair), Failure> {
         let expires = now() - CLOCK_SKEW_SECONDS + days * DAY_SECONDS;
-        let mut params = described(params, name, expires.min(self.expires));
+        let mut params = with_name_and_validity(params, name, expires.min(self.expires));
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
@@ -305,7 +306,11 @@ fn new_key() -> Result<KeyPair, Failure> {
 }
 
 /// Sets the common name and the validity period in `params`.
-fn described(mut params: CertificateParams, name: &str, expires: u64) -> CertificateParams {
+fn with_name_and_validity(
+    mut params: CertificateParams,
+    name: &str,
+    expires: u64,
+) -> CertificateParams {
     let at = |seconds| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);

@@ -30,14 +30,14 @@ fn unreadable(error: Malformed) -> Failure {
 
 /// Returns the status of the transaction with this `id`, or of all transactions if `id` is `None`.
 fn find(client: &Client, id: Option<&str>) -> Result<Vec<TransactionStatus>, Failure> {
-    let ids = match client.ask_coordinator(TransactionStatus::ask_ids()) {
-        Ok(answer) => TransactionStatus::read_ids(answer).map_err(unreadable)?,
+    let ids = match client.ask_coordinator(TransactionStatus::encode_list_request()) {
+        Ok(answer) => TransactionStatus::decode_list_response(answer).map_err(unreadable)?,
         // No Kafka client has used a coordinator yet, so there are no transactions.
         Err(ClientError::UnknownLog { .. }) => return Ok(Vec::new()),
         Err(error) => return Err(explain(&error)),
     };
     let wanted = ids.into_iter().filter(|found| id.is_none_or(|id| found == id)).collect();
-    let answer = client.ask_coordinator(TransactionStatus::ask(wanted));
+    let answer = client.ask_coordinator(TransactionStatus::encode_describe_request(wanted));
     TransactionStatus::read(answer.map_err(|error| explain(&error))?).map_err(unreadable)
 }
 
@@ -92,8 +92,9 @@ fn abort(session: &Session, args: &TxnAbortArgs) -> Result<(), Failure> {
         );
         return Err(Failure::failed(text));
     };
-    let answer = client.ask_coordinator(open.ask_to_abort()).map_err(|error| explain(&error))?;
-    TransactionStatus::read_aborted(answer).map_err(unreadable)?;
+    let answer =
+        client.ask_coordinator(open.encode_abort_request()).map_err(|error| explain(&error))?;
+    TransactionStatus::decode_abort_response(answer).map_err(unreadable)?;
     let output = session.output;
     if output.json() {
         return output.document(&json!({ "aborted": open.id }));

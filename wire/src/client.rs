@@ -9,7 +9,7 @@
 use core::fmt;
 
 use crate::error::ErrorReply;
-use crate::flight::{Credit, Key, RequestsInFlight};
+use crate::flight::{Credit, RequestKey, RequestsInFlight};
 use crate::frame::{
     Correlation, Decoded, EncodeError, Frame, FrameDecoder, FrameError, FrameLimits,
 };
@@ -224,8 +224,8 @@ impl ClientConnection {
             protocol_min: PROTOCOL_VERSION_MIN,
             protocol_max: PROTOCOL_VERSION_MAX,
             limits_fingerprint: crate::limits::fingerprint(),
-            client: cut(client),
-            client_version: cut(client_version),
+            client: truncate_client_text(client),
+            client_version: truncate_client_text(client_version),
         };
         let flight = RequestsInFlight::new(Credit { requests: 1, bytes: 0 });
         Self { hello, state: State::New, protocol: PROTOCOL_VERSION_MIN, flight }
@@ -287,7 +287,7 @@ impl ClientConnection {
         match self.decoder().next(bytes) {
             _ if matches!(self.state, State::Failed) => self.fail(ConnectionError::Closed),
             Decoded::NeedMore { at_least } => ClientStep::NeedMore { at_least },
-            Decoded::Ready(frame, consumed) => self.take(frame, consumed),
+            Decoded::Ready(frame, consumed) => self.process_frame(frame, consumed),
             Decoded::Bad(error) => self.fail(ConnectionError::Frame(error)),
         }
     }
@@ -298,7 +298,9 @@ impl ClientConnection {
         match self.decoder().next_head(bytes) {
             _ if matches!(self.state, State::Failed) => self.fail(ConnectionError::Closed),
             Decoded::NeedMore { at_least } => ClientStep::NeedMore { at_least },
-            Decoded::Ready(head, consumed) => self.take(Frame { head, payload: &[] }, consumed),
+            Decoded::Ready(head, consumed) => {
+                self.process_frame(Frame { head, payload: &[] }, consumed)
+            }
             Decoded::Bad(error) => self.fail(ConnectionError::Frame(error)),
         }
     }
@@ -306,7 +308,7 @@ impl ClientConnection {
     /// Marks the connection as failed, and returns the requests in flight in slot order. Their outcome is unknown.
     pub fn abandon(&mut self) -> Vec<Correlation> {
         self.state = State::Failed;
-        let keys: Vec<Key> = self.flight.keys().collect();
+        let keys: Vec<RequestKey> = self.flight.keys().collect();
         for &key in &keys {
             self.flight.remove(key);
         }
@@ -373,7 +375,7 @@ impl ClientConnection {
         }
     }
 
-    fn take<'b>(&mut self, frame: Frame<'b>, consumed: usize) -> ClientStep<'b> {
+    fn process_frame<'b>(&mut self, frame: Frame<'b>, consumed: usize) -> ClientStep<'b> {
         let header = frame.head.header;
         if !header.is_response() {
             return self.fail(ConnectionError::NotAResponse);
@@ -421,7 +423,7 @@ impl ClientConnection {
     fn answered<'b>(&mut self, reply: Reply, frame: Frame<'b>, consumed: usize) -> ClientStep<'b> {
         let header = frame.head.header;
         let (correlation, received) = (header.correlation, header.kind);
-        let Some(sent) = self.flight.remove(Key::new(correlation.get())) else {
+        let Some(sent) = self.flight.remove(RequestKey::new(correlation.get())) else {
             return self.fail(ConnectionError::UnknownCorrelation { correlation });
         };
         if sent.number() != received {
@@ -441,6 +443,6 @@ impl ClientConnection {
     }
 }
 
-fn cut(text: &str) -> String {
+fn truncate_client_text(text: &str) -> String {
     text[..text.floor_char_boundary(CLIENT_TEXT_BYTES_MAX)].to_owned()
 }

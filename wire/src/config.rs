@@ -12,7 +12,7 @@ use crate::limits::{
     SEGMENT_AGE_MS_DEFAULT, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
     SEGMENT_BYTES_UNIT, TTL_MS_MAX,
 };
-use crate::raw::{Level, OptionalLevel};
+use crate::raw::{DurabilityAsNumber, OptionalDurabilityAsNumber};
 pub use life::{Compaction, Integrity, Retention};
 
 /// The storage that holds the records of a log.
@@ -45,7 +45,7 @@ pub struct LogConfig {
     pub partitions: u32,
     /// The durability that an acknowledgement guarantees, unless a request overrides it. Readers see records once they
     /// reach this durability.
-    #[rkyv(with = Level)]
+    #[rkyv(with = DurabilityAsNumber)]
     pub durability: Durability,
     /// The storage type. Fixed at creation.
     pub storage: LogStorage,
@@ -202,7 +202,7 @@ impl LogOptions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct LogChanges {
     /// The new durability.
-    #[rkyv(with = OptionalLevel)]
+    #[rkyv(with = OptionalDurabilityAsNumber)]
     pub durability: Option<Durability>,
     /// The size in bytes of segments that are created from now on.
     pub segment_bytes: Option<u64>,

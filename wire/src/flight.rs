@@ -20,9 +20,9 @@ pub struct Credit {
 
 /// The id of a request in flight: a slot index and the slot's generation. It is never zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Key(u64);
+pub(crate) struct RequestKey(u64);
 
-impl Key {
+impl RequestKey {
     pub(crate) const fn new(number: u64) -> Self {
         Self(number)
     }
@@ -75,7 +75,7 @@ impl<T> RequestsInFlight<T> {
     }
 
     /// Registers a request. Returns `entry` as the error if there is not enough credit.
-    pub(crate) fn insert(&mut self, frame_bytes: u64, entry: T) -> Result<Key, T> {
+    pub(crate) fn insert(&mut self, frame_bytes: u64, entry: T) -> Result<RequestKey, T> {
         if !self.admits(frame_bytes) {
             return Err(entry);
         }
@@ -95,16 +95,16 @@ impl<T> RequestsInFlight<T> {
 
     /// Returns the key that the next request will get. A client needs it in advance, because it encodes the frame
     /// before it can check the frame's length against the credit.
-    pub(crate) fn next_key(&self) -> Key {
+    pub(crate) fn next_key(&self) -> RequestKey {
         match self.free.last() {
-            Some(&index) => Key::of(index, self.slots[index as usize].generation),
+            Some(&index) => RequestKey::of(index, self.slots[index as usize].generation),
             // All slots are occupied, so the number of slots equals the number of requests.
-            None => Key::of(self.requests, 1),
+            None => RequestKey::of(self.requests, 1),
         }
     }
 
     /// Returns the entry of a request in flight.
-    pub(crate) fn get_mut(&mut self, key: Key) -> Option<&mut T> {
+    pub(crate) fn get_mut(&mut self, key: RequestKey) -> Option<&mut T> {
         let (slot, generation) = key.parts();
         let slot = self.slots.get_mut(slot as usize)?;
         let (_, entry) = slot.taken.as_mut()?;
@@ -112,7 +112,7 @@ impl<T> RequestsInFlight<T> {
     }
 
     /// Removes a request and releases its credit. Returns `None` if the request is not in flight.
-    pub(crate) fn remove(&mut self, key: Key) -> Option<T> {
+    pub(crate) fn remove(&mut self, key: RequestKey) -> Option<T> {
         self.get_mut(key)?;
         let (index, _) = key.parts();
         let slot = &mut self.slots[index as usize];
@@ -126,9 +126,9 @@ impl<T> RequestsInFlight<T> {
     }
 
     /// Returns the keys of the requests in flight, in slot order.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = Key> + '_ {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = RequestKey> + '_ {
         (0..).zip(&self.slots).filter_map(|(index, slot)| {
-            slot.taken.as_ref().map(|_| Key::of(index, slot.generation))
+            slot.taken.as_ref().map(|_| RequestKey::of(index, slot.generation))
         })
     }
 

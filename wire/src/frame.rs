@@ -19,7 +19,7 @@ use crate::limits::{
     BODY_BYTES_MAX, HEADER_BYTES, HELLO_BODY_BYTES_MAX, PAYLOAD_BYTES_MAX, PROTOCOL_VERSION_MAX,
     PROTOCOL_VERSION_MIN,
 };
-use crate::message::Added;
+use crate::message::Version2Field;
 
 /// The first four bytes of every frame: "PYRW".
 pub const MAGIC: u32 = u32::from_le_bytes(*b"PYRW");
@@ -247,7 +247,7 @@ impl FrameDecoder {
     #[must_use]
     pub fn next_head<'b>(&self, bytes: &'b [u8]) -> Decoded<Head<'b>> {
         let Some(first) = bytes.first_chunk::<HEADER_BYTES>() else {
-            return partial(bytes);
+            return decode_partial_header(bytes);
         };
         let header = match FrameHeader::parse(first, self.limits) {
             Ok(header) => header,
@@ -403,29 +403,29 @@ pub(crate) struct FrameSpec {
     payload_len: u32,
     payload_len_max: u32,
     correlation: Correlation,
-    added: Added,
+    added: Version2Field,
 }
 
 impl FrameSpec {
     pub(crate) const fn request(kind: Kind, correlation: Correlation, payload_len: u32) -> Self {
         let payload_len_max = if kind.request_has_payload() { PAYLOAD_BYTES_MAX } else { 0 };
-        let (flags, added) = (0, Added::NONE);
+        let (flags, added) = (0, Version2Field::NONE);
         Self { kind: kind.number(), flags, payload_len, payload_len_max, correlation, added }
     }
 
     /// Adds a field that exists only in protocol version 2.
-    pub(crate) const fn with(self, added: Added) -> Self {
+    pub(crate) const fn with(self, added: Version2Field) -> Self {
         Self { added, ..self }
     }
 
     pub(crate) const fn response(kind: Kind, correlation: Correlation, payload_len: u32) -> Self {
         let payload_len_max = if kind.response_has_payload() { PAYLOAD_BYTES_MAX } else { 0 };
-        let (flags, added) = (FLAG_RESPONSE, Added::NONE);
+        let (flags, added) = (FLAG_RESPONSE, Version2Field::NONE);
         Self { kind: kind.number(), flags, payload_len, payload_len_max, correlation, added }
     }
 
     pub(crate) const fn error(kind: u16, correlation: Correlation) -> Self {
-        let (flags, added) = (FLAG_RESPONSE | FLAG_ERROR, Added::NONE);
+        let (flags, added) = (FLAG_RESPONSE | FLAG_ERROR, Version2Field::NONE);
         Self { kind, flags, payload_len: 0, payload_len_max: 0, correlation, added }
     }
 }
@@ -475,7 +475,7 @@ fn body_len(len: usize) -> Result<u32, EncodeError> {
 }
 
 /// Decodes an incomplete header. Checking the magic bytes early rejects a peer that uses another protocol immediately.
-fn partial<T>(bytes: &[u8]) -> Decoded<T> {
+fn decode_partial_header<T>(bytes: &[u8]) -> Decoded<T> {
     let magic = MAGIC.to_le_bytes();
     let known = bytes.len().min(magic.len());
     if bytes[..known] == magic[..known] {

@@ -82,7 +82,7 @@ use crate::error::{ErrorBody, ErrorReply};
 use crate::frame::{Correlation, EncodeError, FrameSpec, Head, encode};
 use crate::kind::Kind;
 use crate::rights::Rights;
-pub(crate) use added::Added;
+pub(crate) use added::Version2Field;
 
 macro_rules! messages {
     ($($kind:ident => $request:ident, $response:ident;)+) => {

@@ -8,21 +8,21 @@ use rkyv::rancor::{Fallible, Source, fail};
 use rkyv::with::{ArchiveWith, DeserializeWith, SerializeWith};
 
 /// Archives a durability as its number, 0 to 2.
-pub(crate) struct Level;
+pub(crate) struct DurabilityAsNumber;
 
 /// Archives an optional durability as its number. [`NO_LEVEL`] represents `None`.
-pub(crate) struct OptionalLevel;
+pub(crate) struct OptionalDurabilityAsNumber;
 
 /// The number that means "use the log's configured durability".
 pub(crate) const NO_LEVEL: u8 = 255;
 
 /// The error for a number that is not a valid durability.
 #[derive(Debug)]
-pub(crate) struct UnknownLevel {
+pub(crate) struct UnknownDurability {
     number: u8,
 }
 
-impl fmt::Display for UnknownLevel {
+impl fmt::Display for UnknownDurability {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let number = self.number;
         write!(
@@ -33,14 +33,14 @@ impl fmt::Display for UnknownLevel {
     }
 }
 
-impl core::error::Error for UnknownLevel {}
+impl core::error::Error for UnknownDurability {}
 
 /// Converts a number to a durability.
-fn level(number: u8) -> Result<Durability, UnknownLevel> {
-    Durability::from_code(number).ok_or(UnknownLevel { number })
+fn level(number: u8) -> Result<Durability, UnknownDurability> {
+    Durability::from_code(number).ok_or(UnknownDurability { number })
 }
 
-impl ArchiveWith<Durability> for Level {
+impl ArchiveWith<Durability> for DurabilityAsNumber {
     type Archived = u8;
     type Resolver = ();
 
@@ -49,13 +49,15 @@ impl ArchiveWith<Durability> for Level {
     }
 }
 
-impl<S: Fallible + ?Sized> SerializeWith<Durability, S> for Level {
+impl<S: Fallible + ?Sized> SerializeWith<Durability, S> for DurabilityAsNumber {
     fn serialize_with(_: &Durability, _: &mut S) -> Result<(), S::Error> {
         Ok(())
     }
 }
 
-impl<D: Fallible<Error: Source> + ?Sized> DeserializeWith<u8, Durability, D> for Level {
+impl<D: Fallible<Error: Source> + ?Sized> DeserializeWith<u8, Durability, D>
+    for DurabilityAsNumber
+{
     fn deserialize_with(field: &u8, _: &mut D) -> Result<Durability, D::Error> {
         match level(*field) {
             Ok(level) => Ok(level),
@@ -64,7 +66,7 @@ impl<D: Fallible<Error: Source> + ?Sized> DeserializeWith<u8, Durability, D> for
     }
 }
 
-impl ArchiveWith<Option<Durability>> for OptionalLevel {
+impl ArchiveWith<Option<Durability>> for OptionalDurabilityAsNumber {
     type Archived = u8;
     type Resolver = ();
 
@@ -73,14 +75,14 @@ impl ArchiveWith<Option<Durability>> for OptionalLevel {
     }
 }
 
-impl<S: Fallible + ?Sized> SerializeWith<Option<Durability>, S> for OptionalLevel {
+impl<S: Fallible + ?Sized> SerializeWith<Option<Durability>, S> for OptionalDurabilityAsNumber {
     fn serialize_with(_: &Option<Durability>, _: &mut S) -> Result<(), S::Error> {
         Ok(())
     }
 }
 
 impl<D: Fallible<Error: Source> + ?Sized> DeserializeWith<u8, Option<Durability>, D>
-    for OptionalLevel
+    for OptionalDurabilityAsNumber
 {
     fn deserialize_with(field: &u8, _: &mut D) -> Result<Option<Durability>, D::Error> {
         match *field {

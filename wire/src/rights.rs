@@ -227,7 +227,7 @@ impl Rights {
         if self.allow(permission, scope, name) {
             return Ok(());
         }
-        Err(self.lack(&Grant::new(permission, scope, name), ""))
+        Err(self.denied_error(&Grant::new(permission, scope, name), ""))
     }
 
     /// Checks for any permission like [`Rights::show`], but returns an error if there is none.
@@ -238,11 +238,13 @@ impl Rights {
         if self.show(scope, name) {
             return Ok(());
         }
-        Err(self
-            .lack(&Grant::new(Permission::Read, scope, name), " and any other permission on it"))
+        Err(self.denied_error(
+            &Grant::new(Permission::Read, scope, name),
+            " and any other permission on it",
+        ))
     }
 
-    fn lack(&self, missing: &Grant, more: &str) -> ErrorReply {
+    fn denied_error(&self, missing: &Grant, more: &str) -> ErrorReply {
         let account = &self.account;
         let roles = match &self.roles[..] {
             [] => String::new(),

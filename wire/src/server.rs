@@ -21,7 +21,7 @@ use core::fmt;
 pub use config::ServerConfig;
 
 use crate::error::{ErrorCode, ErrorDetail, ErrorReply};
-use crate::flight::{Credit, Key, RequestsInFlight};
+use crate::flight::{Credit, RequestKey, RequestsInFlight};
 use crate::frame::{Correlation, Decoded, Frame, FrameDecoder, FrameLimits, Head};
 use crate::kind::Kind;
 use crate::limits::{
@@ -31,13 +31,13 @@ use crate::message::{Hello, ReadError, Request, Response, Welcome, encode_error,
 
 /// Identifies an admitted request within its connection, until the caller replies to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct RequestToken(Key);
+pub struct RequestToken(RequestKey);
 
 impl RequestToken {
     /// Recreates a token from the number that [`RequestToken::get`] returned.
     #[must_use]
     pub const fn new(number: u64) -> Self {
-        Self(Key::new(number))
+        Self(RequestKey::new(number))
     }
 
     /// Returns the token's number, for use in tickets and in messages between cores.
@@ -137,7 +137,7 @@ enum State {
 
 /// The credit and outbox room that a paused frame is waiting for.
 #[derive(Clone, Copy, Debug)]
-struct Need {
+struct RequiredCapacity {
     frame_bytes: u64,
     reply_bytes: u64,
 }
@@ -159,7 +159,7 @@ pub struct ServerConnection {
     reserved_bytes: u64,
     /// The remaining payload bytes of a rejected frame, which must be skipped.
     skip_bytes: usize,
-    paused: Option<Need>,
+    paused: Option<RequiredCapacity>,
     /// Whether new requests are rejected. Requests in flight still get replies.
     draining: bool,
 }
@@ -195,7 +195,7 @@ impl ServerConnection {
         }
         match self.decoder().next(bytes) {
             Decoded::NeedMore { at_least } => ServerStep::NeedMore { at_least },
-            Decoded::Ready(frame, consumed) => self.take(frame, consumed, out),
+            Decoded::Ready(frame, consumed) => self.process_frame(frame, consumed, out),
             Decoded::Bad(error) => self.fail(&error.into(), out),
         }
     }
@@ -209,7 +209,7 @@ impl ServerConnection {
         match self.decoder().next_head(bytes) {
             Decoded::NeedMore { at_least } => ServerStep::NeedMore { at_least },
             Decoded::Ready(head, consumed) => {
-                self.take(Frame { head, payload: &[] }, consumed, out)
+                self.process_frame(Frame { head, payload: &[] }, consumed, out)
             }
             Decoded::Bad(error) => self.fail(&error.into(), out),
         }
@@ -267,7 +267,7 @@ impl ServerConnection {
             }
             Err(error) => {
                 let reply = ErrorReply::new(ErrorCode::InvalidRequest, error.to_string());
-                self.answer(request.kind.number(), request.correlation, &reply, out);
+                self.queue_error_reply(request.kind.number(), request.correlation, &reply, out);
                 Ok(false)
             }
         }
@@ -284,7 +284,7 @@ impl ServerConnection {
         out: &mut Vec<u8>,
     ) -> Result<(), NotInFlight> {
         let request = self.release(token)?;
-        self.answer(request.kind.number(), request.correlation, error, out);
+        self.queue_error_reply(request.kind.number(), request.correlation, error, out);
         Ok(())
     }
 
@@ -413,7 +413,12 @@ impl ServerConnection {
         None
     }
 
-    fn take<'b>(&mut self, frame: Frame<'b>, consumed: usize, out: &mut Vec<u8>) -> ServerStep<'b> {
+    fn process_frame<'b>(
+        &mut self,
+        frame: Frame<'b>,
+        consumed: usize,
+        out: &mut Vec<u8>,
+    ) -> ServerStep<'b> {
         let header = frame.head.header;
         if header.is_response() {
             let error =
@@ -424,12 +429,12 @@ impl ServerConnection {
             return self.fail(&ErrorCode::BadCorrelation.into(), out);
         }
         if self.state == State::Connected {
-            return self.greet(frame.head, consumed, out);
+            return self.process_hello(frame.head, consumed, out);
         }
         if header.kind == Kind::Hello.number() {
             return self.fail(&ErrorCode::HandshakeRepeated.into(), out);
         }
-        let need = Need {
+        let need = RequiredCapacity {
             frame_bytes: header.frame_len() as u64,
             reply_bytes: reply_bytes_max(header.kind),
         };
@@ -442,14 +447,19 @@ impl ServerConnection {
             Ok(request) => self.admit(request, frame, need, consumed),
             Err(error) => {
                 self.skip_bytes = header.payload_len as usize - frame.payload.len();
-                self.answer(header.kind, header.correlation, &error, out);
+                self.queue_error_reply(header.kind, header.correlation, &error, out);
                 ServerStep::Consumed(consumed)
             }
         }
     }
 
     /// Decodes a Hello and negotiates the protocol version.
-    fn greet<'b>(&mut self, head: Head<'_>, consumed: usize, out: &mut Vec<u8>) -> ServerStep<'b> {
+    fn process_hello<'b>(
+        &mut self,
+        head: Head<'_>,
+        consumed: usize,
+        out: &mut Vec<u8>,
+    ) -> ServerStep<'b> {
         let (kind, correlation) = (head.header.kind, head.header.correlation);
         if kind != Kind::Hello.number() {
             return self.fail_with(kind, correlation, &ErrorCode::HandshakeRequired.into(), out);
@@ -459,7 +469,7 @@ impl ServerConnection {
             Ok(other) => unreachable!("kind {kind} was decoded as {}", other.kind()),
             Err(error) => return self.fail_with(kind, correlation, &error, out),
         };
-        let Some(protocol) = agree(&hello) else {
+        let Some(protocol) = negotiate_version(&hello) else {
             let (min, max) = (PROTOCOL_VERSION_MIN, PROTOCOL_VERSION_MAX);
             let text = format!(
                 "the client supports protocol versions {} to {}, but the server supports {min} to \
@@ -493,7 +503,7 @@ impl ServerConnection {
         &mut self,
         request: Request,
         frame: Frame<'b>,
-        need: Need,
+        need: RequiredCapacity,
         consumed: usize,
     ) -> ServerStep<'b> {
         let header = frame.head.header;
@@ -510,7 +520,7 @@ impl ServerConnection {
         }
     }
 
-    fn admits(&self, need: Need) -> bool {
+    fn admits(&self, need: RequiredCapacity) -> bool {
         let outbox = self.outbox_bytes + self.reserved_bytes + need.reply_bytes;
         self.flight.admits(need.frame_bytes) && outbox <= self.config.outbox_bytes_max
     }
@@ -534,12 +544,12 @@ impl ServerConnection {
     ) -> ServerStep<'static> {
         if self.state != State::Failed {
             self.state = State::Failed;
-            self.answer(kind, correlation, error, out);
+            self.queue_error_reply(kind, correlation, error, out);
         }
         ServerStep::Close
     }
 
-    fn answer(
+    fn queue_error_reply(
         &mut self,
         kind: u16,
         correlation: Correlation,
@@ -558,7 +568,7 @@ impl ServerConnection {
 }
 
 /// Returns the newest protocol version that both sides support.
-fn agree(hello: &Hello) -> Option<u16> {
+fn negotiate_version(hello: &Hello) -> Option<u16> {
     let version = hello.protocol_max.min(PROTOCOL_VERSION_MAX);
     (version >= hello.protocol_min.max(PROTOCOL_VERSION_MIN)).then_some(version)
 }

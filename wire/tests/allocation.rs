@@ -18,11 +18,11 @@ thread_local! {
 }
 
 /// An allocator that counts the allocations of each thread.
-struct Counting;
+struct CountingAllocator;
 
 // SAFETY: Every call is forwarded unchanged to the system allocator. The counter is a plain thread-local `Cell` with a
 // constant initializer and no destructor, so it does not allocate.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.with(|count| count.set(count.get() + 1));
         // SAFETY: The caller upholds the contract of `alloc`, which is the same for `System`.
@@ -36,7 +36,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static COUNTING: Counting = Counting;
+static COUNTING: CountingAllocator = CountingAllocator;
 
 struct Pair {
     client: ClientConnection,

@@ -4,14 +4,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::Policy;
+use super::CompactionPolicy;
 use crate::ids::{Offset, Timestamp};
-use crate::partition::Closed;
+use crate::partition::ClosedSegment;
 
 /// The compaction state of a partition that persists between runs. Below `clean`, every record that is superseded by
 /// another record below `clean` has been removed, except for records that had to be kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct CompactionProgress {
     /// The offset below which records have been compacted.
     pub(crate) clean: Offset,
     /// The append time of the oldest remaining tombstone below `clean`, if there is one.
@@ -19,12 +19,12 @@ pub(crate) struct Progress {
     /// The time at which the last run ended.
     pub(crate) ran: Timestamp,
     /// The number of records that the last run kept.
-    pub(crate) left: Left,
+    pub(crate) left: RetainedRecords,
 }
 
 /// The number of records that a compaction run kept in the offset range that it processed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Left {
+pub(crate) struct RetainedRecords {
     /// The start of the range, which was the low watermark at the time of the run.
     pub(crate) from: Offset,
     /// The end of the range.
@@ -35,9 +35,9 @@ pub(crate) struct Left {
 
 /// The inputs to a compaction plan.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Facts<'a> {
+pub(crate) struct CompactionInputs<'a> {
     /// The closed segments, in order.
-    pub(crate) closed: &'a [Closed],
+    pub(crate) closed: &'a [ClosedSegment],
     /// First offset that can be read.
     pub(crate) low: Offset,
     /// Segments that start before this offset are skipped, because they are in the object store.
@@ -46,16 +46,16 @@ pub(crate) struct Facts<'a> {
     /// corrupt.
     pub(crate) until: Offset,
     /// The progress of earlier runs.
-    pub(crate) progress: Progress,
+    pub(crate) progress: CompactionProgress,
     /// The current time.
     pub(crate) now: Timestamp,
 }
 
 /// The plan for one compaction run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub(crate) struct CompactionPlan {
     /// The segments to process, in order.
-    pub(crate) segments: Vec<Closed>,
+    pub(crate) segments: Vec<ClosedSegment>,
     /// The offsets whose keys must be loaded into the map. The rest of the segments is already compacted.
     pub(crate) dirty: Range<Offset>,
     /// Whether tombstones before the dirty part may also be removed.
@@ -66,7 +66,7 @@ pub(crate) struct Plan {
 
 /// The amount of pending compaction work, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Work {
+pub(crate) struct CompactionBacklog {
     /// The size of the segments that are eligible for compaction.
     pub(crate) bytes: u64,
     /// The size of the eligible segments that contain uncompacted records.
@@ -75,28 +75,35 @@ pub(crate) struct Work {
 
 /// Returns the segments that are eligible for compaction: those from `facts.from` up to the first segment that is too
 /// recent or ends after `facts.until`.
-fn eligible<'a>(policy: &Policy, facts: &Facts<'a>) -> &'a [Closed] {
+fn eligible<'a>(policy: &CompactionPolicy, facts: &CompactionInputs<'a>) -> &'a [ClosedSegment] {
     let young = before(facts.now, policy.lag);
     let first = facts.closed.partition_point(|closed| closed.base < facts.from);
     let rest = &facts.closed[first..];
-    let is_eligible = |closed: &&Closed| closed.end <= facts.until && closed.append_max <= young;
+    let is_eligible =
+        |closed: &&ClosedSegment| closed.end <= facts.until && closed.append_max <= young;
     &rest[..rest.iter().take_while(is_eligible).count()]
 }
 
 /// Returns the amount of pending work.
-pub(crate) fn work(policy: &Policy, facts: &Facts<'_>) -> Work {
+pub(crate) fn work(policy: &CompactionPolicy, facts: &CompactionInputs<'_>) -> CompactionBacklog {
     let eligible = eligible(policy, facts);
     let dirty = eligible.iter().filter(|closed| closed.end > facts.progress.clean);
-    let bytes = |closed: &Closed| closed.end_position.get();
-    Work { bytes: eligible.iter().map(bytes).sum(), dirty_bytes: dirty.map(bytes).sum() }
+    let bytes = |closed: &ClosedSegment| closed.end_position.get();
+    CompactionBacklog {
+        bytes: eligible.iter().map(bytes).sum(),
+        dirty_bytes: dirty.map(bytes).sum(),
+    }
 }
 
 /// Returns the plan, or `None` if a run is not yet worthwhile. That is the case if the dirty part is small relative to
 /// the clean part, and no tombstone has waited for twice its retention time.
-pub(crate) fn plan(policy: &Policy, facts: &Facts<'_>) -> Option<Plan> {
+pub(crate) fn plan(
+    policy: &CompactionPolicy,
+    facts: &CompactionInputs<'_>,
+) -> Option<CompactionPlan> {
     let segments = eligible(policy, facts);
     let (first, last) = (segments.first()?, segments.last()?);
-    let Work { bytes, dirty_bytes } = work(policy, facts);
+    let CompactionBacklog { bytes, dirty_bytes } = work(policy, facts);
     let percent = u128::from(policy.dirty_percent);
     let is_dirty = dirty_bytes > 0 && u128::from(dirty_bytes) * 100 >= u128::from(bytes) * percent;
     let expires = before(facts.now, policy.tombstones);
@@ -111,11 +118,11 @@ pub(crate) fn plan(policy: &Policy, facts: &Facts<'_>) -> Option<Plan> {
     // Removing a tombstone would expose an older value in the object store.
     let expires = if facts.from > Offset::ZERO { Timestamp::MIN } else { expires };
     let (segments, dirty) = (segments.to_vec(), start..last.end);
-    Some(Plan { segments, dirty, clears_tombstones, expires })
+    Some(CompactionPlan { segments, dirty, clears_tombstones, expires })
 }
 
 /// Groups adjacent segments whose combined size is at most `segment_bytes`. Returns each group as a range of indexes.
-pub(crate) fn groups(segments: &[Closed], segment_bytes: u64) -> Vec<Range<usize>> {
+pub(crate) fn groups(segments: &[ClosedSegment], segment_bytes: u64) -> Vec<Range<usize>> {
     let (mut groups, mut bytes): (Vec<Range<usize>>, u64) = (Vec::new(), 0);
     for (at, closed) in segments.iter().enumerate() {
         let len = closed.end_position.get();
@@ -145,8 +152,8 @@ mod tests {
     use crate::segment::FilePosition;
 
     /// Returns segments with ten records each and these sizes in bytes. Each segment's append time is its index.
-    fn segments(bytes: &[u64]) -> Vec<Closed> {
-        let segment = |(at, bytes): (usize, &u64)| Closed {
+    fn segments(bytes: &[u64]) -> Vec<ClosedSegment> {
+        let segment = |(at, bytes): (usize, &u64)| ClosedSegment {
             base: Offset::new(at as u64 * 10),
             generation: at as u64,
             end: Offset::new(at as u64 * 10 + 10),
@@ -157,8 +164,8 @@ mod tests {
         bytes.iter().enumerate().map(segment).collect()
     }
 
-    fn policy() -> Policy {
-        Policy {
+    fn policy() -> CompactionPolicy {
+        CompactionPolicy {
             lag: Duration::ZERO,
             tombstones: Duration::from_secs(1),
             dirty_percent: 50,
@@ -166,13 +173,20 @@ mod tests {
         }
     }
 
-    fn facts(closed: &[Closed]) -> Facts<'_> {
-        let progress = Progress::default();
+    fn facts(closed: &[ClosedSegment]) -> CompactionInputs<'_> {
+        let progress = CompactionProgress::default();
         let now = Timestamp::new(1000);
-        Facts { closed, low: Offset::ZERO, from: Offset::ZERO, until: Offset::MAX, progress, now }
+        CompactionInputs {
+            closed,
+            low: Offset::ZERO,
+            from: Offset::ZERO,
+            until: Offset::MAX,
+            progress,
+            now,
+        }
     }
 
-    fn dirty(policy: &Policy, facts: &Facts<'_>) -> Option<(u64, u64)> {
+    fn dirty(policy: &CompactionPolicy, facts: &CompactionInputs<'_>) -> Option<(u64, u64)> {
         plan(policy, facts).map(|plan| (plan.dirty.start.get(), plan.dirty.end.get()))
     }
 
@@ -180,8 +194,9 @@ mod tests {
     fn it_begins_where_the_last_run_ended_and_once_enough_is_new() {
         let closed = segments(&[100, 100, 100, 100]);
         let with = |clean| {
-            let progress = Progress { clean: Offset::new(clean), ..Progress::default() };
-            dirty(&policy(), &Facts { progress, ..facts(&closed) })
+            let progress =
+                CompactionProgress { clean: Offset::new(clean), ..CompactionProgress::default() };
+            dirty(&policy(), &CompactionInputs { progress, ..facts(&closed) })
         };
         assert_eq!(with(0), Some((0, 40)));
         assert_eq!(with(20), Some((20, 40)));
@@ -194,13 +209,14 @@ mod tests {
     #[test]
     fn what_is_young_unsynced_damaged_or_stored_is_not_touched() {
         let closed = segments(&[100, 100, 100, 100]);
-        let until = Facts { until: Offset::new(25), ..facts(&closed) };
+        let until = CompactionInputs { until: Offset::new(25), ..facts(&closed) };
         assert_eq!(dirty(&policy(), &until), Some((0, 20)));
-        let lag = Policy { lag: Duration::from_micros(999), ..policy() };
+        let lag = CompactionPolicy { lag: Duration::from_micros(999), ..policy() };
         assert_eq!(dirty(&lag, &facts(&closed)), Some((0, 20)));
-        let low = Facts { low: Offset::new(5), ..facts(&closed) };
+        let low = CompactionInputs { low: Offset::new(5), ..facts(&closed) };
         assert_eq!(dirty(&policy(), &low), Some((5, 40)));
-        let stored = plan(&policy(), &Facts { from: Offset::new(20), ..facts(&closed) }).unwrap();
+        let stored =
+            plan(&policy(), &CompactionInputs { from: Offset::new(20), ..facts(&closed) }).unwrap();
         assert_eq!(
             (stored.dirty, stored.expires),
             (Offset::new(20)..Offset::new(40), Timestamp::MIN)
@@ -212,14 +228,14 @@ mod tests {
         let closed = segments(&[100]);
         let with = |oldest, ran| {
             let oldest_tombstone = Some(Timestamp::new(oldest));
-            let progress = Progress {
+            let progress = CompactionProgress {
                 clean: Offset::new(10),
                 oldest_tombstone,
                 ran: Timestamp::new(ran),
-                ..Progress::default()
+                ..CompactionProgress::default()
             };
             let now = Timestamp::new(5_000_000);
-            plan(&policy(), &Facts { progress, now, ..facts(&closed) })
+            plan(&policy(), &CompactionInputs { progress, now, ..facts(&closed) })
                 .map(|plan| plan.clears_tombstones)
         };
         assert_eq!(with(0, 4_000_000), Some(true));

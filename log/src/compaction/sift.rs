@@ -12,10 +12,10 @@ use super::map::{KeyHash, OffsetMap};
 use crate::batch::{BatchHeader, RecordView, Rows};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::COMPACTION_LINGERING_MAX;
-use crate::transactions::{Readers, Transactions};
+use crate::transactions::{BatchAudience, Transactions};
 
 /// The record filter for one compaction pass over the prefix.
-pub(crate) struct Sift<'a> {
+pub(crate) struct CompactionFilter<'a> {
     map: &'a OffsetMap,
     /// The map has no information about this offset and later offsets.
     end: Offset,
@@ -24,15 +24,15 @@ pub(crate) struct Sift<'a> {
     /// The base offsets of the batches that producer sessions still track. Each of these batches must keep one record.
     remembered: &'a HashSet<Offset>,
     transactions: &'a Transactions,
-    lingering: Lingering,
+    lingering: LingeringKeys,
     keep: Vec<bool>,
     /// The counts for this pass so far.
-    pub(crate) tally: Tally,
+    pub(crate) tally: CompactionPassCounts,
 }
 
 /// The counts for one compaction pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
+pub(crate) struct CompactionPassCounts {
     /// The number of records removed because a newer record has the same key.
     pub(crate) superseded: u64,
     /// The number of tombstones removed.
@@ -43,7 +43,7 @@ pub(crate) struct Tally {
 
 /// The keys for which a superseded value had to be kept.
 #[derive(Debug, Default)]
-struct Lingering {
+struct LingeringKeys {
     keys: HashSet<KeyHash>,
     /// Whether the set overflowed, in which case every key is treated as lingering.
     any: bool,
@@ -51,7 +51,7 @@ struct Lingering {
 
 /// The part of a batch that compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stays<'a> {
+pub(crate) enum RetainedRows<'a> {
     /// The whole batch is kept.
     Whole,
     /// The rows whose entry is `true` are kept.
@@ -59,7 +59,7 @@ pub(crate) enum Stays<'a> {
     Nothing,
 }
 
-impl Lingering {
+impl LingeringKeys {
     fn note(&mut self, hash: KeyHash) {
         if self.keys.len() < COMPACTION_LINGERING_MAX {
             self.keys.insert(hash);
@@ -73,7 +73,7 @@ impl Lingering {
     }
 }
 
-impl<'a> Sift<'a> {
+impl<'a> CompactionFilter<'a> {
     /// Creates the filter for a pass whose map covers the offsets below `end`.
     pub(crate) fn new(
         map: &'a OffsetMap,
@@ -82,40 +82,40 @@ impl<'a> Sift<'a> {
         remembered: &'a HashSet<Offset>,
         transactions: &'a Transactions,
     ) -> Self {
-        let (lingering, tally) = (Lingering::default(), Tally::default());
+        let (lingering, tally) = (LingeringKeys::default(), CompactionPassCounts::default());
         let keep = Vec::new();
         Self { map, end, expires, remembered, transactions, lingering, keep, tally }
     }
 
     /// Returns the audience of a batch's records: clients, the log itself, or nobody.
-    pub(crate) fn readers(&self, header: &BatchHeader) -> Readers {
+    pub(crate) fn readers(&self, header: &BatchHeader) -> BatchAudience {
         self.transactions.readers(header)
     }
 
     /// Decides which rows of the next batch to keep. Batches must be passed in offset order. `last` is the offset of
     /// the segment's last record, which is always kept.
-    pub(crate) fn judge(
+    pub(crate) fn filter_batch(
         &mut self,
         header: &BatchHeader,
         rows: &Rows<'_>,
         last: Offset,
-    ) -> Stays<'_> {
+    ) -> RetainedRows<'_> {
         let readers = self.readers(header);
-        if readers == Readers::Log {
-            self.stays_whole(header, rows);
-            return Stays::Whole;
+        if readers == BatchAudience::Log {
+            self.keep_whole_batch(header, rows);
+            return RetainedRows::Whole;
         }
         if header.outcome().is_some() && header.owner.append_time >= self.expires {
             // Keep the transaction marker, because a replica that was offline may not have received it yet.
             self.note_tombstone(header);
-            return Stays::Whole;
+            return RetainedRows::Whole;
         }
-        let is_read = readers == Readers::Clients;
+        let is_read = readers == BatchAudience::Clients;
         self.keep.clear();
         let before = self.tally;
         let mut kept = 0;
         for row in rows.iter() {
-            let stays = is_read && self.stays(header, &row);
+            let stays = is_read && self.should_keep_record(header, &row);
             self.keep.push(stays);
             kept += usize::from(stays);
         }
@@ -131,14 +131,14 @@ impl<'a> Sift<'a> {
             }
         }
         match kept {
-            0 => Stays::Nothing,
-            _ if kept == rows.len() => Stays::Whole,
-            _ => Stays::Some(&self.keep),
+            0 => RetainedRows::Nothing,
+            _ if kept == rows.len() => RetainedRows::Whole,
+            _ => RetainedRows::Some(&self.keep),
         }
     }
 
     /// Records that a batch is kept unchanged, even though it may contain superseded values.
-    pub(crate) fn stays_whole(&mut self, header: &BatchHeader, rows: &Rows<'_>) {
+    pub(crate) fn keep_whole_batch(&mut self, header: &BatchHeader, rows: &Rows<'_>) {
         for row in rows.iter() {
             if let Some(key) = row.key {
                 self.note_kept(header, &row, self.map.hash(key));
@@ -147,7 +147,7 @@ impl<'a> Sift<'a> {
     }
 
     /// Returns whether a record must be kept because of its own key and value, and updates the counts.
-    fn stays(&mut self, header: &BatchHeader, row: &RecordView<'_>) -> bool {
+    fn should_keep_record(&mut self, header: &BatchHeader, row: &RecordView<'_>) -> bool {
         let Some(key) = row.key.filter(|_| row.offset < self.end) else { return true };
         let hash = self.map.hash(key);
         let newest = self.map.newest(hash);

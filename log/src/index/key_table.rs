@@ -21,7 +21,7 @@ pub(crate) const SHARDS: usize = 256;
 
 /// The result of looking up a key in a `KeyTable`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum KeyTableLookup {
     /// The offset of the latest record with this key, or with another key that has the same hash.
     At(Offset),
     /// The segment has no record with this key.
@@ -106,7 +106,7 @@ impl KeyTable {
                 self.len += 1;
             }
             Entry::Vacant(_) => {
-                self.narrow();
+                self.drop_upper_shards();
                 self.insert(hash, offset);
             }
         }
@@ -138,7 +138,7 @@ impl KeyTable {
     }
 
     /// Drops the upper half of the covered shards, or the last shard if only one remains.
-    pub(crate) fn narrow(&mut self) {
+    pub(crate) fn drop_upper_shards(&mut self) {
         let kept = self.covered.start..self.covered.start + self.covered.len() / 2;
         for shard in &mut self.shards[kept.end..self.covered.end] {
             self.len -= shard.len();
@@ -148,12 +148,14 @@ impl KeyTable {
     }
 
     /// Looks up the key that has this hash.
-    pub(crate) fn find(&self, hash: u64) -> Found {
+    pub(crate) fn find(&self, hash: u64) -> KeyTableLookup {
         let shard = shard_of(hash);
         if !self.covered.contains(&shard) {
-            return Found::Unknown;
+            return KeyTableLookup::Unknown;
         }
-        self.shards[shard].get(&hash).map_or(Found::Absent, |offset| Found::At(*offset))
+        self.shards[shard]
+            .get(&hash)
+            .map_or(KeyTableLookup::Absent, |offset| KeyTableLookup::At(*offset))
     }
 
     /// Returns the hashes and offsets in `shards`, sorted by hash.
@@ -196,8 +198,8 @@ mod tests {
             }
             for (hash, offset) in &model {
                 match table.find(*hash) {
-                    Found::Unknown => assert!(!table.covered().contains(&shard_of(*hash))),
-                    found => assert_eq!(found, Found::At(*offset)),
+                    KeyTableLookup::Unknown => assert!(!table.covered().contains(&shard_of(*hash))),
+                    found => assert_eq!(found, KeyTableLookup::At(*offset)),
                 }
             }
             let held = table.sorted(table.covered());
@@ -251,7 +253,7 @@ mod tests {
         let mut table = table(3);
         (0..10).for_each(|hash| table.insert(hash, Offset::new(100)));
         assert_eq!((table.len(), table.covered().len()), (0, 0));
-        assert_eq!((table.find(1), table.is_whole()), (Found::Unknown, false));
+        assert_eq!((table.find(1), table.is_whole()), (KeyTableLookup::Unknown, false));
     }
 
     #[test]
@@ -273,7 +275,7 @@ mod tests {
         (0..4_u64).for_each(|at| table.insert(at << 60, Offset::new(100 + at)));
         assert!(table.is_full());
         table.forget_below(Offset::new(102));
-        assert_eq!((table.len(), table.find(0)), (2, Found::Absent));
-        assert_eq!(table.find(3 << 60), Found::At(Offset::new(103)));
+        assert_eq!((table.len(), table.find(0)), (2, KeyTableLookup::Absent));
+        assert_eq!(table.find(3 << 60), KeyTableLookup::At(Offset::new(103)));
     }
 }

@@ -44,7 +44,9 @@ mod map;
 mod writer;
 
 pub use builder::{Builder, Options, Reducer};
-pub use format::{Directory, HEADER_BYTES, Header, Mode, PPHM_MAGIC, PPHM_VERSION, Place};
+pub use format::{
+    Directory, HEADER_BYTES, Header, Mode, PPHM_MAGIC, PPHM_VERSION, PphmKeyLocation,
+};
 pub use map::{Key, Map};
 pub use writer::{BuildError, Entry, Writer};
 

@@ -21,12 +21,12 @@ fn segment(groups: u64) -> SegmentBytes {
     segment
 }
 
-fn found(file: &[u8], next: Option<Offset>) -> SegmentFound {
-    SegmentFound { base: BASE, len: file.len() as u64, next }
+fn found(file: &[u8], next: Option<Offset>) -> SegmentFileInfo {
+    SegmentFileInfo { base: BASE, len: file.len() as u64, next }
 }
 
-fn survey(file: &[u8], next: Option<Offset>) -> (Survey, Vec<Seen>) {
-    let facts = PartitionFacts::read(None, None, None);
+fn survey(file: &[u8], next: Option<Offset>) -> (SegmentScanReport, Vec<SegmentScanItem>) {
+    let facts = PartitionMetadataFiles::read(None, None, None);
     let mut scan = facts.scan(found(file, next), &file[..SEGMENT_HEADER_BYTES], None);
     let mut all = Vec::new();
     while let Some(need) = scan.need() {
@@ -43,7 +43,7 @@ fn a_sound_segment_is_surveyed_whole() {
     assert_eq!((survey.batches, survey.records, seen.len()), (10, 10, 10));
     assert_eq!((survey.end, survey.end_position), (segment.offset, segment.position));
     assert_eq!((survey.damages, survey.cut), (vec![], None));
-    assert_eq!((survey.state, survey.row), (HeaderFound::Ours, FileRow::Scan));
+    assert_eq!((survey.state, survey.row), (SegmentHeaderState::Ours, SegmentFileAction::Scan));
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_position() {
     assert_eq!(damage.offsets, Offset::new(1004)..Offset::new(1005));
     let positions = damage.positions.start.get()..damage.positions.end.get();
     assert!(positions.contains(&(flipped as u64)), "{positions:?}");
-    assert_eq!(seen.iter().filter(|seen| matches!(seen, Seen::Damage(_))).count(), 1);
+    assert_eq!(seen.iter().filter(|seen| matches!(seen, SegmentScanItem::Damage(_))).count(), 1);
     assert_eq!((survey.batches, survey.end), (9, segment.offset));
 }
 
@@ -80,7 +80,10 @@ fn a_closed_segment_without_a_header_is_damaged_from_end_to_end() {
     let mut file = segment.file.clone();
     file[..SEGMENT_HEADER_BYTES].fill(7);
     let (survey, seen) = survey(&file, Some(segment.offset));
-    assert_eq!((survey.state, survey.row), (HeaderFound::Damaged, FileRow::Quarantine));
+    assert_eq!(
+        (survey.state, survey.row),
+        (SegmentHeaderState::Damaged, SegmentFileAction::Quarantine)
+    );
     assert_eq!(survey.damages[0].offsets, BASE..segment.offset);
     assert_eq!(seen, vec![]);
 }
@@ -105,7 +108,7 @@ fn what_lies_in_the_store_is_not_missed() {
         is_local: false,
         epoch: crate::ids::Epoch::ZERO,
     });
-    let facts = PartitionFacts::read(None, None, Some(&manifest.encode()));
+    let facts = PartitionMetadataFiles::read(None, None, Some(&manifest.encode()));
     let found = found(&segment.file, Some(after));
     let mut scan = facts.scan(found, &segment.file[..SEGMENT_HEADER_BYTES], None);
     while let Some(need) = scan.need() {
@@ -117,17 +120,17 @@ fn what_lies_in_the_store_is_not_missed() {
 
 #[test]
 fn small_files_say_what_they_hold_or_why_they_cannot_be_used() {
-    let facts = PartitionFacts::read(Some(b"PYCHK001"), Some(b"short"), Some(b"none"));
+    let facts = PartitionMetadataFiles::read(Some(b"PYCHK001"), Some(b"short"), Some(b"none"));
     assert_eq!(facts.checkpoint(), Err(FormatError::Length));
     assert_eq!(facts.damages(), Err(FormatError::Length));
     assert_eq!(facts.manifest(), Err(FormatError::Length));
-    let damage = Damage {
+    let damage = CorruptRange {
         segment: BASE,
         positions: FilePosition::new(4096)..FilePosition::new(8192),
         offsets: BASE..Offset::new(1003),
     };
     let list = encode_damages(std::slice::from_ref(&damage));
-    let facts = PartitionFacts::read(None, Some(&list), None);
+    let facts = PartitionMetadataFiles::read(None, Some(&list), None);
     assert_eq!(facts.damages(), Ok(&[damage][..]));
     assert_eq!(facts.checkpoint(), Ok(None));
 }

@@ -6,7 +6,7 @@
 
 use super::{Frontier, Hash, NODE_BYTES, Node, Root};
 use crate::layout::{Builder, Fields, FormatError};
-use crate::partition::Published;
+use crate::partition::PublishedCheckpoint;
 use crate::proof::checkpoint::{CHECKPOINT_BYTES, Checkpoint, STATEMENT_BYTES, SignedCheckpoint};
 
 /// Name of the file in a partition's directory that holds the newest checkpoint of the Merkle tree.
@@ -29,7 +29,7 @@ pub(crate) const STATE_BYTES_MAX: usize = 4096;
 ///
 /// # Errors
 /// Fails if the file is invalid. The tree then stops growing.
-pub fn read_published(file: &[u8]) -> Result<Published, FormatError> {
+pub fn read_published(file: &[u8]) -> Result<PublishedCheckpoint, FormatError> {
     TreeState::decode(file).map(|state| state.published)
 }
 
@@ -37,7 +37,7 @@ pub fn read_published(file: &[u8]) -> Result<Published, FormatError> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TreeState {
     pub(crate) frontier: Frontier,
-    pub(crate) published: Published,
+    pub(crate) published: PublishedCheckpoint,
 }
 
 impl TreeState {
@@ -50,7 +50,7 @@ impl TreeState {
     /// Encodes the contents of the file.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut builder = Builder::new(STATE_MAGIC, VERSION);
-        let Published { checkpoint, signed } = &self.published;
+        let PublishedCheckpoint { checkpoint, signed } = &self.published;
         builder.u32(u32::from(signed.is_some())).u32(0).bytes(&checkpoint.encode());
         if let Some(signed) = signed {
             builder.bytes(&signed.encode()[STATEMENT_BYTES..]);
@@ -90,7 +90,7 @@ impl TreeState {
         }
         fields.end()?;
         let frontier = Frontier::from_peaks(checkpoint.tree_size, peaks).ok_or(field("peaks"))?;
-        let state = Self { frontier, published: Published { checkpoint, signed } };
+        let state = Self { frontier, published: PublishedCheckpoint { checkpoint, signed } };
         if state.frontier.root() == state.root() { Ok(state) } else { Err(field("root")) }
     }
 }
@@ -121,7 +121,7 @@ mod tests {
             previous: [0; 32],
         };
         let signed = key.map(|key| checkpoint.sign(key));
-        TreeState { frontier, published: Published { checkpoint, signed } }
+        TreeState { frontier, published: PublishedCheckpoint { checkpoint, signed } }
     }
 
     #[test]

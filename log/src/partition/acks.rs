@@ -1,10 +1,10 @@
 //! Determines which replicas an append waits for.
 
-use super::Machine;
+use super::PartitionStateMachine;
 use crate::durability::{Acks, Durability};
 use crate::ids::Offset;
 
-impl Machine {
+impl PartitionStateMachine {
     /// Returns the offset below which appends with these `acks` and this `level` can be acknowledged.
     pub(super) fn acknowledged(&self, acks: Acks, level: Durability) -> Offset {
         let here = self.reached(level);
@@ -17,15 +17,15 @@ impl Machine {
 
     /// Records the leader's report that every replica that is not lagging has all records below `offset`. The offset
     /// may be lower than in an earlier report. Returns whether append results are ready for delivery.
-    pub(crate) fn note_everywhere(&mut self, offset: Offset) -> bool {
+    pub(crate) fn set_fully_replicated_offset(&mut self, offset: Offset) -> bool {
         self.everywhere_until = offset;
-        self.answer_reached();
+        self.acknowledge_ready_appends();
         !self.answers.is_empty()
     }
 
     /// Returns the durability level that the other replicas must reach before the commit point advances. This is the
     /// log's level, or a higher level that a pending append requires.
-    pub(crate) fn level_wanted(&self) -> Durability {
+    pub(crate) fn required_replica_durability(&self) -> Durability {
         let mut wanted = self.settings.durability;
         for (acks, by_level) in Acks::ALL.into_iter().zip(&self.waiting) {
             for (level, waiting) in Durability::ALL.into_iter().zip(by_level) {

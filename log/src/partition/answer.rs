@@ -19,8 +19,8 @@ use crate::limits::{
     SEGMENT_BYTES_MIN, UNWRITTEN_BYTES_DEFAULT,
 };
 use crate::partition_file::ReadAhead;
-use crate::recovery::Extent;
-use crate::retention::{Bounds, Life};
+use crate::recovery::RecoveryExtent;
+use crate::retention::{RetentionLimits, SegmentLifecycle};
 use crate::sessions::SessionError;
 
 use super::Proofs;
@@ -65,14 +65,14 @@ pub struct PartitionConfig {
     /// The maximum number of key hashes per segment that the key index holds in memory at once.
     pub key_index_keys_max: usize,
     /// The part of the partition that recovery reads when the partition is opened.
-    pub extent: Extent,
+    pub extent: RecoveryExtent,
     /// The settings for the partition's Merkle tree, if it has one. An in-memory partition has none.
     pub proofs: Option<Proofs>,
     /// The encryption key, if the batches are encrypted. The partition needs it for compaction, key indexing and
     /// proofs.
     pub key: Option<SecretKey>,
     /// The segment age and retention settings. They do not apply to an in-memory partition.
-    pub life: Life,
+    pub life: SegmentLifecycle,
     /// The settings for moving segments to the object store, if the partition has one.
     pub tiering: Tiering,
     /// Whether the partition is, or will become, one of several replicas. If so, it waits to follow a leader or to
@@ -85,7 +85,7 @@ pub struct PartitionConfig {
 
 /// The part of a partition's configuration that can be changed while the partition is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Changes {
+pub struct PartitionConfigChanges {
     /// The new [`PartitionConfig::durability`].
     pub durability: Durability,
     /// The new [`PartitionConfig::segment_bytes`]. It applies to segments that are started after the change.
@@ -94,7 +94,7 @@ pub struct Changes {
     /// files.
     pub memory: Option<(u64, Option<Duration>)>,
     /// The new [`PartitionConfig::life`].
-    pub life: Life,
+    pub life: SegmentLifecycle,
     /// The new [`PartitionConfig::tiering`].
     pub tiering: Tiering,
 }
@@ -117,10 +117,13 @@ impl PartitionConfig {
             tail_bytes: 8 << 20,
             key_index: false,
             key_index_keys_max: KEY_INDEX_KEYS_DEFAULT,
-            extent: Extent::Unvouched,
+            extent: RecoveryExtent::Unvouched,
             proofs: None,
             key: None,
-            life: Life { segment_age: None, retention: Bounds { age: None, bytes: None } },
+            life: SegmentLifecycle {
+                segment_age: None,
+                retention: RetentionLimits { age: None, bytes: None },
+            },
             tiering: Tiering { is_on: false, local_age: Duration::ZERO, local_bytes: 0 },
             is_replica: false,
             storage,
@@ -274,20 +277,20 @@ pub struct Appended {
 
 /// An I/O failure that prevents further writes to a partition's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct StorageFault {
     /// The kind of failure.
     pub kind: IoErrorKind,
     /// The operation that failed.
     pub operation: &'static str,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for StorageFault {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} failed: {:?}", self.operation, self.kind)
     }
 }
 
-impl Fault {
+impl StorageFault {
     /// Returns a message that explains why appends are currently rejected and how to fix the problem.
     #[must_use]
     pub const fn remedy(&self) -> &'static str {
@@ -310,7 +313,7 @@ impl Fault {
     }
 }
 
-impl From<&IoError> for Fault {
+impl From<&IoError> for StorageFault {
     fn from(error: &IoError) -> Self {
         Self { kind: error.kind(), operation: error.operation() }
     }
@@ -380,10 +383,10 @@ pub enum AppendError {
     Busy,
     /// The device is full, or the quota or file size limit is reached. Nothing was appended. The partition resumes as
     /// soon as space is available.
-    NoSpace(Fault),
+    NoSpace(StorageFault),
     /// A write or sync failed, so the state on disk is unknown. Nothing is acknowledged until the partition is
     /// reopened. The append may or may not be in the log after that.
-    Poisoned(Fault),
+    Poisoned(StorageFault),
     /// The partition is closed or closing. A pending append may or may not be in the log afterwards.
     Closed,
 }
@@ -466,7 +469,7 @@ impl From<SessionError> for AppendError {
 /// The immediate result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "a rejected append is not reported anywhere else"]
-pub enum AppendNow {
+pub enum ImmediateAppendResult {
     /// The append has already reached the requested durability level.
     Done(Appended),
     /// The append was accepted. [`Completions::completed`] will be called once with its ticket.
@@ -488,7 +491,7 @@ pub trait Completions {
 
     /// Reports that a partition ran out of disk space or could not reopen its file, and is rejecting appends for now.
     /// It is called for each attempt.
-    fn starved(&self, fault: Fault) {
+    fn starved(&self, fault: StorageFault) {
         let _ = fault;
     }
 
@@ -536,7 +539,7 @@ pub struct Watermarks {
 
 /// The result of a read.
 #[derive(Clone, Debug)]
-pub struct Read {
+pub struct PartitionReadResult {
     /// The data, in order. It consists of whole batches and, if it was read from files, the commit marks between them.
     pub slices: Vec<Slice>,
     /// The offset of the first record in `slices`, or the requested offset if there is no record.
@@ -551,7 +554,7 @@ pub struct Read {
     pub is_ahead: bool,
 }
 
-impl Read {
+impl PartitionReadResult {
     /// Returns the total length of the slices in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -619,5 +622,5 @@ pub struct PartitionStats {
     /// Whether the last attempt to write ran out of disk space.
     pub no_space: bool,
     /// The operation that failed or ran out of disk space, and the kind of error.
-    pub fault: Option<Fault>,
+    pub fault: Option<StorageFault>,
 }

@@ -2,10 +2,10 @@
 
 use pyralog_runtime::time::Monotonic;
 
-use super::group::{Group, GroupPosition};
+use super::group::{GroupPosition, WriteGroup};
 use super::{
-    AppendError, AppendNow, AppendTimes, Appended, Head, Machine, Now, Phase, RecordIds, Role,
-    Ticket, Waiting,
+    AppendError, AppendTimes, Appended, ClockReadings, ImmediateAppendResult, PartitionPhase,
+    PartitionStateMachine, RecordIds, Role, SegmentWriteHead, Ticket, WaitingAppend,
 };
 use crate::batch::{
     Batch, BatchError, BatchHeader, Flags, HEADER_BYTES, Item, Items, MARK_BYTES, MARK_MAGIC,
@@ -18,14 +18,14 @@ use crate::limits::{
     REPEATS_WAITING_MAX,
 };
 use crate::segment::{BLOCK_BYTES, FilePosition};
-use crate::sessions::{SessionError, Verdict};
+use crate::sessions::{SequenceVerdict, SessionError};
 
 /// Byte position of the session id in a batch header.
 const SESSION: usize = 104;
 
 /// A summary of an append, computed from its batch headers before the bodies are verified or any state is changed.
 #[derive(Default)]
-struct Survey {
+struct AppendSummary {
     batches: u64,
     records: u64,
     /// The number of offsets that get no record, because sealed batches specify later offsets.
@@ -38,7 +38,7 @@ struct Survey {
 
 /// An append request: the batches, the required durability and replicas, and the caller's ticket.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted<'a> {
+pub struct PartitionAppendRequest<'a> {
     /// One or more batches, as a producer sends them.
     pub batches: &'a [u8],
     /// Whether checksum verification can be skipped, because the caller has just built the batches.
@@ -53,26 +53,26 @@ pub struct Wanted<'a> {
 
 /// A duplicate append. It waits until the original has the durability and replication that the duplicate requests.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Repeat {
+pub(super) struct DuplicateAppend {
     pub(super) acks: Acks,
     pub(super) level: Durability,
-    pub(super) waiting: Waiting,
+    pub(super) waiting: WaitingAppend,
 }
 
-impl Machine {
+impl PartitionStateMachine {
     /// Accepts or rejects an append. Either all of its batches are appended or none are. New batches get their record
     /// ids from `ids`.
     pub(crate) fn append(
         &mut self,
-        wanted: Wanted<'_>,
+        wanted: PartitionAppendRequest<'_>,
         ids: &mut dyn RecordIds,
-        now: Now,
-    ) -> AppendNow {
+        now: ClockReadings,
+    ) -> ImmediateAppendResult {
         match self.try_append(wanted, ids, now) {
             Ok(answer) => answer,
             Err(error) => {
                 self.stats.refused += 1;
-                AppendNow::Refused(error)
+                ImmediateAppendResult::Refused(error)
             }
         }
     }
@@ -84,27 +84,29 @@ impl Machine {
         batches: &[u8],
         level: Durability,
         ticket: Ticket,
-        now: Now,
-    ) -> AppendNow {
+        now: ClockReadings,
+    ) -> ImmediateAppendResult {
         let acks = Acks::Quorum;
-        let wanted = Wanted { batches, is_sound: false, level, acks, ticket };
+        let wanted = PartitionAppendRequest { batches, is_sound: false, level, acks, ticket };
         self.append(wanted, &mut super::NoIds, now)
     }
 
     fn try_append(
         &mut self,
-        Wanted { batches, is_sound, level, acks, ticket }: Wanted<'_>,
+        PartitionAppendRequest { batches, is_sound, level, acks, ticket }: PartitionAppendRequest<
+            '_,
+        >,
         ids: &mut dyn RecordIds,
-        now: Now,
-    ) -> Result<AppendNow, AppendError> {
-        if !self.role.takes_appends() {
+        now: ClockReadings,
+    ) -> Result<ImmediateAppendResult, AppendError> {
+        if !self.role.accepts_appends() {
             return Err(AppendError::NotLeader);
         }
         self.admit(batches.len(), level, now)?;
         // Most appends have a single batch, so keep the first batch to avoid parsing it twice.
         let (first, rest) = Batch::split_first(batches)?;
-        let Survey { batches: count, records, skipped, original, .. } = match self
-            .survey(&first, rest)
+        let AppendSummary { batches: count, records, skipped, original, .. } = match self
+            .check_append_headers(&first, rest)
         {
             Ok(survey) => survey,
             // A corrupt header can cause any error, so report a verification failure in preference to that error.
@@ -125,13 +127,13 @@ impl Machine {
             verify(&first, rest)?;
         }
         if let Some(original) = original {
-            let waiting = Waiting { ticket, appended: original };
-            return Ok(self.repeat(Repeat { acks, level, waiting }));
+            let waiting = WaitingAppend { ticket, appended: original };
+            return Ok(self.handle_duplicate(DuplicateAppend { acks, level, waiting }));
         }
         self.make_room(batches.len(), level)?;
         self.append_time = self.append_time.max(now.wall);
         let base_offset = self.end;
-        self.take(batches, ids, now.monotonic);
+        self.copy_and_seal_batches(batches, ids, now.monotonic);
         let taken = self.end.since(base_offset);
         assert_eq!(
             taken,
@@ -148,16 +150,16 @@ impl Machine {
         let append_time = self.append_time;
         let appended =
             Appended { base_offset, next_offset: self.end, append_time, duplicate: false };
-        self.note_level(batches.len(), level);
+        self.record_group_durability(batches.len(), level);
         self.evict_over_budget();
         self.settle_transactions();
         let needs_others = acks > Acks::Leader && self.role != Role::Alone;
         if level == Durability::Memory && !needs_others {
-            return Ok(AppendNow::Done(appended));
+            return Ok(ImmediateAppendResult::Done(appended));
         }
         let waiting = &mut self.waiting[usize::from(acks.code())][usize::from(level.code())];
-        waiting.push_back(Waiting { ticket, appended });
-        Ok(AppendNow::Pending)
+        waiting.push_back(WaitingAppend { ticket, appended });
+        Ok(ImmediateAppendResult::Pending)
     }
 
     /// Performs the admission checks that do not need the contents of the append.
@@ -165,16 +167,18 @@ impl Machine {
         &mut self,
         len: usize,
         level: Durability,
-        now: Now,
+        now: ClockReadings,
     ) -> Result<(), AppendError> {
         match self.phase {
-            Phase::Open => {}
-            Phase::Starved(_, retry_at) if self.flight.is_none() && now.monotonic >= retry_at => {
-                self.phase = Phase::Open; // This append is the next attempt.
+            PartitionPhase::Open => {}
+            PartitionPhase::Starved(_, retry_at)
+                if self.flight.is_none() && now.monotonic >= retry_at =>
+            {
+                self.phase = PartitionPhase::Open; // This append is the next attempt.
             }
-            Phase::Starved(fault, _) => return Err(AppendError::NoSpace(fault)),
-            Phase::Poisoned(fault) => return Err(AppendError::Poisoned(fault)),
-            Phase::Closing | Phase::Closed => return Err(AppendError::Closed),
+            PartitionPhase::Starved(fault, _) => return Err(AppendError::NoSpace(fault)),
+            PartitionPhase::Poisoned(fault) => return Err(AppendError::Poisoned(fault)),
+            PartitionPhase::Closing | PartitionPhase::Closed => return Err(AppendError::Closed),
         }
         if self.is_memory() && level > Durability::Memory {
             return Err(AppendError::Unsupported { requested: level });
@@ -200,13 +204,17 @@ impl Machine {
     }
 
     /// Validates the structure and producer session of every batch header.
-    fn survey(&mut self, first: &Batch<'_>, rest: &[u8]) -> Result<Survey, AppendError> {
+    fn check_append_headers(
+        &mut self,
+        first: &Batch<'_>,
+        rest: &[u8],
+    ) -> Result<AppendSummary, AppendError> {
         self.sessions.begin();
-        let mut survey = Survey::default();
-        self.survey_batch(first, &mut survey)?;
+        let mut survey = AppendSummary::default();
+        self.check_batch_header(first, &mut survey)?;
         for item in Items::new(rest) {
             match item? {
-                Item::Batch(batch) => self.survey_batch(&batch, &mut survey)?,
+                Item::Batch(batch) => self.check_batch_header(&batch, &mut survey)?,
                 Item::Mark(_) => return Err(BatchError::Magic { found: MARK_MAGIC }.into()),
             }
         }
@@ -222,11 +230,15 @@ impl Machine {
         if is_mixed { Err(AppendError::PartlyDuplicate) } else { Ok(survey) }
     }
 
-    fn survey_batch(&mut self, batch: &Batch<'_>, survey: &mut Survey) -> Result<(), AppendError> {
+    fn check_batch_header(
+        &mut self,
+        batch: &Batch<'_>,
+        survey: &mut AppendSummary,
+    ) -> Result<(), AppendError> {
         let header = batch.header();
         survey.batches += 1;
         if header.is_sealed() {
-            return self.survey_sealed(header, survey);
+            return self.check_sealed_header(header, survey);
         }
         survey.records += u64::from(header.record_count);
         if header.flags.contains(Flags::TRANSACTIONAL) {
@@ -239,7 +251,7 @@ impl Machine {
         if header.flags.contains(Flags::TRANSACTIONAL) {
             self.reject_late_requests(session, header, verdict)?;
         }
-        if let Verdict::Repeat { base_offset, append_time } = verdict? {
+        if let SequenceVerdict::Repeat { base_offset, append_time } = verdict? {
             survey.repeats += 1;
             let next = base_offset.checked_add(u64::from(header.record_count));
             let next_offset = next.expect("the original was appended");
@@ -258,23 +270,23 @@ impl Machine {
         &mut self,
         session: &Session,
         header: &BatchHeader,
-        verdict: Result<Verdict, SessionError>,
+        verdict: Result<SequenceVerdict, SessionError>,
     ) -> Result<(), AppendError> {
         let is_valid = match verdict {
             // Records of an earlier epoch arrived after their marker, and this transaction's commit would include them.
-            Ok(Verdict::New) if session.first_sequence == 0 => {
+            Ok(SequenceVerdict::New) if session.first_sequence == 0 => {
                 let is_open = self.transactions.is_open(session.id);
                 return if is_open { Err(AppendError::UnknownSession) } else { Ok(()) };
             }
-            Ok(Verdict::New) => !self.transactions.is_contested(session.id),
-            Ok(Verdict::Repeat { base_offset, .. })
+            Ok(SequenceVerdict::New) => !self.transactions.is_contested(session.id),
+            Ok(SequenceVerdict::Repeat { base_offset, .. })
                 if self.sessions.has_same_content(session, header) =>
             {
                 self.transactions.is_in_open(session.id, base_offset)
             }
             // Two batches have these sequence numbers. The late batch may be followed by another with exactly the next
             // expected number.
-            Ok(Verdict::Repeat { .. }) | Err(SessionError::TooOld { .. }) => {
+            Ok(SequenceVerdict::Repeat { .. }) | Err(SessionError::TooOld { .. }) => {
                 self.transactions.contest(session.id);
                 false
             }
@@ -286,7 +298,11 @@ impl Machine {
 
     /// Validates the header of a sealed batch, which specifies its own offsets. A mirror of another log sends such
     /// batches.
-    fn survey_sealed(&self, header: &BatchHeader, survey: &mut Survey) -> Result<(), AppendError> {
+    fn check_sealed_header(
+        &self,
+        header: &BatchHeader,
+        survey: &mut AppendSummary,
+    ) -> Result<(), AppendError> {
         // Proofs must cover every offset, so a log with proofs cannot have gaps.
         if self.settings.unhashed_bytes > 0 {
             return Err(AppendError::Proven);
@@ -335,21 +351,21 @@ impl Machine {
 
     /// Responds to a duplicate with the original's position, once the original has the durability and replication that
     /// the duplicate requests.
-    fn repeat(&mut self, repeat: Repeat) -> AppendNow {
-        let Repeat { acks, level, waiting: Waiting { appended, .. } } = repeat;
+    fn handle_duplicate(&mut self, repeat: DuplicateAppend) -> ImmediateAppendResult {
+        let DuplicateAppend { acks, level, waiting: WaitingAppend { appended, .. } } = repeat;
         if self.acknowledged(acks, level) >= appended.next_offset {
             self.stats.duplicates += 1;
             // The original may have requested more than `memory` and may not be written yet. Its write group now counts
             // as acknowledged.
-            self.acknowledge_gathered(appended.next_offset);
-            return AppendNow::Done(appended);
+            self.mark_pending_as_acknowledged(appended.next_offset);
+            return ImmediateAppendResult::Done(appended);
         }
         self.stats.duplicates += 1;
         self.repeats.push(repeat);
         if level == Durability::Synced {
             self.sync_wanted = self.sync_wanted.max(appended.next_offset);
         }
-        AppendNow::Pending
+        ImmediateAppendResult::Pending
     }
 
     /// Ensures that the last queued write group has room for an append of `bytes` at `level`.
@@ -364,20 +380,20 @@ impl Machine {
                 return Ok(());
             }
         }
-        let small = if self.gathers_large() { large } else { GATHER_SMALL_BYTES.min(large) };
+        let small = if self.needs_large_buffers() { large } else { GATHER_SMALL_BYTES.min(large) };
         if is_memory {
             self.seal_memory_group();
-            self.queue.push(Group::for_memory(self.end, small.max(bytes)));
+            self.queue.push(WriteGroup::for_memory(self.end, small.max(bytes)));
             return Ok(());
         }
-        let (place, rolls) = self.next_place(bytes);
+        let (place, rolls) = self.next_group_position(bytes);
         let head = place.position.in_block() + MARK_BYTES;
         let needed = head + bytes;
         let capacity = if needed <= small { small } else { needed.max(large) };
-        let group = Group::for_file(place, self.end, capacity);
+        let group = WriteGroup::for_file(place, self.end, capacity);
         self.queue.push_for_file(group, level).ok_or(AppendError::Busy)?;
         if rolls {
-            self.upcoming.push_back(Head::new(self.end));
+            self.upcoming.push_back(SegmentWriteHead::new(self.end));
             self.roll_wanted = false;
         }
         Ok(())
@@ -397,7 +413,7 @@ impl Machine {
 
     /// Returns the position of the next write group, and whether it starts a new segment because `bytes` do not fit in
     /// the current segment.
-    fn next_place(&self, bytes: usize) -> (GroupPosition, bool) {
+    fn next_group_position(&self, bytes: usize) -> (GroupPosition, bool) {
         let head = self.upcoming.back().unwrap_or(&self.head);
         let place = match self.queue.back() {
             Some(group) => {
@@ -414,7 +430,7 @@ impl Machine {
     }
 
     /// Copies the batches into the last write group and seals them there.
-    fn take(&mut self, batches: &[u8], ids: &mut dyn RecordIds, now: Monotonic) {
+    fn copy_and_seal_batches(&mut self, batches: &[u8], ids: &mut dyn RecordIds, now: Monotonic) {
         let head = self.upcoming.back_mut().unwrap_or(&mut self.head);
         let group = self.queue.back_mut().expect("`make_room` has added a write group");
         let (epoch, append_time) = (self.settings.epoch, self.append_time);
@@ -453,9 +469,9 @@ impl Machine {
 
     /// Updates the last write group with the durability level that its last `len` bytes require, and whether they count
     /// as acknowledged.
-    pub(super) fn note_level(&mut self, len: usize, level: Durability) {
+    pub(super) fn record_group_durability(&mut self, len: usize, level: Durability) {
         let log_level = self.settings.durability;
-        if let Some(group) = self.queue.took(len, level) {
+        if let Some(group) = self.queue.record_append(len, level) {
             group.level = group.level.max(level);
             // In a log with `memory` durability, readers see the records immediately, which counts as an
             // acknowledgement.

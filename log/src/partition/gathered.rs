@@ -12,30 +12,30 @@ use std::collections::{VecDeque, vec_deque};
 
 use pyralog_runtime::buffer::Slice;
 
-use super::group::Group;
-use crate::budget::{Budget, Hold};
+use super::group::WriteGroup;
+use crate::budget::{Budget, BudgetReservation};
 use crate::durability::Durability;
 use crate::ids::{Offset, Timestamp};
 use crate::limits::{GATHER_LARGE_BYTES, GATHERED_BYTES_MAX, UNWRITTEN_BYTES_MIN};
 use crate::segment::{BLOCK_BYTES, FilePosition};
-use crate::tail::{self, Wanted};
+use crate::tail::{self, GroupReadRequest};
 
 /// The queued write groups, oldest first. Invariant: their offsets are consecutive.
 #[derive(Debug)]
-pub(super) struct Gathered {
-    groups: VecDeque<Group>,
+pub(super) struct WriteGroupQueue {
+    groups: VecDeque<WriteGroup>,
     /// The memory reservation for all queued groups that will be written to a file.
-    held: Hold,
+    held: BudgetReservation,
     /// The size in bytes of the queued appends that wait for the disk.
     awaited: usize,
     /// The total size in bytes of all batches that were ever queued.
     bytes: u64,
 }
 
-impl Gathered {
+impl WriteGroupQueue {
     /// Creates an empty queue that uses `budget` for records acknowledged at `memory` durability.
     pub(super) fn new(budget: &Budget) -> Self {
-        Self { groups: VecDeque::new(), held: budget.nothing(), awaited: 0, bytes: 0 }
+        Self { groups: VecDeque::new(), held: budget.empty_reservation(), awaited: 0, bytes: 0 }
     }
 
     /// Returns whether an append of `len` bytes at `level` must wait until a group is written. `limit` is the file
@@ -53,7 +53,7 @@ impl Gathered {
     }
 
     /// Adds a file-backed group whose first append has `level`. Returns `None` if the budget cannot provide the memory.
-    pub(super) fn push_for_file(&mut self, group: Group, level: Durability) -> Option<()> {
+    pub(super) fn push_for_file(&mut self, group: WriteGroup, level: Durability) -> Option<()> {
         let bytes = group.capacity() as u64;
         if level > Durability::Memory {
             self.held.resize(self.held.bytes() + bytes);
@@ -65,7 +65,7 @@ impl Gathered {
     }
 
     /// Adds a group without charging the core's budget. An in-memory log has its own budget.
-    pub(super) fn push(&mut self, mut group: Group) {
+    pub(super) fn push(&mut self, mut group: WriteGroup) {
         group.bytes_before = self.bytes;
         self.groups.push_back(group);
     }
@@ -86,7 +86,11 @@ impl Gathered {
     }
 
     /// Records that an append of `len` bytes at `level` was added to the last group, and returns that group.
-    pub(super) fn took(&mut self, len: usize, level: Durability) -> Option<&mut Group> {
+    pub(super) fn record_append(
+        &mut self,
+        len: usize,
+        level: Durability,
+    ) -> Option<&mut WriteGroup> {
         self.bytes += len as u64;
         let group = self.groups.back_mut()?;
         if level > Durability::Memory {
@@ -97,7 +101,7 @@ impl Gathered {
     }
 
     /// Removes and returns the oldest group, which is about to be written.
-    pub(super) fn pop_front(&mut self) -> Option<Group> {
+    pub(super) fn pop_front(&mut self) -> Option<WriteGroup> {
         let group = self.groups.pop_front()?;
         self.awaited -= group.awaited;
         self.held.resize(self.held.bytes().saturating_sub(group.capacity() as u64));
@@ -106,7 +110,7 @@ impl Gathered {
 
     /// Removes and returns all groups, which will stay in memory permanently. Their memory remains charged to the
     /// budget.
-    pub(super) fn strand(&mut self) -> VecDeque<Group> {
+    pub(super) fn take_all_keeping_reservation(&mut self) -> VecDeque<WriteGroup> {
         self.awaited = 0;
         std::mem::take(&mut self.groups)
     }
@@ -134,7 +138,7 @@ impl Gathered {
         slices: &mut Vec<Slice>,
     ) -> Option<(Offset, Offset)> {
         let first = self.groups.get(self.group_of(from)).filter(|group| group.base <= from)?;
-        let wanted = Wanted { from, limit, room: bytes_max, any: true };
+        let wanted = GroupReadRequest { from, limit, room: bytes_max, any: true };
         let (slice, offsets) = tail::copy_of(first.body(), &wanted)?;
         slices.push(slice);
         Some(offsets)
@@ -155,23 +159,23 @@ impl Gathered {
         self.groups.is_empty()
     }
 
-    pub(super) fn front(&self) -> Option<&Group> {
+    pub(super) fn front(&self) -> Option<&WriteGroup> {
         self.groups.front()
     }
 
-    pub(super) fn back(&self) -> Option<&Group> {
+    pub(super) fn back(&self) -> Option<&WriteGroup> {
         self.groups.back()
     }
 
-    pub(super) fn back_mut(&mut self) -> Option<&mut Group> {
+    pub(super) fn back_mut(&mut self) -> Option<&mut WriteGroup> {
         self.groups.back_mut()
     }
 
-    pub(super) fn iter(&self) -> vec_deque::Iter<'_, Group> {
+    pub(super) fn iter(&self) -> vec_deque::Iter<'_, WriteGroup> {
         self.groups.iter()
     }
 
-    pub(super) fn iter_mut(&mut self) -> vec_deque::IterMut<'_, Group> {
+    pub(super) fn iter_mut(&mut self) -> vec_deque::IterMut<'_, WriteGroup> {
         self.groups.iter_mut()
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct GroupPosition {
 
 /// A write group that is being filled. Invariant: the body holds sealed batches with the offsets from `base` to `end`.
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct WriteGroup {
     buffer: BufferMut,
     /// The number of bytes in the buffer before the commit mark.
     lead: usize,
@@ -56,14 +56,14 @@ pub(crate) struct Group {
 
 /// A finished write group, ready to be written.
 #[derive(Clone, Debug)]
-pub(crate) struct Finished {
+pub(crate) struct FinishedWriteGroup {
     /// The bytes to write, a whole number of blocks.
     pub(crate) buffer: Buffer,
     /// The range of `buffer` that holds the batches.
     pub(crate) body: Range<usize>,
 }
 
-impl Group {
+impl WriteGroup {
     /// Creates an empty file-backed group that starts at offset `base`.
     pub(crate) fn for_file(place: GroupPosition, base: Offset, capacity: usize) -> Self {
         let lead = place.position.in_block();
@@ -155,14 +155,14 @@ impl Group {
     }
 
     /// Returns the bytes to write: `carry`, then `mark`, the batches, and zeros up to the block boundary.
-    pub(crate) fn finish(mut self, carry: &[u8], mark: &[u8; MARK_BYTES]) -> Finished {
+    pub(crate) fn finish(mut self, carry: &[u8], mark: &[u8; MARK_BYTES]) -> FinishedWriteGroup {
         assert_eq!(carry.len(), self.lead, "the carry must be the partial block before the group");
         let body = self.head..self.buffer.len();
         let bytes = self.buffer.as_mut_slice();
         bytes[..self.lead].copy_from_slice(carry);
         bytes[self.lead..self.head].copy_from_slice(mark);
         self.buffer.pad_to(BLOCK_BYTES);
-        Finished { buffer: self.buffer.freeze(), body }
+        FinishedWriteGroup { buffer: self.buffer.freeze(), body }
     }
 
     /// Returns the batches and the capacity of their buffer, for a group that is not written to a file.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pyralog_runtime::IoError;
 
-use super::{Fault, ReplicaError};
+use super::{ReplicaError, StorageFault};
 use crate::FormatError;
 use crate::ids::Offset;
 use crate::merkle::{Hash, ProofError};
@@ -35,14 +35,14 @@ impl Eq for Proofs {}
 
 /// The newest published checkpoint of a partition's Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Published {
+pub struct PublishedCheckpoint {
     /// The content of the checkpoint.
     pub checkpoint: Checkpoint,
     /// The checkpoint with its signature, if the log is `signed`.
     pub signed: Option<SignedCheckpoint>,
 }
 
-impl Published {
+impl PublishedCheckpoint {
     /// Returns the checkpoint, with its signature if it has one.
     #[must_use]
     pub fn stated(&self) -> Stated {
@@ -50,7 +50,7 @@ impl Published {
     }
 }
 
-impl From<Stated> for Published {
+impl From<Stated> for PublishedCheckpoint {
     fn from(stated: Stated) -> Self {
         Self { checkpoint: *stated.checkpoint(), signed: stated.signed().copied() }
     }
@@ -75,7 +75,7 @@ pub struct TreeStatus {
     pub is_open: bool,
     /// The newest checkpoint. Every record that it covers can be proven. In a replicated partition, a majority of the
     /// replicas stores it.
-    pub published: Option<Published>,
+    pub published: Option<PublishedCheckpoint>,
     /// Whether tree nodes were corrupt or missing when the tree was opened, and have been or are being rebuilt from the
     /// records.
     pub was_rebuilt: bool,
@@ -125,7 +125,7 @@ pub enum TreeFault {
         from: Offset,
     },
     /// A file could not be read or written. The tree retries, starting from the newest checkpoint on disk.
-    Io(Fault),
+    Io(StorageFault),
 }
 
 impl fmt::Display for TreeFault {
@@ -282,7 +282,7 @@ impl From<IoError> for TreeError {
 
 impl TreeError {
     /// Converts the error of a descent to `offset` in the tree of `size` batches.
-    pub(crate) const fn of_descent(error: ProofError, offset: Offset, size: u64) -> Self {
+    pub(crate) const fn from_descent_error(error: ProofError, offset: Offset, size: u64) -> Self {
         match error {
             ProofError::Beyond { .. } => Self::Beyond { offset, size },
             _ => Self::Damaged,

@@ -4,15 +4,18 @@ use std::ops::Range;
 
 use pyralog_runtime::buffer::{BufferMut, Slice};
 
-use super::{Closed, Machine, Phase, Read, ReadError, Settings, Watermarks};
+use super::{
+    ClosedSegment, PartitionPhase, PartitionReadResult, PartitionSettings, PartitionStateMachine,
+    ReadError, Watermarks,
+};
 use crate::batch::nothing_in;
 use crate::ids::{Offset, Timestamp};
 use crate::limits::{DAMAGES_MAX, TAIL_IDLE_BYTES};
-use crate::recovery::Damage;
+use crate::recovery::CorruptRange;
 
 /// The part of the log that a reader may see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum View {
+pub(crate) enum ReadView {
     /// Records below the commit point, excluding aborted transactions. Clients use this view.
     Committed,
     /// All records up to the end of the log. Replication uses this view, because records are committed only after other
@@ -22,9 +25,9 @@ pub(crate) enum View {
 
 /// The location of the records that a reader requested.
 #[derive(Debug)]
-pub(crate) enum Located {
+pub(crate) enum ReadLocation {
     /// The records were read from memory. The read is empty if the requested offset is the next one to become visible.
-    InMemory(Read),
+    InMemory(PartitionReadResult),
     /// The records are in a segment file.
     InFile(FilePlan),
 }
@@ -35,14 +38,14 @@ pub(crate) struct FilePlan {
     /// Base offset of the segment.
     pub(crate) segment: Offset,
     /// The closed segment, or `None` for the active segment.
-    pub(crate) closed: Option<Closed>,
+    pub(crate) closed: Option<ClosedSegment>,
     /// The requested offset.
     pub(crate) from: Offset,
     /// The exclusive upper bound of the offsets to read.
     pub(crate) limit: Offset,
 }
 
-impl Machine {
+impl PartitionStateMachine {
     /// Locates the batch that contains `from`. Records in memory are read immediately: at least one batch, and
     /// otherwise at most `bytes_max` bytes.
     ///
@@ -51,22 +54,23 @@ impl Machine {
     pub(crate) fn locate(
         &mut self,
         from: Offset,
-        view: View,
+        view: ReadView,
         bytes_max: usize,
-    ) -> Result<Located, ReadError> {
+    ) -> Result<ReadLocation, ReadError> {
         let watermarks @ Watermarks { low, high, .. } = self.watermarks();
-        if self.phase == Phase::Closed {
+        if self.phase == PartitionPhase::Closed {
             return Err(ReadError::Closed);
         }
         let mut until = match view {
-            View::Committed => high,
-            View::Appended => self.end,
+            ReadView::Committed => high,
+            ReadView::Appended => self.end,
         };
         if from < low || from > until {
             return Err(ReadError::OutOfRange { low, high });
         }
         let mut slices = Vec::new();
-        let aborted = self.transactions.aborted_behind(from).filter(|_| view == View::Committed);
+        let aborted =
+            self.transactions.first_aborted_after(from).filter(|_| view == ReadView::Committed);
         let aborted = aborted.map(|piece| piece.start..piece.end.min(until));
         let found = match aborted {
             _ if from == until => Some((from, from)),
@@ -81,7 +85,7 @@ impl Machine {
         };
         if let Some((first_offset, next_offset)) = found {
             let (is_from_file, is_ahead) = (false, false);
-            return Ok(Located::InMemory(Read {
+            return Ok(ReadLocation::InMemory(PartitionReadResult {
                 slices,
                 first_offset,
                 next_offset,
@@ -92,7 +96,7 @@ impl Machine {
         }
         match self.damaged_at(from) {
             Some(offsets) => Err(ReadError::Damaged { offsets }),
-            None => Ok(Located::InFile(self.plan(from, until.min(self.written)))),
+            None => Ok(ReadLocation::InFile(self.plan(from, until.min(self.written)))),
         }
     }
 
@@ -100,7 +104,7 @@ impl Machine {
     fn read_memory(
         &mut self,
         wanted: Range<Offset>,
-        view: View,
+        view: ReadView,
         bytes_max: usize,
         slices: &mut Vec<Slice>,
     ) -> Option<(Offset, Offset)> {
@@ -116,12 +120,12 @@ impl Machine {
         if found.is_none() && from >= self.tail.start() {
             found = self.tail.read(from, limit.min(self.tail.end()), bytes_max, slices);
         }
-        if let (Some((_, next)), View::Appended) = (found, view)
+        if let (Some((_, next)), ReadView::Appended) = (found, view)
             && next > self.written
         {
             // A follower now has these records. If the leader rolled them back on a full disk, it would issue their
             // offsets twice.
-            self.acknowledge_gathered(next);
+            self.mark_pending_as_acknowledged(next);
         }
         self.stats.tail_reads += u64::from(found.is_some());
         found
@@ -134,7 +138,7 @@ impl Machine {
     }
 
     /// Returns `limit`, or the start of the first corrupt range after `from` if that is lower.
-    fn limit_of(&self, from: Offset, limit: Offset) -> Offset {
+    fn limit_before_corruption(&self, from: Offset, limit: Offset) -> Offset {
         let starts = self.damages.iter().map(|damage| damage.offsets.start);
         starts.filter(|start| *start > from).fold(limit, Offset::min)
     }
@@ -143,15 +147,18 @@ impl Machine {
     ///
     /// # Errors
     /// Returns the corrupt offset range if the plan starts inside it.
-    pub(crate) fn heeding_damages(&self, plan: &FilePlan) -> Result<FilePlan, Range<Offset>> {
+    pub(crate) fn limit_plan_to_intact(&self, plan: &FilePlan) -> Result<FilePlan, Range<Offset>> {
         match self.damaged_at(plan.from) {
             Some(offsets) => Err(offsets),
-            None => Ok(FilePlan { limit: self.limit_of(plan.from, plan.limit), ..plan.clone() }),
+            None => Ok(FilePlan {
+                limit: self.limit_before_corruption(plan.from, plan.limit),
+                ..plan.clone()
+            }),
         }
     }
 
     fn plan(&self, from: Offset, limit: Offset) -> FilePlan {
-        let limit = self.limit_of(from, limit);
+        let limit = self.limit_before_corruption(from, limit);
         if from >= self.head.segment {
             return FilePlan { segment: self.head.segment, closed: None, from, limit };
         }
@@ -163,15 +170,17 @@ impl Machine {
 
     /// Returns the plan for reading the record at `from`, if the record is visible to readers and stored in a file.
     pub(crate) fn plan_of_file(&self, from: Offset) -> Option<FilePlan> {
-        let aborted = self.transactions.aborted_behind(from).map_or(Offset::MAX, |it| it.start);
+        let aborted =
+            self.transactions.first_aborted_after(from).map_or(Offset::MAX, |it| it.start);
         let limit = self.visible().min(self.written).min(aborted);
-        let is_there = self.watermarks().low <= from && from < limit && self.phase != Phase::Closed;
+        let is_there =
+            self.watermarks().low <= from && from < limit && self.phase != PartitionPhase::Closed;
         (is_there && self.damaged_at(from).is_none()).then(|| self.plan(from, limit))
     }
 
     /// Returns whether the plan's segment still exists unchanged. It may have been deleted or replaced since the plan
     /// was created.
-    pub(crate) fn has(&self, plan: &FilePlan) -> bool {
+    pub(crate) fn has_planned_segment(&self, plan: &FilePlan) -> bool {
         let Some(wanted) = &plan.closed else { return plan.segment == self.head.segment };
         let at = self.closed.partition_point(|closed| closed.base < wanted.base);
         self.closed.get(at) == Some(wanted)
@@ -188,7 +197,7 @@ impl Machine {
     }
 
     /// Returns the newest closed segment that starts below `offset`.
-    pub(crate) fn closed_before(&self, offset: Offset) -> Option<Closed> {
+    pub(crate) fn closed_before(&self, offset: Offset) -> Option<ClosedSegment> {
         let after = self.closed.partition_point(|closed| closed.base < offset);
         after.checked_sub(1).map(|at| self.closed[at])
     }
@@ -231,8 +240,8 @@ impl Machine {
 
     /// Records corruption that a reader found. The entry is not persisted, because recovery will find the corruption
     /// again. It replaces earlier entries that it covers, unless they have a byte range that readers skip.
-    pub(crate) fn note_damage(&mut self, damage: Damage) {
-        let covers = |known: &Damage| {
+    pub(crate) fn note_damage(&mut self, damage: CorruptRange) {
+        let covers = |known: &CorruptRange| {
             known.segment == damage.segment
                 && known.positions.is_empty()
                 && damage.offsets.start <= known.offsets.start
@@ -254,7 +263,7 @@ impl Machine {
     /// Shrinks the tail to its memory limit. Records that wait to be hashed have an additional allowance, so that they
     /// need not be read back from disk. Unhashed records beyond that allowance are evicted too.
     pub(crate) fn trim_tail(&mut self) {
-        let Settings { tail_bytes, unhashed_bytes, .. } = self.settings;
+        let PartitionSettings { tail_bytes, unhashed_bytes, .. } = self.settings;
         self.tail.shrink(tail_bytes + unhashed_bytes, self.written);
         if unhashed_bytes > 0 {
             self.tail.shrink(tail_bytes, self.hashed.min(self.written));
@@ -263,7 +272,7 @@ impl Machine {
 
     /// Removes and returns the corruption entries of a segment whose file was deleted because its records are now read
     /// from elsewhere.
-    pub(crate) fn take_damages(&mut self, segment: Offset) -> Vec<Damage> {
+    pub(crate) fn take_damages(&mut self, segment: Offset) -> Vec<CorruptRange> {
         self.damages.extract_if(.., |damage| damage.segment == segment).collect()
     }
 

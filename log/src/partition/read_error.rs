@@ -40,7 +40,7 @@ impl ReadError {
     /// Returns whether the local file is corrupt, missing or on a failing device. Another copy of the records may still
     /// be readable.
     #[must_use]
-    pub fn is_of_the_disk(&self) -> bool {
+    pub fn is_local_disk_error(&self) -> bool {
         match self {
             Self::Damaged { .. } => true,
             Self::Io(error) => matches!(error.kind(), IoErrorKind::Device | IoErrorKind::NotFound),

@@ -9,7 +9,10 @@ use std::ops::Range;
 
 use pyralog_runtime::IoError;
 
-use super::{AppendError, AppendTimes, Closed, Machine, Now, OpenError, Phase, TruncateError};
+use super::{
+    AppendError, AppendTimes, ClockReadings, ClosedSegment, OpenError, PartitionPhase,
+    PartitionStateMachine, TruncateError,
+};
 use crate::batch::{Batch, HEADER_BYTES, Items, seal_behind_gap};
 use crate::durability::Durability;
 use crate::ids::{Epoch, Offset};
@@ -32,7 +35,7 @@ pub(crate) enum Role {
 
 impl Role {
     /// Returns whether clients may append.
-    pub(crate) const fn takes_appends(self) -> bool {
+    pub(crate) const fn accepts_appends(self) -> bool {
         matches!(self, Self::Alone | Self::Leader)
     }
 }
@@ -180,9 +183,9 @@ impl From<IoError> for ReplicaError {
     }
 }
 
-impl Machine {
+impl PartitionStateMachine {
     /// Reinserts a closed segment whose file had been lost.
-    pub(crate) fn restore_closed(&mut self, closed: Closed) {
+    pub(crate) fn restore_closed(&mut self, closed: ClosedSegment) {
         let at = self.closed.partition_point(|found| found.base < closed.base);
         self.closed.insert(at, closed);
         self.transactions.forget(&(closed.base..closed.end));
@@ -205,14 +208,14 @@ impl Machine {
     pub(crate) fn roll_if_damaged(&mut self) -> bool {
         let head = &self.head;
         let is_damaged = self.damages.iter().any(|damage| damage.segment == head.segment);
-        let due = is_damaged && head.times.is_some() && self.phase == Phase::Open;
+        let due = is_damaged && head.times.is_some() && self.phase == PartitionPhase::Open;
         self.roll_wanted |= due && self.upcoming.is_empty();
         due
     }
 
     /// Restores the state of a partition that was a replica before it was opened. It stays idle until it learns of a
     /// leader.
-    pub(crate) fn be_replica(&mut self, epoch: Epoch, committed: Offset) {
+    pub(crate) fn restore_replica_state(&mut self, epoch: Epoch, committed: Offset) {
         self.final_until = committed;
         self.enter(Role::Idle, epoch);
     }
@@ -225,7 +228,7 @@ impl Machine {
         let known = if self.role == Role::Alone { self.committed() } else { self.end };
         self.final_until = self.final_until.min(known);
         if role != Role::Leader {
-            self.answer_above(self.final_until, AppendError::NotLeader);
+            self.fail_appends_above(self.final_until, AppendError::NotLeader);
         }
         (self.role, self.settings.epoch) = (role, epoch);
         self.joined.clear();
@@ -234,14 +237,14 @@ impl Machine {
 
     /// Returns the offset range of the uncommitted multi-batch append that contains `offset`, if this replica is the
     /// leader.
-    pub(crate) fn append_around(&self, offset: Offset) -> Option<Range<Offset>> {
+    pub(crate) fn append_containing(&self, offset: Offset) -> Option<Range<Offset>> {
         let at = self.joined.partition_point(|append| append.end <= offset);
         self.joined.get(at).filter(|append| append.start < offset).cloned()
     }
 
     /// Fails all waiting appends, also committed ones that still wait for this replica's disk.
     pub(crate) fn abandon_appends(&mut self) {
-        self.answer_above(Offset::ZERO, AppendError::NotLeader);
+        self.fail_appends_above(Offset::ZERO, AppendError::NotLeader);
     }
 
     /// Makes the replica idle, so that it accepts no records.
@@ -268,7 +271,7 @@ impl Machine {
         while self.joined.front().is_some_and(|append| append.end <= self.final_until) {
             self.joined.pop_front();
         }
-        self.answer_reached();
+        self.acknowledge_ready_appends();
         Ok(())
     }
 
@@ -286,12 +289,12 @@ impl Machine {
     /// # Errors
     /// Fails if the batches come from another leader, do not start at the end of the log, or would be rejected as an
     /// append.
-    pub(crate) fn take_sealed(
+    pub(crate) fn append_from_leader(
         &mut self,
         epoch: Epoch,
         batches: &[u8],
         level: Durability,
-        now: Now,
+        now: ClockReadings,
     ) -> Result<Offset, ReplicaError> {
         self.check_epoch(epoch, &[Role::Follower])?;
         let level = level.max(self.settings.durability);
@@ -323,13 +326,13 @@ impl Machine {
             self.push_sealed(&batch.expect("the batch was verified above"), now);
         }
         assert_eq!(self.end, end, "exactly the verified batches were appended");
-        self.note_level(bytes, level);
+        self.record_group_durability(bytes, level);
         self.settle_transactions();
         Ok(self.end)
     }
 
     /// Copies a sealed batch into the last pending write group.
-    fn push_sealed(&mut self, batch: &Batch<'_>, now: Now) {
+    fn push_sealed(&mut self, batch: &Batch<'_>, now: ClockReadings) {
         let head = self.upcoming.back_mut().unwrap_or(&mut self.head);
         let group = self.queue.back_mut().expect("`make_room` has added a write group");
         let mut header = *batch.header();

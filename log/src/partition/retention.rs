@@ -1,10 +1,10 @@
 //! Removes records from the start of the log by raising the low watermark.
 
-use super::{Closed, Head, Machine, Phase};
+use super::{ClosedSegment, PartitionPhase, PartitionStateMachine, SegmentWriteHead};
 use crate::ids::{Offset, Timestamp};
-use crate::retention::{Piece, age_of};
+use crate::retention::{RetainedSegment, age_of};
 
-impl Machine {
+impl PartitionStateMachine {
     /// Requests a roll of the active segment if its records are old enough. Returns the segment's base offset in that
     /// case.
     pub(crate) fn roll_if_older(&mut self, now: Timestamp) -> Option<Offset> {
@@ -12,7 +12,7 @@ impl Machine {
             (Some(age), Some(times)) => age_of(times.first, now) > age,
             _ => false,
         };
-        let due = due && !self.is_memory() && self.phase == Phase::Open;
+        let due = due && !self.is_memory() && self.phase == PartitionPhase::Open;
         self.roll_wanted |= due && self.upcoming.is_empty();
         due.then_some(self.head.segment)
     }
@@ -24,9 +24,9 @@ impl Machine {
 
     /// Returns the base offset of the next segment, if a roll was requested. Called when no write group is pending.
     pub(super) fn idle_roll(&mut self) -> Option<Offset> {
-        let is_closing = self.phase == Phase::Closing;
+        let is_closing = self.phase == PartitionPhase::Closing;
         if self.rolls_now() && !is_closing {
-            self.upcoming.push_back(Head::new(self.end));
+            self.upcoming.push_back(SegmentWriteHead::new(self.end));
         }
         self.roll_wanted = false;
         if is_closing {
@@ -49,24 +49,24 @@ impl Machine {
 
     /// Returns the low watermark that retention requires, if any, capped at `until`. A closed segment counts once,
     /// whether it is stored locally, in the object store, or in both.
-    pub(crate) fn retention_cut(&self, until: Offset, now: Timestamp) -> Option<Offset> {
-        let closed = self.closed.iter().map(|closed| Piece {
+    pub(crate) fn retention_low_watermark(&self, until: Offset, now: Timestamp) -> Option<Offset> {
+        let closed = self.closed.iter().map(|closed| RetainedSegment {
             end: closed.end,
             bytes: closed.end_position.get(),
             append_max: closed.append_max,
         });
         let head = self.head.position.get();
-        self.settings.life.retention.cut(closed, head, until, now)
+        self.settings.life.retention.required_low_watermark(closed, head, until, now)
     }
 
     /// Returns whether a closed segment is entirely below the low watermark. This happens if it was the active segment
     /// when the log was truncated past its last record.
-    pub(crate) fn holds_gone(&self) -> bool {
+    pub(crate) fn has_segment_below_low(&self) -> bool {
         self.closed.first().is_some_and(|oldest| oldest.end <= self.low)
     }
 
     /// Returns the base offsets of the closed segments that have no record at or above `offset`.
-    pub(crate) fn ending_by(&self, offset: Offset) -> Vec<Offset> {
+    pub(crate) fn segments_ending_by(&self, offset: Offset) -> Vec<Offset> {
         let gone = self.closed.partition_point(|closed| closed.end <= offset);
         self.closed[..gone].iter().map(|closed| closed.base).collect()
     }
@@ -76,7 +76,7 @@ impl Machine {
     ///
     /// # Panics
     /// Panics if the log is not synced up to `low`, because offsets below the low watermark must never be issued again.
-    pub(crate) fn raise_low(&mut self, low: Offset) -> Vec<Closed> {
+    pub(crate) fn raise_low(&mut self, low: Offset) -> Vec<ClosedSegment> {
         assert!(
             low <= self.synced,
             "the low watermark {low} is above the synced offset {}",
@@ -85,7 +85,7 @@ impl Machine {
         let before = self.low;
         self.low = self.low.max(low);
         let gone = self.closed.partition_point(|closed| closed.end <= self.low);
-        let gone: Vec<Closed> = self.closed.drain(..gone).collect();
+        let gone: Vec<ClosedSegment> = self.closed.drain(..gone).collect();
         let first = self.closed.first().map_or(self.head.segment, |closed| closed.base);
         self.damages.retain(|damage| first <= damage.segment || first < damage.offsets.end);
         self.stats.removed_records += self.low.since(before);

@@ -15,10 +15,10 @@ use crate::limits::{
 };
 use crate::testing::unsealed;
 use pyralog_runtime::IoErrorKind;
-use world::{Outcome, World};
+use world::{Outcome, PartitionSimulation};
 
-const FULL: Fault = Fault { kind: IoErrorKind::NoSpace, operation: "write" };
-const BROKEN: Fault = Fault { kind: IoErrorKind::Device, operation: "write" };
+const FULL: StorageFault = StorageFault { kind: IoErrorKind::NoSpace, operation: "write" };
+const BROKEN: StorageFault = StorageFault { kind: IoErrorKind::Device, operation: "write" };
 
 #[expect(clippy::unnecessary_wraps, reason = "what `unsealed` takes")]
 fn session(first_sequence: u64) -> Option<Session> {
@@ -31,11 +31,11 @@ fn done(answers: &[AppendOutcome]) -> Vec<u64> {
 
 /// Runs random combinations of all operations: appends at every durability level, with and without producer sessions;
 /// writes that succeed, find the disk full, fail, or are interrupted by a kill or a power failure; concurrent syncs
-/// that succeed or fail; rolls into recycled files; and reads. [`World`] contains and documents the checks.
+/// that succeed or fail; rolls into recycled files; and reads. [`PartitionSimulation`] contains and documents the checks.
 #[test]
 fn nothing_acknowledged_is_lost_and_nothing_refused_appears() {
     fn property(level: u8, steps: Vec<(u8, u16, u8)>) {
-        let mut world = World::new(Durability::ALL[usize::from(level % 3)]);
+        let mut world = PartitionSimulation::new(Durability::ALL[usize::from(level % 3)]);
         for (step, argument, seed) in steps {
             match step % 16 {
                 0..=5 => world.append(argument, seed),
@@ -57,11 +57,11 @@ fn nothing_acknowledged_is_lost_and_nothing_refused_appears() {
 
 #[test]
 fn one_group_is_in_flight_and_all_that_came_meanwhile_is_the_next() {
-    let mut world = World::new(Durability::Synced);
-    world.take(&unsealed(1, 100, 1, None), Durability::Synced, 1);
+    let mut world = PartitionSimulation::new(Durability::Synced);
+    world.append_expecting_pending(&unsealed(1, 100, 1, None), Durability::Synced, 1);
     let first = world.start_work();
     for ticket in 2..10 {
-        world.take(&unsealed(ticket, 100, 1, None), Durability::Synced, ticket);
+        world.append_expecting_pending(&unsealed(ticket, 100, 1, None), Durability::Synced, ticket);
     }
     assert!(world.machine.poll(world.now).is_none(), "one at a time");
     assert_eq!(done(&world.complete(first)), vec![1]);
@@ -72,85 +72,92 @@ fn one_group_is_in_flight_and_all_that_came_meanwhile_is_the_next() {
 
 #[test]
 fn a_synced_group_is_one_write_and_needs_a_sync_only_behind_unsynced_bytes() {
-    let mut world = World::new(Durability::Written);
+    let mut world = PartitionSimulation::new(Durability::Written);
     let batch = unsealed(1, 100, 1, None);
-    let modes: Vec<Mode> = [Durability::Synced, Durability::Written, Durability::Synced]
+    let modes: Vec<WriteMode> = [Durability::Synced, Durability::Written, Durability::Synced]
         .into_iter()
         .map(|level| {
-            world.take(&batch, level, 1);
-            let Work::Write(write) = world.start_work() else { panic!("not a write") };
+            world.append_expecting_pending(&batch, level, 1);
+            let WriterOperation::Write(write) = world.start_work() else { panic!("not a write") };
             let mode = write.mode;
-            world.complete(Work::Write(write));
+            world.complete(WriterOperation::Write(write));
             mode
         })
         .collect();
-    assert_eq!(modes, vec![Mode::Synced, Mode::Plain, Mode::PlainThenSync]);
+    assert_eq!(modes, vec![WriteMode::Synced, WriteMode::Plain, WriteMode::PlainThenSync]);
 }
 
 #[test]
 fn no_space_refuses_takes_back_offsets_and_sessions_and_tries_again() {
-    let mut world = World::new(Durability::Synced);
+    let mut world = PartitionSimulation::new(Durability::Synced);
     let batch = unsealed(1, 100, 3, session(0));
-    world.take(&batch, Durability::Synced, 1);
+    world.append_expecting_pending(&batch, Durability::Synced, 1);
     let work = world.start_work();
-    world.take(&unsealed(2, 100, 3, session(3)), Durability::Synced, 2);
+    world.append_expecting_pending(&unsealed(2, 100, 3, session(3)), Durability::Synced, 2);
     drop(work);
-    world.machine.starve(FULL, world.now);
+    world.machine.handle_no_space(FULL, world.now);
     let mut answers = Vec::new();
-    world.machine.take_answers(&mut answers);
+    world.machine.drain_append_outcomes(&mut answers);
     let refused = Err(AppendError::NoSpace(FULL));
     assert_eq!(answers, vec![(Ticket(1, 0), refused), (Ticket(2, 0), refused)]);
     assert_eq!(world.machine.watermarks().end.get(), 0);
     let now = world.now;
     let again = world.machine.append_plain(&batch, Durability::Synced, Ticket(3, 0), now);
-    assert_eq!(again, AppendNow::Refused(AppendError::NoSpace(FULL)), "not before the next try");
+    assert_eq!(
+        again,
+        ImmediateAppendResult::Refused(AppendError::NoSpace(FULL)),
+        "not before the next try"
+    );
     world.now.monotonic = now.monotonic + crate::limits::NO_SPACE_RETRY_AFTER;
-    world.take(&batch, Durability::Synced, 3);
+    world.append_expecting_pending(&batch, Durability::Synced, 3);
     let work = world.start_work();
     assert_eq!(done(&world.complete(work)), vec![3], "as if nothing had been");
 }
 
 #[test]
 fn what_was_acknowledged_in_memory_is_kept_and_written_when_there_is_space() {
-    let mut world = World::new(Durability::Memory);
+    let mut world = PartitionSimulation::new(Durability::Memory);
     let batch = unsealed(1, 100, 3, None);
     let now = world.now;
     let answer = world.machine.append_plain(&batch, Durability::Memory, Ticket(1, 0), now);
-    assert!(matches!(answer, AppendNow::Done(_)));
+    assert!(matches!(answer, ImmediateAppendResult::Done(_)));
     drop(world.start_work());
-    world.machine.starve(FULL, world.now);
+    world.machine.handle_no_space(FULL, world.now);
     assert_eq!(world.machine.watermarks().high.get(), 3, "readers saw it");
     assert!(world.machine.poll(world.now).is_none());
     world.now.monotonic = now.monotonic + crate::limits::NO_SPACE_RETRY_AFTER;
     let work = world.start_work();
     world.complete(work);
     assert_eq!(world.machine.reached(Durability::Written).get(), 3);
-    assert_eq!(world.machine.phase(), Phase::Open);
+    assert_eq!(world.machine.phase(), PartitionPhase::Open);
 }
 
 #[test]
 fn no_space_takes_back_nothing_that_another_replica_may_have() {
-    let mut world = World::new(Durability::Synced);
-    world.take(&unsealed(1, 100, 3, None), Durability::Synced, 1);
+    let mut world = PartitionSimulation::new(Durability::Synced);
+    world.append_expecting_pending(&unsealed(1, 100, 3, None), Durability::Synced, 1);
     drop(world.start_work());
-    let sent = world.machine.locate(Offset::ZERO, View::Appended, 1000);
-    assert!(matches!(sent, Ok(Located::InMemory(read)) if read.next_offset.get() == 3));
-    world.machine.starve(FULL, world.now);
+    let sent = world.machine.locate(Offset::ZERO, ReadView::Appended, 1000);
+    assert!(matches!(sent, Ok(ReadLocation::InMemory(read)) if read.next_offset.get() == 3));
+    world.machine.handle_no_space(FULL, world.now);
     assert_eq!(world.machine.watermarks().end.get(), 3, "its offsets are not issued again");
 }
 
 #[test]
 fn a_repeat_that_is_acknowledged_in_memory_keeps_its_original() {
     for in_flight in [true, false] {
-        let mut world = World::new(Durability::Synced);
+        let mut world = PartitionSimulation::new(Durability::Synced);
         let batch = unsealed(1, 100, 3, session(0));
-        world.take(&batch, Durability::Synced, 1);
+        world.append_expecting_pending(&batch, Durability::Synced, 1);
         let work = in_flight.then(|| world.start_work());
         let now = world.now;
         let repeat = world.machine.append_plain(&batch, Durability::Memory, Ticket(2, 0), now);
-        assert!(matches!(repeat, AppendNow::Done(Appended { duplicate: true, .. })), "{repeat:?}");
+        assert!(
+            matches!(repeat, ImmediateAppendResult::Done(Appended { duplicate: true, .. })),
+            "{repeat:?}"
+        );
         drop(work.unwrap_or_else(|| world.start_work()));
-        world.machine.starve(FULL, now);
+        world.machine.handle_no_space(FULL, now);
         assert_eq!(world.machine.watermarks().end.get(), 3, "in flight: {in_flight}");
         world.now.monotonic = now.monotonic + crate::limits::NO_SPACE_RETRY_AFTER;
         let work = world.start_work();
@@ -160,18 +167,18 @@ fn a_repeat_that_is_acknowledged_in_memory_keeps_its_original() {
 
 #[test]
 fn a_failed_write_poisons_and_nothing_is_acknowledged_after_it() {
-    let mut world = World::new(Durability::Synced);
+    let mut world = PartitionSimulation::new(Durability::Synced);
     let batch = unsealed(1, 100, 1, None);
-    world.take(&batch, Durability::Synced, 1);
+    world.append_expecting_pending(&batch, Durability::Synced, 1);
     drop(world.start_work());
     world.machine.poison(BROKEN);
     let mut answers = Vec::new();
-    world.machine.take_answers(&mut answers);
+    world.machine.drain_append_outcomes(&mut answers);
     assert_eq!(answers, vec![(Ticket(1, 0), Err(AppendError::Poisoned(BROKEN)))]);
     let now = world.now;
     for level in Durability::ALL {
         let answer = world.machine.append_plain(&batch, level, Ticket(2, 0), now);
-        assert_eq!(answer, AppendNow::Refused(AppendError::Poisoned(BROKEN)));
+        assert_eq!(answer, ImmediateAppendResult::Refused(AppendError::Poisoned(BROKEN)));
     }
     assert!(world.machine.poll(now).is_none());
     assert_eq!(world.machine.watermarks().high.get(), 0);
@@ -180,23 +187,25 @@ fn a_failed_write_poisons_and_nothing_is_acknowledged_after_it() {
 #[test]
 fn a_sync_that_is_done_while_an_earlier_one_is_out_says_nothing_by_itself() {
     for fails in [false, true] {
-        let mut world = World::new(Durability::Written);
+        let mut world = PartitionSimulation::new(Durability::Written);
         let batch = unsealed(1, 100, 1, None);
-        world.take(&batch, Durability::Written, 1);
+        world.append_expecting_pending(&batch, Durability::Written, 1);
         let work = world.start_work();
         world.complete(work);
-        world.machine.want(Offset::new(1), Durability::Synced);
+        world.machine.request_durability(Offset::new(1), Durability::Synced);
         let first = world.start_work();
-        assert!(matches!(first, Work::Sync));
-        world.take(&batch, Durability::Synced, 2);
+        assert!(matches!(first, WriterOperation::Sync));
+        world.append_expecting_pending(&batch, Durability::Synced, 2);
         let second = world.start_work();
-        assert!(matches!(&second, Work::Write(write) if write.mode == Mode::PlainThenSync));
+        assert!(
+            matches!(&second, WriterOperation::Write(write) if write.mode == WriteMode::PlainThenSync)
+        );
         assert_eq!(world.complete(second), vec![], "its sync may have missed what failed");
         assert_eq!(world.machine.reached(Durability::Synced).get(), 0);
         if fails {
             world.machine.poison(BROKEN);
             let mut answers = Vec::new();
-            world.machine.take_answers(&mut answers);
+            world.machine.drain_append_outcomes(&mut answers);
             assert_eq!(answers, vec![(Ticket(2, 0), Err(AppendError::Poisoned(BROKEN)))]);
             assert_eq!(
                 world.machine.synced_end().1.get(),
@@ -214,8 +223,8 @@ fn a_sync_that_is_done_while_an_earlier_one_is_out_says_nothing_by_itself() {
 fn a_partition_poisoned_while_it_closes_is_closed_and_not_clean() {
     let batch = unsealed(1, 100, 1, None);
     for marked in [false, true] {
-        let mut world = World::new(Durability::Synced);
-        world.take(&batch, Durability::Synced, 1);
+        let mut world = PartitionSimulation::new(Durability::Synced);
+        world.append_expecting_pending(&batch, Durability::Synced, 1);
         world.machine.close();
         let group = world.start_work();
         if marked {
@@ -226,12 +235,12 @@ fn a_partition_poisoned_while_it_closes_is_closed_and_not_clean() {
         }
         world.machine.poison(BROKEN);
         let mut answers = Vec::new();
-        world.machine.take_answers(&mut answers);
+        world.machine.drain_append_outcomes(&mut answers);
         let poisoned = (Ticket(1, 0), Err(AppendError::Poisoned(BROKEN)));
         assert_eq!(answers, if marked { vec![] } else { vec![poisoned] });
         assert_eq!(
             world.machine.phase(),
-            Phase::Closed,
+            PartitionPhase::Closed,
             "the partition will not be closed a second time"
         );
         assert!(!world.machine.is_clean(), "the state of the disk is unknown");
@@ -242,26 +251,28 @@ fn a_partition_poisoned_while_it_closes_is_closed_and_not_clean() {
 fn a_record_in_memory_ages_by_the_clock_that_nobody_sets() {
     let (ttl, hour_us) = (Duration::from_secs(10), 3_600_000_000);
     for jump_us in [-hour_us, 0, hour_us] {
-        let settings = Settings {
+        let settings = PartitionSettings {
             epoch: Epoch::ZERO,
             durability: Durability::Memory,
             segment_bytes: 1 << 20,
             tail_bytes: 0,
             unhashed_bytes: 0,
             memory: Some((1 << 20, Some(ttl))),
-            life: crate::retention::Life::default(),
+            life: crate::retention::SegmentLifecycle::default(),
             tiering: crate::partition::Tiering::default(),
         };
         let key = crate::testing::segment_header(1, Offset::ZERO).key();
-        let mut machine = Machine::in_memory(settings, key);
-        let mut now =
-            Now { wall: Timestamp::new(1 << 50), monotonic: Monotonic::from_nanos(1 << 40) };
+        let mut machine = PartitionStateMachine::in_memory(settings, key);
+        let mut now = ClockReadings {
+            wall: Timestamp::new(1 << 50),
+            monotonic: Monotonic::from_nanos(1 << 40),
+        };
         let came = now.monotonic;
         // Two batches do not fit one write group, so one is in the tail and the other is pending.
         for seed in 0..2 {
             let batch = unsealed(seed, 60_000, 1, None);
             let answer = machine.append_plain(&batch, Durability::Memory, Ticket(seed, 0), now);
-            assert!(matches!(answer, AppendNow::Done(_)), "{answer:?}");
+            assert!(matches!(answer, ImmediateAppendResult::Done(_)), "{answer:?}");
         }
         now.wall = Timestamp::new(now.wall.get() + jump_us);
         now.monotonic = came + Duration::from_nanos(9_999_999_999);
@@ -276,40 +287,40 @@ fn a_record_in_memory_ages_by_the_clock_that_nobody_sets() {
 
 #[test]
 fn a_repeat_in_flight_waits_for_its_original() {
-    let mut world = World::new(Durability::Synced);
+    let mut world = PartitionSimulation::new(Durability::Synced);
     let batch = unsealed(1, 100, 2, session(0));
-    world.take(&batch, Durability::Synced, 1);
+    world.append_expecting_pending(&batch, Durability::Synced, 1);
     let work = world.start_work();
     let now = world.now;
     let repeat = world.machine.append_plain(&batch, Durability::Synced, Ticket(2, 0), now);
-    assert_eq!(repeat, AppendNow::Pending, "the original is not on disk");
+    assert_eq!(repeat, ImmediateAppendResult::Pending, "the original is not on disk");
     let answers = world.complete(work);
     let outcomes: Vec<_> = answers.iter().map(|(_, outcome)| outcome.unwrap()).collect();
     assert_eq!(outcomes.len(), 2);
     assert_eq!(outcomes[0].base_offset, outcomes[1].base_offset);
     assert!(!outcomes[0].duplicate && outcomes[1].duplicate);
     let later = world.machine.append_plain(&batch, Durability::Synced, Ticket(3, 0), now);
-    assert_eq!(later, AppendNow::Done(outcomes[1]));
+    assert_eq!(later, ImmediateAppendResult::Done(outcomes[1]));
 }
 
 #[test]
 fn a_synced_repeat_of_a_written_original_makes_a_sync() {
-    let mut world = World::new(Durability::Written);
+    let mut world = PartitionSimulation::new(Durability::Written);
     let batch = unsealed(1, 100, 2, session(0));
-    world.take(&batch, Durability::Written, 1);
+    world.append_expecting_pending(&batch, Durability::Written, 1);
     let work = world.start_work();
     world.complete(work);
     let now = world.now;
     let repeat = world.machine.append_plain(&batch, Durability::Synced, Ticket(2, 0), now);
-    assert_eq!(repeat, AppendNow::Pending);
+    assert_eq!(repeat, ImmediateAppendResult::Pending);
     let work = world.start_work();
-    assert!(matches!(work, Work::Sync));
+    assert!(matches!(work, WriterOperation::Sync));
     assert_eq!(done(&world.complete(work)), vec![2]);
 }
 
 #[test]
 fn batches_of_one_append_are_taken_all_or_none() {
-    let mut world = World::new(Durability::Synced);
+    let mut world = PartitionSimulation::new(Durability::Synced);
     let good = unsealed(1, 100, 2, session(0));
     let gap = unsealed(2, 100, 2, session(4));
     let mut rotten = unsealed(3, 100, 2, None);
@@ -318,25 +329,25 @@ fn batches_of_one_append_are_taken_all_or_none() {
     for bad in [&gap, &rotten] {
         let both = [good.clone(), bad.clone()].concat();
         let answer = world.machine.append_plain(&both, Durability::Synced, Ticket(1, 0), now);
-        assert!(matches!(answer, AppendNow::Refused(_)), "{answer:?}");
+        assert!(matches!(answer, ImmediateAppendResult::Refused(_)), "{answer:?}");
         assert_eq!(world.machine.watermarks().end.get(), 0);
     }
     let next = unsealed(4, 100, 2, session(2));
     let both = [good.clone(), next].concat();
-    world.take(&both, Durability::Synced, 2);
+    world.append_expecting_pending(&both, Durability::Synced, 2);
     assert_eq!(world.machine.watermarks().end.get(), 4);
     let mixed = [good, unsealed(5, 100, 2, session(4))].concat();
     let answer = world.machine.append_plain(&mixed, Durability::Synced, Ticket(3, 0), now);
-    assert_eq!(answer, AppendNow::Refused(AppendError::PartlyDuplicate));
+    assert_eq!(answer, ImmediateAppendResult::Refused(AppendError::PartlyDuplicate));
 }
 
 /// An id allocator that issues consecutive numbers while `is_ready` is set.
-struct Numbers {
+struct SequentialIds {
     next: u64,
     is_ready: bool,
 }
 
-impl RecordIds for Numbers {
+impl RecordIds for SequentialIds {
     fn ready(&mut self, _records: u64) -> bool {
         self.is_ready
     }
@@ -350,7 +361,7 @@ impl RecordIds for Numbers {
 
 #[test]
 fn an_append_has_a_limit_of_records_however_well_they_compress() {
-    let mut world = World::new(Durability::Memory);
+    let mut world = PartitionSimulation::new(Durability::Memory);
     let mut builder = RowsBuilder::new(BuilderConfig {
         codec: Codec::Lz4,
         batch_bytes_max: BATCH_BYTES_MAX,
@@ -363,37 +374,48 @@ fn an_append_has_a_limit_of_records_however_well_they_compress() {
     let batch = builder.finish(None).unwrap();
     let now = world.now;
     let taken = world.machine.append_plain(&batch.repeat(4), Durability::Memory, Ticket(1, 0), now);
-    assert!(matches!(taken, AppendNow::Done(_)), "{taken:?}");
+    assert!(matches!(taken, ImmediateAppendResult::Done(_)), "{taken:?}");
     let more = world.machine.append_plain(&batch.repeat(5), Durability::Memory, Ticket(1, 0), now);
     let (max, found) = (APPEND_RECORDS_MAX, 2_500_000);
-    assert_eq!(more, AppendNow::Refused(AppendError::TooManyRecords { max, found }));
+    assert_eq!(more, ImmediateAppendResult::Refused(AppendError::TooManyRecords { max, found }));
 }
 
 #[test]
 fn new_batches_get_the_id_of_their_first_record_and_repeats_keep_theirs() {
-    let mut world = World::new(Durability::Memory);
+    let mut world = PartitionSimulation::new(Durability::Memory);
     let (level, now) = (Durability::Memory, world.now);
     let both = [unsealed(1, 100, 3, session(0)), unsealed(2, 100, 2, session(3))].concat();
     let acks = crate::durability::Acks::Quorum;
-    let wanted = Wanted { batches: &both, is_sound: false, level, acks, ticket: Ticket(1, 0) };
-    let mut ids = Numbers { next: 700, is_ready: false };
+    let wanted = PartitionAppendRequest {
+        batches: &both,
+        is_sound: false,
+        level,
+        acks,
+        ticket: Ticket(1, 0),
+    };
+    let mut ids = SequentialIds { next: 700, is_ready: false };
     let refused = world.machine.append(wanted, &mut ids, now);
-    assert_eq!(refused, AppendNow::Refused(AppendError::Busy));
+    assert_eq!(refused, ImmediateAppendResult::Refused(AppendError::Busy));
     assert_eq!((world.machine.watermarks().end.get(), ids.next), (0, 700), "nothing was done");
     let mut rotten = both.clone();
     rotten[140] ^= 1;
-    let refused = world.machine.append(Wanted { batches: &rotten, ..wanted }, &mut ids, now);
+    let refused =
+        world.machine.append(PartitionAppendRequest { batches: &rotten, ..wanted }, &mut ids, now);
     assert_eq!(
         refused,
-        AppendNow::Refused(AppendError::Busy),
+        ImmediateAppendResult::Refused(AppendError::Busy),
         "the checksums have not been verified yet"
     );
     ids.is_ready = true;
-    let refused = world.machine.append(Wanted { batches: &rotten, ..wanted }, &mut ids, now);
-    assert!(matches!(refused, AppendNow::Refused(AppendError::Invalid(_))), "{refused:?}");
-    assert!(matches!(world.machine.append(wanted, &mut ids, now), AppendNow::Done(_)));
+    let refused =
+        world.machine.append(PartitionAppendRequest { batches: &rotten, ..wanted }, &mut ids, now);
+    assert!(
+        matches!(refused, ImmediateAppendResult::Refused(AppendError::Invalid(_))),
+        "{refused:?}"
+    );
+    assert!(matches!(world.machine.append(wanted, &mut ids, now), ImmediateAppendResult::Done(_)));
     let repeat = world.machine.append(wanted, &mut ids, now);
-    assert!(matches!(repeat, AppendNow::Done(Appended { duplicate: true, .. })));
+    assert!(matches!(repeat, ImmediateAppendResult::Done(Appended { duplicate: true, .. })));
     let group = world.machine.queue.back().unwrap();
     let bases: Vec<u64> = Items::new(group.body())
         .map(|item| match item.unwrap() {
@@ -406,29 +428,29 @@ fn new_batches_get_the_id_of_their_first_record_and_repeats_keep_theirs() {
 
 #[test]
 fn what_gathers_behind_a_slow_disk_is_bounded_and_busy_is_the_answer() {
-    let mut world = World::with_segments(Durability::Synced, 1 << 30);
+    let mut world = PartitionSimulation::with_segments(Durability::Synced, 1 << 30);
     let batch = unsealed(1, 1 << 20, 1, None);
-    world.take(&batch, Durability::Synced, 1);
+    world.append_expecting_pending(&batch, Durability::Synced, 1);
     let work = world.start_work();
     let now = world.now;
     let mut taken = 0;
     let answer = loop {
         match world.machine.append_plain(&batch, Durability::Synced, Ticket(9, 0), now) {
-            AppendNow::Pending => taken += batch.len(),
+            ImmediateAppendResult::Pending => taken += batch.len(),
             answer => break answer,
         }
     };
-    assert_eq!(answer, AppendNow::Refused(AppendError::Busy));
+    assert_eq!(answer, ImmediateAppendResult::Refused(AppendError::Busy));
     assert!(taken <= GATHERED_BYTES_MAX && taken + (2 << 20) > GATHERED_BYTES_MAX, "{taken}");
     world.complete(work);
     drop(world.start_work());
     let answer = world.machine.append_plain(&batch, Durability::Synced, Ticket(9, 0), now);
-    assert_eq!(answer, AppendNow::Pending, "a group left, there is room");
+    assert_eq!(answer, ImmediateAppendResult::Pending, "a group left, there is room");
 }
 
 #[test]
 fn marks_empty_and_oversized_appends_are_refused_by_name() {
-    let mut world = World::new(Durability::Synced);
+    let mut world = PartitionSimulation::new(Durability::Synced);
     let now = world.now;
     let mut refused = |bytes: &[u8]| match world.machine.append_plain(
         bytes,
@@ -436,7 +458,7 @@ fn marks_empty_and_oversized_appends_are_refused_by_name() {
         Ticket(1, 0),
         now,
     ) {
-        AppendNow::Refused(error) => error,
+        ImmediateAppendResult::Refused(error) => error,
         answer => panic!("{answer:?}"),
     };
     assert_eq!(refused(&[]), AppendError::Empty);
@@ -451,8 +473,8 @@ fn marks_empty_and_oversized_appends_are_refused_by_name() {
 
 #[test]
 fn small_groups_gather_in_small_buffers_and_an_idle_machine_holds_none() {
-    let mut world = World::with_segments(Durability::Synced, 1 << 30);
-    world.take(&unsealed(1, 100, 1, None), Durability::Synced, 1);
+    let mut world = PartitionSimulation::with_segments(Durability::Synced, 1 << 30);
+    world.append_expecting_pending(&unsealed(1, 100, 1, None), Durability::Synced, 1);
     assert_eq!(world.machine.stats().memory_bytes, crate::limits::GATHER_SMALL_BYTES as u64);
     let work = world.start_work();
     world.complete(work);
@@ -466,9 +488,13 @@ fn small_groups_gather_in_small_buffers_and_an_idle_machine_holds_none() {
 }
 
 /// Writes `count` write groups of about 20 KB, each in a 64 KiB buffer. Returns the tail's memory use after each write.
-fn groups(world: &mut World, count: u64) -> Vec<u64> {
+fn groups(world: &mut PartitionSimulation, count: u64) -> Vec<u64> {
     let write = |number| {
-        world.take(&unsealed(number, 20_000, 1, None), Durability::Synced, number);
+        world.append_expecting_pending(
+            &unsealed(number, 20_000, 1, None),
+            Durability::Synced,
+            number,
+        );
         let work = world.start_work();
         world.complete(work);
         world.machine.tail.held_bytes()
@@ -479,7 +505,7 @@ fn groups(world: &mut World, count: u64) -> Vec<u64> {
 #[test]
 fn the_tail_keeps_what_waits_to_be_hashed_and_no_more_than_a_share_for_it() {
     const GROUP: u64 = 64 << 10;
-    let mut world = World::with(Durability::Synced, 16 << 20, |settings| {
+    let mut world = PartitionSimulation::with(Durability::Synced, 16 << 20, |settings| {
         (settings.tail_bytes, settings.unhashed_bytes) = (2 * GROUP, 4 * GROUP);
     });
     let most = |held: Vec<u64>| held.into_iter().max().unwrap();
@@ -505,7 +531,7 @@ fn the_tail_keeps_what_waits_to_be_hashed_and_no_more_than_a_share_for_it() {
         2 * GROUP,
         "nothing is kept for a tree that stands still"
     );
-    let mut world = World::with(Durability::Synced, 16 << 20, |settings| {
+    let mut world = PartitionSimulation::with(Durability::Synced, 16 << 20, |settings| {
         settings.tail_bytes = 2 * GROUP;
     });
     assert_eq!(most(groups(&mut world, 20)), 2 * GROUP, "nothing for a log without one");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Closed, Machine};
+use super::{ClosedSegment, PartitionStateMachine};
 use crate::ids::Offset;
 
 /// The settings that control whether a partition uploads segments to the object store, and how long it keeps local
@@ -18,10 +18,14 @@ pub struct Tiering {
     pub local_bytes: u64,
 }
 
-impl Machine {
+impl PartitionStateMachine {
     /// Redirects reads of the records below `local` to `stored`, the segments in the object store in order of base
     /// offset. Returns the segments that served those records until now.
-    pub(crate) fn read_stored(&mut self, local: Offset, stored: Vec<Closed>) -> Vec<Closed> {
+    pub(crate) fn redirect_reads_to_store(
+        &mut self,
+        local: Offset,
+        stored: Vec<ClosedSegment>,
+    ) -> Vec<ClosedSegment> {
         let before = self.closed.partition_point(|closed| closed.base < local);
         self.closed.splice(..before, stored).collect()
     }

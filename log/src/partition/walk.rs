@@ -16,16 +16,16 @@ use pyralog_runtime::buffer::Slice;
 use super::FilePlan;
 use crate::batch::{Batch, BatchHeader, HEADER_BYTES, MARK_BYTES, MARK_MAGIC, verify_header};
 use crate::ids::{Offset, Timestamp};
-use crate::index::Start;
+use crate::index::IndexScanStart;
 use crate::layout::u32_at;
 use crate::mark::{Incarnation, Mark, MarkFlags, StampKey};
-use crate::recovery::Damage;
-use crate::recovery::scan::Opening;
+use crate::recovery::CorruptRange;
+use crate::recovery::scan::IncarnationStart;
 use crate::segment::FilePosition;
 
 /// The batch that a reader searches for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Target {
+pub(crate) enum ReadTarget {
     /// The batch that contains the requested offset, and the following batches up to this number of bytes.
     Offset(usize),
     /// The first batch at or after the requested offset that has a record created at or after this time.
@@ -34,18 +34,18 @@ pub(crate) enum Target {
 
 /// The facts about a segment file that a walk needs in order to validate it.
 #[derive(Clone, Debug)]
-pub(crate) struct Known {
+pub(crate) struct WalkContext {
     /// The key that stamps the file's commit marks.
     pub(crate) key: StampKey,
     /// The position at which the partition's current incarnation started.
-    pub(crate) opening: Opening,
+    pub(crate) opening: IncarnationStart,
     /// The known corrupt ranges of the file, which the walk skips.
-    pub(crate) holes: Vec<Damage>,
+    pub(crate) holes: Vec<CorruptRange>,
 }
 
 /// The result of walking through the bytes that were read.
 #[derive(Clone, Debug)]
-pub(crate) enum Walked {
+pub(crate) enum WalkOutcome {
     /// The caller must read at least this many bytes at the walk's position, in one piece, and then continue.
     Need(usize),
     /// The batches for the reader, their offsets, and the position at which the next read starts.
@@ -54,17 +54,17 @@ pub(crate) enum Walked {
     Nothing,
     /// The data is corrupt or misplaced. The first field is the position and offset of the first missing record. The
     /// second is the end of the corruption, if it is limited to one batch with a valid header.
-    Damaged(Start, Option<Start>),
+    Damaged(IndexScanStart, Option<IndexScanStart>),
 }
 
 /// A walk through one segment. Invariant: the record at `expected` belongs at `position`.
 #[derive(Clone, Debug)]
-pub(crate) struct Walk {
+pub(crate) struct SegmentWalk {
     segment: Offset,
     from: Offset,
     limit: Offset,
-    target: Target,
-    known: Known,
+    target: ReadTarget,
+    known: WalkContext,
     position: FilePosition,
     expected: Offset,
     /// The end of the write group of the last commit mark, once the walk has seen a mark.
@@ -79,12 +79,17 @@ pub(crate) struct Walk {
     verifies: bool,
 }
 
-impl Walk {
+impl SegmentWalk {
     /// Starts a walk at `start`, which must be a batch or a commit mark. The walk verifies marks and headers but not
     /// bodies: see [`Self::verifying`].
-    pub(crate) fn new(plan: &FilePlan, start: Start, target: Target, known: Known) -> Self {
+    pub(crate) fn new(
+        plan: &FilePlan,
+        start: IndexScanStart,
+        target: ReadTarget,
+        known: WalkContext,
+    ) -> Self {
         let FilePlan { segment, from, limit, .. } = *plan;
-        let Start { position, offset: expected } = start;
+        let IndexScanStart { position, offset: expected } = start;
         Self {
             segment,
             from,
@@ -108,15 +113,15 @@ impl Walk {
     }
 
     /// Returns the position of the next read and the offset of the record expected there.
-    pub(crate) const fn place(&self) -> Start {
-        Start { position: self.position, offset: self.expected }
+    pub(crate) const fn current_start(&self) -> IndexScanStart {
+        IndexScanStart { position: self.position, offset: self.expected }
     }
 
     /// Walks through `pieces`, the first of which starts at the current position. The walk stops before a batch that
     /// spans two pieces.
-    pub(crate) fn through(&mut self, pieces: &[Slice]) -> Walked {
+    pub(crate) fn walk_pieces(&mut self, pieces: &[Slice]) -> WalkOutcome {
         let mut found: Option<(Vec<Slice>, Range<Offset>, FilePosition)> = None;
-        let mut stopped = Walked::Need(0);
+        let mut stopped = WalkOutcome::Need(0);
         for (index, piece) in pieces.iter().enumerate() {
             if index > 0 {
                 self.needed = None; // Only the previous piece has ended, not the file.
@@ -138,24 +143,24 @@ impl Walk {
             }
         }
         match found {
-            Some((slices, offsets, end)) => Walked::Found { slices, offsets, end },
+            Some((slices, offsets, end)) => WalkOutcome::Found { slices, offsets, end },
             None => stopped,
         }
     }
 
     /// Walks through one piece. Returns the byte range and the offsets of the selected batches, or the reason why none
     /// was selected.
-    fn step(&mut self, bytes: &[u8]) -> Result<(Range<usize>, Range<Offset>), Walked> {
+    fn step(&mut self, bytes: &[u8]) -> Result<(Range<usize>, Range<Offset>), WalkOutcome> {
         let start = self.position;
         let mut at = 0;
         let mut found: Option<(Range<usize>, Range<Offset>)> = None;
         let stopped = loop {
             self.position = start.plus(at as u64);
             if self.expected >= self.limit {
-                break Walked::Nothing;
+                break WalkOutcome::Nothing;
             }
             if self.skips_hole() {
-                break Walked::Need(0);
+                break WalkOutcome::Need(0);
             }
             let rest = bytes.get(at..).unwrap_or_default();
             if rest.len() < HEADER_BYTES && !is_mark(rest) {
@@ -173,14 +178,14 @@ impl Walk {
             };
             let (next, len) = (header.next_offset(), header.total_len());
             if next > self.limit {
-                break Walked::Nothing;
+                break WalkOutcome::Nothing;
             }
-            if self.takes(&header) {
+            if self.matches_target(&header) {
                 let end = at + len;
                 let first = found.as_ref().map_or(at, |(bytes, _)| bytes.start);
                 let is_first = found.is_none() && self.taken == 0;
                 if !is_first && self.taken + (end - first) > self.bytes_max() {
-                    break Walked::Nothing;
+                    break WalkOutcome::Nothing;
                 }
                 if end > bytes.len() {
                     break self.need(len);
@@ -189,7 +194,7 @@ impl Walk {
                 // every client.
                 if self.verifies && Batch::parse(&rest[..len]).and_then(Batch::verify).is_err() {
                     let position = self.position.plus(len as u64);
-                    break self.damaged(Some(Start { position, offset: next }));
+                    break self.damaged(Some(IndexScanStart { position, offset: next }));
                 }
                 let (range, offsets) = found.get_or_insert((at..end, self.expected..next));
                 (range.end, offsets.end) = (end, next);
@@ -201,19 +206,19 @@ impl Walk {
     }
 
     /// Requests `len` bytes, or reports corruption if the same request has already reached the end of the file.
-    fn need(&mut self, len: usize) -> Walked {
+    fn need(&mut self, len: usize) -> WalkOutcome {
         let needed = Some((self.position, len));
         let is_again = std::mem::replace(&mut self.needed, needed) == needed;
-        if is_again { self.damaged(None) } else { Walked::Need(len) }
+        if is_again { self.damaged(None) } else { WalkOutcome::Need(len) }
     }
 
-    const fn damaged(&self, end: Option<Start>) -> Walked {
-        Walked::Damaged(self.place(), end)
+    const fn damaged(&self, end: Option<IndexScanStart>) -> WalkOutcome {
+        WalkOutcome::Damaged(self.current_start(), end)
     }
 
     /// Skips the known corrupt range at the current position. Returns whether there was one.
     fn skips_hole(&mut self) -> bool {
-        let at = |hole: &&Damage| hole.positions.contains(&self.position);
+        let at = |hole: &&CorruptRange| hole.positions.contains(&self.position);
         let Some(hole) = self.known.holes.iter().find(at) else { return false };
         let end = hole.positions.end;
         (self.position, self.expected) = (end, hole.offsets.end);
@@ -227,14 +232,14 @@ impl Walk {
         let Ok(mark) = Mark::decode(bytes, self.position, self.known.key) else { return false };
         let here = mark.base_offset == self.expected
             && self.group_end.is_none_or(|end| end == self.position)
-            && self.is_in_turn(&mark);
+            && self.has_expected_incarnation(&mark);
         (self.group_end, self.incarnation) = (Some(mark.next_position()), Some(mark.incarnation));
         here
     }
 
     /// Returns whether the mark comes from the incarnation that last wrote at the current position.
-    fn is_in_turn(&self, mark: &Mark) -> bool {
-        let Opening { segment, position, incarnation } = self.known.opening;
+    fn has_expected_incarnation(&self, mark: &Mark) -> bool {
+        let IncarnationStart { segment, position, incarnation } = self.known.opening;
         if (self.segment, self.position) >= (segment, position) {
             return mark.incarnation == incarnation;
         }
@@ -252,10 +257,10 @@ impl Walk {
         (inside && header.covered_from() == self.expected).then_some(header)
     }
 
-    fn takes(&self, header: &BatchHeader) -> bool {
+    fn matches_target(&self, header: &BatchHeader) -> bool {
         match self.target {
-            Target::Offset(_) => header.next_offset() > self.from,
-            Target::Time(time) => {
+            ReadTarget::Offset(_) => header.next_offset() > self.from,
+            ReadTarget::Time(time) => {
                 header.next_offset() > self.from && header.max_create_time >= time
             }
         }
@@ -263,8 +268,8 @@ impl Walk {
 
     const fn bytes_max(&self) -> usize {
         match self.target {
-            Target::Offset(bytes_max) => bytes_max,
-            Target::Time(_) => 0,
+            ReadTarget::Offset(bytes_max) => bytes_max,
+            ReadTarget::Time(_) => 0,
         }
     }
 }

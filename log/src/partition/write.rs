@@ -6,10 +6,11 @@ use std::time::Duration;
 use pyralog_runtime::buffer::Buffer;
 use pyralog_runtime::time::Monotonic;
 
-use super::append::Repeat;
-use super::group::{Finished, Group, GroupPosition};
+use super::append::DuplicateAppend;
+use super::group::{FinishedWriteGroup, GroupPosition, WriteGroup};
 use super::{
-    AppendError, AppendOutcome, Changes, Closed, Fault, Head, Machine, Now, Phase, Role, Waiting,
+    AppendError, AppendOutcome, ClockReadings, ClosedSegment, PartitionConfigChanges,
+    PartitionPhase, PartitionStateMachine, Role, SegmentWriteHead, StorageFault, WaitingAppend,
 };
 use crate::durability::{Acks, Durability};
 use crate::ids::{Offset, Timestamp};
@@ -19,11 +20,11 @@ use crate::limits::{
 };
 use crate::mark::{Mark, MarkFlags, StampKey};
 use crate::segment::FilePosition;
-use crate::tail::{Span, Tail};
+use crate::tail::{GroupSpan, Tail};
 
 /// The way in which a write group is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum WriteMode {
     /// A write without a sync.
     Plain,
     /// A synchronous write, which is on stable storage when it completes.
@@ -37,19 +38,19 @@ pub(crate) enum Mode {
 pub(crate) struct Write {
     pub(crate) position: FilePosition,
     pub(crate) buffer: Buffer,
-    pub(crate) mode: Mode,
+    pub(crate) mode: WriteMode,
 }
 
 /// The I/O operation that the shell must perform next.
 #[derive(Debug)]
-pub(crate) enum Work {
-    /// Write to the active segment, then call [`Machine::written`]. On failure, call `Machine::starve` or
-    /// `Machine::poison`.
+pub(crate) enum WriterOperation {
+    /// Write to the active segment, then call [`PartitionStateMachine::written`]. On failure, call `PartitionStateMachine::starve` or
+    /// `PartitionStateMachine::poison`.
     Write(Write),
-    /// Create the segment that starts at this offset, then call [`Machine::rolled`]. On failure, call `Machine::starve`
-    /// or `Machine::poison`. All earlier records are synced.
+    /// Create the segment that starts at this offset, then call [`PartitionStateMachine::rolled`]. On failure, call `PartitionStateMachine::starve`
+    /// or `PartitionStateMachine::poison`. All earlier records are synced.
     Roll(Offset),
-    /// Sync the active segment while writes continue, then call [`Machine::synced`] or [`Machine::poison`].
+    /// Sync the active segment while writes continue, then call [`PartitionStateMachine::synced`] or [`PartitionStateMachine::poison`].
     Sync,
 }
 
@@ -69,18 +70,18 @@ pub(super) struct GroupInFlight {
     again: bool,
 }
 
-impl Machine {
+impl PartitionStateMachine {
     /// Returns the next I/O operation. After `None`, there is no work until an event occurs or [`Self::wakes_in`] has
     /// elapsed.
     #[inline(never)] // `perf/instructions` finds this function by its name.
-    pub(crate) fn poll(&mut self, now: Now) -> Option<Work> {
+    pub(crate) fn poll(&mut self, now: ClockReadings) -> Option<WriterOperation> {
         match self.phase {
-            Phase::Poisoned(_) | Phase::Closed => return None,
-            Phase::Starved(_, retry_at) if now.monotonic < retry_at => return None,
+            PartitionPhase::Poisoned(_) | PartitionPhase::Closed => return None,
+            PartitionPhase::Starved(_, retry_at) if now.monotonic < retry_at => return None,
             _ if self.is_memory() => {
                 self.expire(now);
-                if self.phase == Phase::Closing {
-                    self.phase = Phase::Closed;
+                if self.phase == PartitionPhase::Closing {
+                    self.phase = PartitionPhase::Closed;
                 }
                 return None;
             }
@@ -88,7 +89,7 @@ impl Machine {
         }
         if let Some(flight) = &mut self.flight {
             let again = std::mem::take(&mut flight.again);
-            return again.then(|| Work::Write(flight.write.clone()));
+            return again.then(|| WriterOperation::Write(flight.write.clone()));
         }
         let sync_due = self.sync_due(now);
         if sync_due && self.syncing.is_none() {
@@ -107,19 +108,19 @@ impl Machine {
             if self.synced < self.written {
                 return Some(self.start_sync());
             }
-            return Some(Work::Roll(segment));
+            return Some(WriterOperation::Roll(segment));
         }
         self.poll_idle(now)
     }
 
     /// Handles the work that is due when no write group is pending: commit marks, closing, and shrinking the tail.
-    fn poll_idle(&mut self, now: Now) -> Option<Work> {
-        if self.phase == Phase::Closing {
+    fn poll_idle(&mut self, now: ClockReadings) -> Option<WriterOperation> {
+        if self.phase == PartitionPhase::Closing {
             if self.synced < self.written {
                 return self.syncing.is_none().then(|| self.start_sync());
             }
             if self.clean {
-                self.end_life();
+                self.enter_closed_phase();
                 return None;
             }
             return Some(self.write_mark(MarkFlags::CLEAN));
@@ -137,13 +138,13 @@ impl Machine {
     }
 
     /// Returns the time after which [`Self::poll`] may have work even if no event occurs.
-    pub(crate) fn wakes_in(&self, now: Now) -> Option<Duration> {
+    pub(crate) fn wakes_in(&self, now: ClockReadings) -> Option<Duration> {
         let until = |at: Monotonic| at.since(now.monotonic);
         let pending = self.flight.is_some() || !self.queue.is_empty();
         let not_before = match self.phase {
-            Phase::Poisoned(_) | Phase::Closed => return None,
-            Phase::Starved(_, retry_at) if pending => return Some(until(retry_at)),
-            Phase::Starved(_, retry_at) => until(retry_at),
+            PartitionPhase::Poisoned(_) | PartitionPhase::Closed => return None,
+            PartitionPhase::Starved(_, retry_at) if pending => return Some(until(retry_at)),
+            PartitionPhase::Starved(_, retry_at) => until(retry_at),
             _ if self.is_memory() => return self.expires_in(now),
             _ if self.flight.is_some() => return None,
             _ => Duration::ZERO,
@@ -156,24 +157,24 @@ impl Machine {
         Some(due.max(not_before))
     }
 
-    fn sync_due(&self, now: Now) -> bool {
+    fn sync_due(&self, now: ClockReadings) -> bool {
         let old = |since| now.monotonic.since(since) >= UNSYNCED_AGE_MAX;
         let aged = self.unsynced_since.is_some_and(old);
         let wanted = self.synced < self.sync_wanted && self.sync_wanted <= self.written;
         self.synced < self.written && (aged || wanted || self.unsynced_bytes >= UNSYNCED_BYTES_MAX)
     }
 
-    fn start_sync(&mut self) -> Work {
+    fn start_sync(&mut self) -> WriterOperation {
         assert!(self.syncing.is_none() && self.synced < self.written, "nothing to sync");
-        let Head { segment, position, .. } = self.head;
+        let SegmentWriteHead { segment, position, .. } = self.head;
         self.syncing = Some((self.written, GroupPosition { segment, position }));
         self.unsynced_since = None;
         self.unsynced_bytes = 0;
-        Work::Sync
+        WriterOperation::Sync
     }
 
     /// Requests that all records below `offset` reach the durability `level`.
-    pub(crate) fn want(&mut self, offset: Offset, level: Durability) {
+    pub(crate) fn request_durability(&mut self, offset: Offset, level: Durability) {
         if level == Durability::Synced {
             self.sync_wanted = self.sync_wanted.max(offset.min(self.end));
         }
@@ -181,8 +182,8 @@ impl Machine {
 
     /// Applies new settings to the open partition. Visible records stay visible at any new durability level. Records
     /// that meet the new level become visible immediately.
-    pub(crate) fn change(&mut self, changes: Changes) {
-        let Changes { durability, segment_bytes, memory, life, tiering } = changes;
+    pub(crate) fn change(&mut self, changes: PartitionConfigChanges) {
+        let PartitionConfigChanges { durability, segment_bytes, memory, life, tiering } = changes;
         self.settings.life = life;
         if let (Some(current), Some(memory)) = (&mut self.settings.memory, memory) {
             *current = memory;
@@ -201,7 +202,7 @@ impl Machine {
 
     /// Marks the unwritten write groups that start below `end` as acknowledged, so that a full disk does not roll them
     /// back.
-    pub(super) fn acknowledge_gathered(&mut self, end: Offset) {
+    pub(super) fn mark_pending_as_acknowledged(&mut self, end: Offset) {
         for group in self.queue.iter_mut().filter(|group| group.base < end) {
             group.acknowledged = true;
         }
@@ -213,53 +214,58 @@ impl Machine {
     /// Stops accepting appends. Pending records are then written and synced, and the log is marked as cleanly closed.
     pub(crate) fn close(&mut self) {
         match self.phase {
-            Phase::Open => self.phase = Phase::Closing,
-            Phase::Starved(..) => {
-                self.phase = Phase::Closing;
+            PartitionPhase::Open => self.phase = PartitionPhase::Closing,
+            PartitionPhase::Starved(..) => {
+                self.phase = PartitionPhase::Closing;
                 if let Some(flight) = &mut self.flight {
                     flight.again = true;
                 }
             }
-            Phase::Poisoned(_) => self.phase = Phase::Closed,
-            Phase::Closing | Phase::Closed => {}
+            PartitionPhase::Poisoned(_) => self.phase = PartitionPhase::Closed,
+            PartitionPhase::Closing | PartitionPhase::Closed => {}
         }
     }
 
     /// Stops immediately: pending appends fail, and nothing more is written.
     pub(crate) fn abandon(&mut self) {
         self.queue.clear();
-        self.end_life();
+        self.enter_closed_phase();
     }
 
     /// Enters the closed phase, and fails the appends that still wait for the disk or for other replicas.
-    fn end_life(&mut self) {
+    fn enter_closed_phase(&mut self) {
         let error = match (self.phase, self.role) {
             // The next leader may have the records that were waiting for other replicas.
-            (Phase::Closing, Role::Leader) => AppendError::NotLeader,
+            (PartitionPhase::Closing, Role::Leader) => AppendError::NotLeader,
             _ => AppendError::Closed,
         };
-        self.answer_above(Offset::ZERO, error);
-        self.phase = Phase::Closed;
+        self.fail_appends_above(Offset::ZERO, error);
+        self.phase = PartitionPhase::Closed;
     }
 
     /// Finishes the oldest pending write group and starts its write.
-    fn write_group(&mut self) -> Work {
+    fn write_group(&mut self) -> WriterOperation {
         let group = self.queue.pop_front().expect("a write group is pending");
         let flags = if self.head.opens { MarkFlags::OPENING } else { MarkFlags::NONE };
         let level = self.settings.durability.max(group.level);
         self.recent_group_bytes = group.body_len() as u64;
-        self.fly(group, flags, level)
+        self.start_group_write(group, flags, level)
     }
 
     /// Starts the write of a commit mark without records.
-    fn write_mark(&mut self, flags: MarkFlags) -> Work {
+    fn write_mark(&mut self, flags: MarkFlags) -> WriterOperation {
         let place = GroupPosition { segment: self.head.segment, position: self.head.position };
-        let group = Group::for_file(place, self.end, 0);
+        let group = WriteGroup::for_file(place, self.end, 0);
         let opening = if self.head.opens { MarkFlags::OPENING } else { MarkFlags::NONE };
-        self.fly(group, flags.with(opening), Durability::Synced)
+        self.start_group_write(group, flags.with(opening), Durability::Synced)
     }
 
-    fn fly(&mut self, group: Group, flags: MarkFlags, level: Durability) -> Work {
+    fn start_group_write(
+        &mut self,
+        group: WriteGroup,
+        flags: MarkFlags,
+        level: Durability,
+    ) -> WriterOperation {
         assert!(self.flight.is_none(), "only one write group may be in flight");
         assert_eq!(
             group.place.position, self.head.position,
@@ -267,11 +273,11 @@ impl Machine {
         );
         assert_eq!(group.base, self.written, "groups are written in order");
         let mode = match level {
-            Durability::Memory | Durability::Written => Mode::Plain,
-            Durability::Synced if self.synced == self.written => Mode::Synced,
-            Durability::Synced => Mode::PlainThenSync,
+            Durability::Memory | Durability::Written => WriteMode::Plain,
+            Durability::Synced if self.synced == self.written => WriteMode::Synced,
+            Durability::Synced => WriteMode::PlainThenSync,
         };
-        let alone = mode != Mode::Synced || self.syncing.is_none();
+        let alone = mode != WriteMode::Synced || self.syncing.is_none();
         assert!(alone, "a sync is in flight for bytes that are recorded as synced");
         let mark = Mark {
             position: group.place.position,
@@ -301,19 +307,19 @@ impl Machine {
             again,
         });
         (self.head.position, self.head.opens) = (end_position, false);
-        Work::Write(write)
+        WriterOperation::Write(write)
     }
 
     /// Builds the buffer to write, and adds the batches to the tail for readers.
-    fn finish(&mut self, group: Group, mark: &Mark, mode: Mode) -> Write {
-        let span = Span { base: group.base, end: group.end, arrived: group.arrived };
+    fn finish(&mut self, group: WriteGroup, mark: &Mark, mode: WriteMode) -> Write {
+        let span = GroupSpan { base: group.base, end: group.end, arrived: group.arrived };
         let (capacity, len) = (group.capacity(), group.body_len());
         let position = group.place.position.block_start();
         let copied = span.base < span.end && Tail::prefers_copy(len, capacity);
         if copied {
             self.tail.copy(span, group.body());
         }
-        let Finished { buffer, body } = group.finish(&self.carry, &mark.encode(self.key));
+        let FinishedWriteGroup { buffer, body } = group.finish(&self.carry, &mark.encode(self.key));
         if !copied && span.base < span.end {
             self.tail.share(span, buffer.slice(body), capacity);
         }
@@ -323,7 +329,7 @@ impl Machine {
 
     /// Handles the completion of the write in flight.
     #[inline(never)] // `perf/instructions` finds this function by its name.
-    pub(crate) fn written(&mut self, now: Now) {
+    pub(crate) fn written(&mut self, now: ClockReadings) {
         let flight = self.flight.take().expect("a write was in flight");
         assert_eq!(flight.base, self.written, "groups are written in order");
         let len = flight.write.buffer.len();
@@ -339,11 +345,11 @@ impl Machine {
         self.stats.written_bytes += len as u64;
         self.stats.groups += u64::from(flight.base < flight.end);
         match flight.write.mode {
-            Mode::Plain => {
+            WriteMode::Plain => {
                 self.unsynced_since.get_or_insert(now.monotonic);
                 self.unsynced_bytes += len as u64;
             }
-            Mode::Synced | Mode::PlainThenSync => {
+            WriteMode::Synced | WriteMode::PlainThenSync => {
                 self.unsynced_since = None;
                 self.unsynced_bytes = 0;
                 let GroupPosition { segment, .. } = flight.place;
@@ -357,11 +363,11 @@ impl Machine {
                 }
             }
         }
-        self.stats.syncs += u64::from(flight.write.mode == Mode::PlainThenSync);
-        if matches!(self.phase, Phase::Starved(..)) {
-            self.phase = Phase::Open;
+        self.stats.syncs += u64::from(flight.write.mode == WriteMode::PlainThenSync);
+        if matches!(self.phase, PartitionPhase::Starved(..)) {
+            self.phase = PartitionPhase::Open;
         }
-        self.answer_reached();
+        self.acknowledge_ready_appends();
     }
 
     /// Handles the completion of the sync in flight.
@@ -372,17 +378,17 @@ impl Machine {
             self.synced = end;
             self.synced_position = place.position;
         }
-        self.answer_reached();
+        self.acknowledge_ready_appends();
     }
 
     /// Switches to the newly created segment, which has `generation`. Returns the previous segment and its index, which
     /// the caller writes to a file.
-    pub(crate) fn rolled(&mut self, generation: u64, key: StampKey) -> (Closed, Index) {
+    pub(crate) fn rolled(&mut self, generation: u64, key: StampKey) -> (ClosedSegment, Index) {
         let head = self.upcoming.pop_front().expect("a roll was requested");
         assert_eq!(self.synced, self.written, "the previous segment is synced");
         assert!(self.flight.is_none() && self.syncing.is_none(), "no write or sync is in flight");
         let before = std::mem::replace(&mut self.head, head);
-        let closed = Closed {
+        let closed = ClosedSegment {
             base: before.segment,
             generation: self.generation,
             end: self.written,
@@ -400,25 +406,29 @@ impl Machine {
     /// Handles a write or roll that failed because the disk is full or the file may not grow. Returns the records that
     /// are lost although they may have been acknowledged. The range is empty unless the partition is closing, in which
     /// case it does not retry.
-    pub(crate) fn starve(&mut self, fault: Fault, now: Now) -> Range<Offset> {
+    pub(crate) fn handle_no_space(
+        &mut self,
+        fault: StorageFault,
+        now: ClockReadings,
+    ) -> Range<Offset> {
         let none = self.written..self.written;
         let mark_alone = self.flight.as_ref().is_some_and(|flight| flight.base == flight.end);
-        let owed = self.owed();
-        if self.phase == Phase::Open && self.flight.is_none() && self.queue.is_empty() {
+        let owed = self.acknowledged_unwritten();
+        if self.phase == PartitionPhase::Open && self.flight.is_none() && self.queue.is_empty() {
             // No append waits for this roll, and the task that requested it will request it again.
             self.upcoming.clear();
             return none;
         }
-        if self.phase == Phase::Closing {
-            self.refuse_unwritten(fault);
+        if self.phase == PartitionPhase::Closing {
+            self.roll_back_unwritten(fault);
             if mark_alone {
-                self.end_life();
+                self.enter_closed_phase();
             }
             return owed;
         }
-        self.phase = Phase::Starved(fault, now.monotonic + NO_SPACE_RETRY_AFTER);
+        self.phase = PartitionPhase::Starved(fault, now.monotonic + NO_SPACE_RETRY_AFTER);
         if owed.is_empty() {
-            self.refuse_unwritten(fault);
+            self.roll_back_unwritten(fault);
         } else if let Some(flight) = &mut self.flight {
             flight.again = true;
         }
@@ -426,21 +436,21 @@ impl Machine {
     }
 
     /// Lets the next append retry immediately, because disk space was freed.
-    pub(crate) fn look_for_space(&mut self) {
-        if matches!(self.phase, Phase::Starved(..)) {
-            self.phase = Phase::Open;
+    pub(crate) fn retry_after_space_freed(&mut self) {
+        if matches!(self.phase, PartitionPhase::Starved(..)) {
+            self.phase = PartitionPhase::Open;
         }
     }
 
     /// Returns the unwritten records that may have been acknowledged to a producer or seen by a reader.
-    fn owed(&self) -> Range<Offset> {
+    fn acknowledged_unwritten(&self) -> Range<Offset> {
         let is_owed = self.flight.iter().any(|flight| flight.acknowledged)
             || self.queue.iter().any(|group| group.acknowledged);
         self.written..if is_owed { self.end } else { self.written }
     }
 
     /// Rolls back all unwritten records and fails their appends with `NoSpace`.
-    fn refuse_unwritten(&mut self, fault: Fault) {
+    fn roll_back_unwritten(&mut self, fault: StorageFault) {
         if let Some(flight) = self.flight.take() {
             assert_eq!(
                 flight.place.segment, self.head.segment,
@@ -455,38 +465,38 @@ impl Machine {
         self.end = self.written;
         self.joined.retain(|append| append.end <= self.written);
         self.seen = self.seen.min(self.end);
-        self.head.index.cut(self.end, self.head.position);
+        self.head.index.truncate_at(self.end, self.head.position);
         self.tail.roll_back(self.end);
         self.sessions.roll_back(self.end);
         self.transactions.roll_back(self.end);
         self.sync_wanted = self.sync_wanted.min(self.end);
-        self.answer_above(self.end, AppendError::NoSpace(fault));
+        self.fail_appends_above(self.end, AppendError::NoSpace(fault));
     }
 
     /// Handles a failed write or sync. From now on no append is acknowledged, and nothing is written that would record
     /// the earlier data as synced. Returns the records that will never be written although they may have been
     /// acknowledged. They stay readable until the partition is closed.
-    pub(crate) fn poison(&mut self, fault: Fault) -> Range<Offset> {
-        if self.phase == Phase::Closed {
+    pub(crate) fn poison(&mut self, fault: StorageFault) -> Range<Offset> {
+        if self.phase == PartitionPhase::Closed {
             return self.written..self.written;
         }
-        let owed = self.owed();
+        let owed = self.acknowledged_unwritten();
         // Visible records must stay visible. With `memory` durability, this includes unwritten records.
-        for group in self.queue.strand() {
-            self.keep(group);
+        for group in self.queue.take_all_keeping_reservation() {
+            self.move_group_to_tail(group);
         }
         // A partition that was closing has nothing left to wait for, so it is closed now.
-        let closing = self.phase == Phase::Closing;
-        self.phase = if closing { Phase::Closed } else { Phase::Poisoned(fault) };
+        let closing = self.phase == PartitionPhase::Closing;
+        self.phase = if closing { PartitionPhase::Closed } else { PartitionPhase::Poisoned(fault) };
         self.clean = false;
         self.flight = None;
         self.syncing = None;
-        self.answer_above(Offset::ZERO, AppendError::Poisoned(fault));
+        self.fail_appends_above(Offset::ZERO, AppendError::Poisoned(fault));
         owed
     }
 
     /// Acknowledges every append that has reached its requested durability on the requested replicas.
-    pub(super) fn answer_reached(&mut self) {
+    pub(super) fn acknowledge_ready_appends(&mut self) {
         self.settle_transactions();
         let reached = Acks::ALL.map(|acks| Durability::ALL.map(|it| self.acknowledged(acks, it)));
         let answers = &mut self.answers;
@@ -497,7 +507,7 @@ impl Machine {
                 answers.push((done.ticket, Ok(done.appended)));
             }
         }
-        self.repeats.retain(|Repeat { acks, level, waiting }| {
+        self.repeats.retain(|DuplicateAppend { acks, level, waiting }| {
             let reached = reached[usize::from(acks.code())][usize::from(level.code())];
             let done = waiting.appended.next_offset <= reached;
             if done {
@@ -508,9 +518,9 @@ impl Machine {
     }
 
     /// Fails every waiting append that ends above `offset` with `error`.
-    pub(super) fn answer_above(&mut self, offset: Offset, error: AppendError) {
+    pub(super) fn fail_appends_above(&mut self, offset: Offset, error: AppendError) {
         let answers = &mut self.answers;
-        let mut keep = |waiting: &Waiting| {
+        let mut keep = |waiting: &WaitingAppend| {
             let keeps = waiting.appended.next_offset <= offset;
             if !keeps {
                 let answer: AppendOutcome = (waiting.ticket, Err(error));

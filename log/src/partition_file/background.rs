@@ -5,21 +5,21 @@ use std::rc::Rc;
 
 use pyralog_runtime::{Class, IoError, file, spawn_into};
 
-use super::{Files, Shell};
-use crate::checkpoint::{CHECKPOINT_NAME, Checkpoint, Start};
+use super::{PartitionFiles, PartitionShell};
+use crate::checkpoint::{CHECKPOINT_NAME, Checkpoint, RecoveryScanStart};
 use crate::durability::Durability;
 use crate::index::Index;
 use crate::limits::{CHECKPOINT_BYTES, INITIALISE_GROUP_BYTES};
-use crate::partition::{Closed, Phase};
+use crate::partition::{ClosedSegment, PartitionPhase};
 use crate::segment::index_name;
 use crate::segment_file::{self, SegmentFile, is_full};
 
-impl Shell {
+impl PartitionShell {
     /// Starts the background tasks that are due. The call is cheap if none is due.
     pub(super) fn start_background(self: &Rc<Self>) {
         let Some(files) = &self.files else { return };
         // A partition must not use disk space before its first record.
-        if self.machine.borrow().phase() != Phase::Open || self.has_no_record() {
+        if self.machine.borrow().phase() != PartitionPhase::Open || self.has_no_record() {
             return;
         }
         self.start_preparing(files);
@@ -29,7 +29,7 @@ impl Shell {
     }
 
     /// Spawns a task in the background class. Closing the partition waits for the task.
-    pub(super) fn start<F>(self: &Rc<Self>, task: F)
+    pub(super) fn spawn_background_task<F>(self: &Rc<Self>, task: F)
     where
         F: Future<Output = ()> + 'static,
     {
@@ -43,7 +43,7 @@ impl Shell {
     }
 
     /// Prepares the file for the next segment once the active segment is half full.
-    fn start_preparing(self: &Rc<Self>, files: &Files) {
+    fn start_preparing(self: &Rc<Self>, files: &PartitionFiles) {
         let due = {
             let machine = self.machine.borrow();
             machine.head().position.get() > machine.settings().segment_bytes / 2
@@ -53,7 +53,7 @@ impl Shell {
         }
         self.preparing.set(true);
         let shell = Rc::clone(self);
-        self.start(async move {
+        self.spawn_background_task(async move {
             if let Some(files) = &shell.files {
                 let header = shell.next_header();
                 match segment_file::prepare(&files.dir, &files.recycle, &header).await {
@@ -67,7 +67,7 @@ impl Shell {
         });
     }
 
-    fn start_reserving(self: &Rc<Self>, files: &Files) {
+    fn start_reserving(self: &Rc<Self>, files: &PartitionFiles) {
         let head = Rc::clone(&files.head.borrow());
         let position = self.machine.borrow().head().position;
         if self.reserving.get() || !head.wants_reserve(position) {
@@ -75,14 +75,14 @@ impl Shell {
         }
         self.reserving.set(true);
         let shell = Rc::clone(self);
-        self.start(async move {
+        self.spawn_background_task(async move {
             head.reserve_ahead().await;
             shell.reserving.set(false);
         });
     }
 
     /// Initialises blocks ahead of the writer if write groups are small and appends wait for the disk.
-    fn start_initialising(self: &Rc<Self>, files: &Files) {
+    fn start_initialising(self: &Rc<Self>, files: &PartitionFiles) {
         let (position, due) = {
             let machine = self.machine.borrow();
             let small = machine.recent_group_bytes() < INITIALISE_GROUP_BYTES;
@@ -101,7 +101,7 @@ impl Shell {
                     Err(error) if is_full(&error) => {
                         tracing::warn!(%error, "cannot initialise blocks ahead of the writer");
                     }
-                    Err(error) => shell.fail_beside(&error),
+                    Err(error) => shell.handle_background_io_error(&error),
                     Ok(()) => {}
                 }
                 drop(pass);
@@ -116,14 +116,14 @@ impl Shell {
         let due = position >= self.checkpoint_position.get() + CHECKPOINT_BYTES;
         if due && !self.checkpointing.get() {
             self.checkpoint_position.set(position);
-            self.start(checkpoint(Rc::clone(self)));
+            self.spawn_background_task(checkpoint(Rc::clone(self)));
         }
     }
 
     /// Writes the index of a segment that was just closed, followed by a recovery checkpoint.
     pub(super) fn finish_segment(
         self: &Rc<Self>,
-        closed: Closed,
+        closed: ClosedSegment,
         index: Index,
         before: Rc<SegmentFile>,
     ) {
@@ -132,7 +132,7 @@ impl Shell {
         // Most readers are close to the end of the log, so keep the segment open for them.
         let segment = files.readers.take_over(closed.base, before, index);
         let shell = Rc::clone(self);
-        self.start(async move {
+        self.spawn_background_task(async move {
             if let Some(files) = &shell.files {
                 let path = files.dir.join(index_name(closed.base));
                 let bytes = segment.index().encode(closed.generation);
@@ -170,12 +170,12 @@ fn warn_unless_full(error: &IoError, consequence: &'static str) {
 
 /// Writes the index of the synced part of the active segment, then a recovery checkpoint that points to the end of that
 /// part.
-async fn checkpoint(shell: Rc<Shell>) {
+async fn checkpoint(shell: Rc<PartitionShell>) {
     let Some(files) = &shell.files else { return };
     if shell.checkpointing.replace(true) {
         return; // The checkpoint in progress, or the next one, is sufficient.
     }
-    let (index, content) = contents(&shell, files);
+    let (index, content) = encode_index_and_checkpoint(&shell, files);
     if let Some((name, bytes)) = index
         && let Err(error) = file::write_small_atomic(files.dir.join(name), bytes).await
     {
@@ -192,7 +192,10 @@ async fn checkpoint(shell: Rc<Shell>) {
 }
 
 /// Waits for any checkpoint in progress, then writes a recovery checkpoint of the current state.
-pub(super) async fn checkpoint_now(shell: &Shell, files: &Files) -> Result<(), IoError> {
+pub(super) async fn checkpoint_now(
+    shell: &PartitionShell,
+    files: &PartitionFiles,
+) -> Result<(), IoError> {
     while shell.checkpointing.get() {
         let changed = shell.changed.listen();
         if shell.checkpointing.get() {
@@ -200,7 +203,7 @@ pub(super) async fn checkpoint_now(shell: &Shell, files: &Files) -> Result<(), I
         }
     }
     shell.checkpointing.set(true);
-    let (_, content) = contents(shell, files);
+    let (_, content) = encode_index_and_checkpoint(shell, files);
     let written = file::write_small_atomic(files.dir.join(CHECKPOINT_NAME), content).await;
     shell.checkpointing.set(false);
     shell.changed.notify_all();
@@ -208,11 +211,14 @@ pub(super) async fn checkpoint_now(shell: &Shell, files: &Files) -> Result<(), I
 }
 
 /// Returns the name and content of the active segment's index file, and the content of the checkpoint file.
-pub(super) fn contents(shell: &Shell, files: &Files) -> (Option<(String, Vec<u8>)>, Vec<u8>) {
+pub(super) fn encode_index_and_checkpoint(
+    shell: &PartitionShell,
+    files: &PartitionFiles,
+) -> (Option<(String, Vec<u8>)>, Vec<u8>) {
     let machine = shell.machine.borrow();
     // `finish_segment` may write a checkpoint after the last checkpoint of a closed partition, so both must record the
     // same `clean` flag.
-    let clean = machine.phase() == Phase::Closed && machine.is_clean();
+    let clean = machine.phase() == PartitionPhase::Closed && machine.is_clean();
     let (position, offset) = machine.synced_end();
     let head = machine.head();
     let index = (head.index.end_offset() > head.segment)
@@ -225,7 +231,7 @@ pub(super) fn contents(shell: &Shell, files: &Files) -> (Option<(String, Vec<u8>
         clean,
         append_time: machine.append_time(),
         generation: machine.generation(),
-        start: Start { segment: head.segment, position, offset },
+        start: RecoveryScanStart { segment: head.segment, position, offset },
         closed: Checkpoint::closed_of(&files.manifest.get(), machine.closed()),
         sessions: machine.sessions().clone(),
         transactions: machine.transactions().clone(),

@@ -15,21 +15,24 @@ use std::ops::ControlFlow;
 
 use pyralog_runtime::{IoError, file, rng, time, yield_if_needed};
 
-use super::{Files, Partition, Shell};
+use super::{Partition, PartitionFiles, PartitionShell};
 use crate::batch::{Batch, Decoder, Items, Rows, SecretKey, Thinner, seal_behind_gap};
 use crate::compaction::map::OffsetMap;
-use crate::compaction::plan::{Facts, Left, Plan, Progress, Work, groups, plan, work};
-use crate::compaction::sift::{Sift, Stays, Tally};
-use crate::compaction::{self, CompactionStats, PROGRESS_NAME, Policy};
+use crate::compaction::plan::{
+    CompactionBacklog, CompactionInputs, CompactionPlan, CompactionProgress, RetainedRecords,
+    groups, plan, work,
+};
+use crate::compaction::sift::{CompactionFilter, CompactionPassCounts, RetainedRows};
+use crate::compaction::{self, CompactionPolicy, CompactionStats, PROGRESS_NAME};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::{PREALLOCATE_STEP_MAX, READ_BYTES_MAX, SMALL_FILE_BYTES_MAX};
 use crate::manifest::SWAP_NAME;
-use crate::pace::Pace;
-use crate::partition::walk::Target;
-use crate::partition::{Closed, FilePlan, Phase, Read, ReadError};
+use crate::pace::BackgroundRateLimiter;
+use crate::partition::walk::ReadTarget;
+use crate::partition::{ClosedSegment, FilePlan, PartitionPhase, PartitionReadResult, ReadError};
 use crate::segment_file;
-use crate::segment_writer::{SegmentWriteError, SegmentWriter, Written};
-use crate::transactions::{Readers, is_held, release};
+use crate::segment_writer::{SegmentWriteError, SegmentWriter, WrittenSegment};
+use crate::transactions::{BatchAudience, is_transactional_data, release};
 
 /// The reason why a compaction run ended early. Swaps that the run has already completed remain in effect.
 #[derive(Debug)]
@@ -97,21 +100,21 @@ impl From<SegmentWriteError> for CompactError {
 
 /// The in-memory compaction state of a partition.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct CompactionState {
     /// The compaction progress, or `None` until the progress file has been read.
-    progress: Option<Progress>,
+    progress: Option<CompactionProgress>,
     stats: CompactionStats,
     /// The number of stop requests that compaction has received.
     stops: u64,
 }
 
 /// One compaction run. It may be dropped at any `await`, except during a swap.
-struct Run<'a> {
-    shell: &'a Shell,
-    files: &'a Files,
-    policy: &'a Policy,
-    pace: &'a Pace,
-    /// The value of [`Memory::stops`] when the run started.
+struct CompactionRun<'a> {
+    shell: &'a PartitionShell,
+    files: &'a PartitionFiles,
+    policy: &'a CompactionPolicy,
+    pace: &'a BackgroundRateLimiter,
+    /// The value of [`CompactionState::stops`] when the run started.
     stops: u64,
     decoder: Decoder,
     thinner: Thinner,
@@ -132,7 +135,7 @@ pub struct RecordCount {
 }
 
 /// The outcome of processing a segment or a group of adjacent segments.
-enum Ended {
+enum CompactionStepOutcome {
     /// Processing completed.
     Through,
     /// The run must end: the segments were deleted, compaction was stopped, or the partition is closing.
@@ -149,8 +152,8 @@ impl Partition {
     /// Fails if records cannot be read or written. Readers see correct data even then.
     pub fn compact<'a>(
         &'a self,
-        policy: &'a Policy,
-        pace: &'a Pace,
+        policy: &'a CompactionPolicy,
+        pace: &'a BackgroundRateLimiter,
     ) -> crate::Boxed<'a, Result<(), CompactError>> {
         Box::pin(async move {
             let shell = &*self.shell;
@@ -159,7 +162,7 @@ impl Partition {
             let stops = shell.compaction.borrow().stops;
             let _turn = files.compacting.take().await;
             let (decoder, thinner) = (shell.decoder(), Thinner::default());
-            let mut run = Run {
+            let mut run = CompactionRun {
                 shell,
                 files,
                 policy,
@@ -180,10 +183,10 @@ impl Partition {
     pub async fn record_count(&self) -> RecordCount {
         let progress = match &self.shell.files {
             Some(files) => self.shell.read_progress(files).await,
-            None => Progress::default(),
+            None => CompactionProgress::default(),
         };
         let marks = self.watermarks();
-        let Progress { clean, left, .. } = progress;
+        let CompactionProgress { clean, left, .. } = progress;
         let offsets = marks.high.since(marks.low);
         if clean <= marks.low {
             return RecordCount { records: offsets, is_exact: true };
@@ -207,10 +210,10 @@ impl Partition {
     }
 }
 
-impl Run<'_> {
+impl CompactionRun<'_> {
     /// Runs passes until no dirty records remain, or too few to justify compaction.
     async fn all_passes(&mut self) -> Result<(), CompactError> {
-        self.shell.settle_swap(self.files).await?;
+        self.shell.recover_interrupted_swap(self.files).await?;
         let mut progress = self.shell.read_progress(self.files).await;
         let mut is_first = true;
         while let Some(plan) = self.plan(progress, is_first) {
@@ -228,11 +231,11 @@ impl Run<'_> {
 
     /// Plans the next pass. Only the first pass checks the dirty threshold, so a run that has started compacts all
     /// dirty records.
-    fn plan(&self, progress: Progress, is_first: bool) -> Option<Plan> {
+    fn plan(&self, progress: CompactionProgress, is_first: bool) -> Option<CompactionPlan> {
         let machine = self.shell.machine.borrow();
         let manifest = self.files.manifest.get();
         let damaged = machine.damages().iter().map(|damage| damage.segment).min();
-        let facts = Facts {
+        let facts = CompactionInputs {
             closed: machine.closed(),
             low: machine.watermarks().low,
             from: manifest.remote.last().map_or(Offset::ZERO, |remote| remote.end),
@@ -240,9 +243,12 @@ impl Run<'_> {
             progress,
             now: Timestamp::new(time::unix_us()),
         };
-        let policy =
-            if is_first { *self.policy } else { Policy { dirty_percent: 0, ..*self.policy } };
-        let Work { bytes, dirty_bytes } = work(&policy, &facts);
+        let policy = if is_first {
+            *self.policy
+        } else {
+            CompactionPolicy { dirty_percent: 0, ..*self.policy }
+        };
+        let CompactionBacklog { bytes, dirty_bytes } = work(&policy, &facts);
         let mut memory = self.shell.compaction.borrow_mut();
         (memory.stats.bytes, memory.stats.dirty_bytes) = (bytes, dirty_bytes);
         memory.stats.clean = progress.clean;
@@ -253,24 +259,26 @@ impl Run<'_> {
     /// run must stop.
     async fn pass(
         &mut self,
-        plan: &Plan,
-        before: Progress,
-    ) -> Result<Option<Progress>, CompactError> {
-        let Some((map, end)) = self.fill(plan).await? else { return Ok(None) };
+        plan: &CompactionPlan,
+        before: CompactionProgress,
+    ) -> Result<Option<CompactionProgress>, CompactError> {
+        let Some((map, end)) = self.build_offset_map(plan).await? else { return Ok(None) };
         let remembered = self.shell.machine.borrow().sessions().batches();
         let transactions = self.shell.machine.borrow().transactions().clone();
-        let mut sift = Sift::new(&map, end, plan.expires, &remembered, &transactions);
+        let mut sift = CompactionFilter::new(&map, end, plan.expires, &remembered, &transactions);
         let known = plan.segments.partition_point(|closed| closed.base < end);
         let low = self.shell.machine.borrow().watermarks().low;
         self.left_records = 0;
         let segment_bytes = self.shell.machine.borrow().settings().segment_bytes;
         for group in groups(&plan.segments[..known], segment_bytes) {
             let group = &plan.segments[group];
-            if let Ended::Stopped = self.group(group, &mut sift).await? {
+            if let CompactionStepOutcome::Stopped =
+                self.compact_segment_group(group, &mut sift).await?
+            {
                 return Ok(None);
             }
         }
-        let Tally { superseded, tombstones, oldest_tombstone } = sift.tally;
+        let CompactionPassCounts { superseded, tombstones, oldest_tombstone } = sift.tally;
         let mut memory = self.shell.compaction.borrow_mut();
         memory.stats.passes += 1;
         memory.stats.removed_records += superseded;
@@ -280,15 +288,18 @@ impl Run<'_> {
         let until = plan.segments[..known].last().map_or(Offset::ZERO, |closed| closed.end);
         // If the low watermark is inside a segment, the count includes records below it and cannot be used.
         let is_whole = plan.segments.first().is_some_and(|closed| closed.base == low);
-        let left = Left { from: low, until, records: self.left_records };
-        let left = if is_whole { left } else { Left::default() };
-        Ok(Some(Progress { clean: end.max(before.clean), oldest_tombstone, ran, left }))
+        let left = RetainedRecords { from: low, until, records: self.left_records };
+        let left = if is_whole { left } else { RetainedRecords::default() };
+        Ok(Some(CompactionProgress { clean: end.max(before.clean), oldest_tombstone, ran, left }))
     }
 
     /// Builds a map from the keys of the dirty range to their newest offsets, for as many keys as fit in memory.
     /// Returns the map and the end of the range that it covers. Expired tombstones of the clean range may use at most
     /// half of the map.
-    async fn fill(&mut self, plan: &Plan) -> Result<Option<(OffsetMap, Offset)>, CompactError> {
+    async fn build_offset_map(
+        &mut self,
+        plan: &CompactionPlan,
+    ) -> Result<Option<(OffsetMap, Offset)>, CompactError> {
         let first = plan.segments.first().map_or(plan.dirty.start, |closed| closed.base);
         let from = if plan.clears_tombstones { first } else { plan.dirty.start };
         let mut key = [0; 32];
@@ -303,7 +314,7 @@ impl Run<'_> {
             let ended = self
                 .each_batch(closed, from, |batch, rows| {
                     let header = batch.header();
-                    let is_read = transactions.readers(header) == Readers::Clients;
+                    let is_read = transactions.readers(header) == BatchAudience::Clients;
                     let Some(rows) = rows.filter(|_| is_read) else {
                         return Ok(ControlFlow::Continue(()));
                     };
@@ -323,9 +334,9 @@ impl Run<'_> {
                 })
                 .await?;
             match ended {
-                Ended::Stopped => return Ok(None),
-                Ended::Through if end < plan.dirty.end => break,
-                Ended::Through => {}
+                CompactionStepOutcome::Stopped => return Ok(None),
+                CompactionStepOutcome::Through if end < plan.dirty.end => break,
+                CompactionStepOutcome::Through => {}
             }
         }
         Ok(Some((map, end)))
@@ -335,38 +346,42 @@ impl Run<'_> {
     /// if the batch body cannot be decoded.
     async fn each_batch(
         &mut self,
-        closed: &Closed,
+        closed: &ClosedSegment,
         from: Offset,
         mut show: impl FnMut(&Batch<'_>, Option<&Rows<'_>>) -> Result<ControlFlow<()>, CompactError>,
-    ) -> Result<Ended, CompactError> {
+    ) -> Result<CompactionStepOutcome, CompactError> {
         let low = self.shell.machine.borrow().watermarks().low;
         let mut next = closed.base.max(from).max(low);
         while next < closed.end {
             let Some(read) = self.read(closed, next).await? else {
-                return Ok(Ended::Stopped);
+                return Ok(CompactionStepOutcome::Stopped);
             };
             for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()) {
                 let batch = batch.map_err(SegmentWriteError::from)?;
                 let rows = self.decoder.rows(&batch).ok();
                 if show(&batch, rows.as_ref())?.is_break() {
-                    return Ok(Ended::Through);
+                    return Ok(CompactionStepOutcome::Through);
                 }
                 yield_if_needed().await;
             }
             next = read.next_offset;
         }
-        Ok(Ended::Through)
+        Ok(CompactionStepOutcome::Through)
     }
 
     /// Returns whether the run must end.
     fn is_stopped(&self) -> bool {
-        let is_open = self.shell.machine.borrow().phase() == Phase::Open;
+        let is_open = self.shell.machine.borrow().phase() == PartitionPhase::Open;
         !is_open || self.shell.compaction.borrow().stops != self.stops
     }
 
     /// Reads the batches at offset `from` of a segment. Returns `None` if the segment no longer exists or the run must
     /// end.
-    async fn read(&self, closed: &Closed, from: Offset) -> Result<Option<Read>, CompactError> {
+    async fn read(
+        &self,
+        closed: &ClosedSegment,
+        from: Offset,
+    ) -> Result<Option<PartitionReadResult>, CompactError> {
         if self.is_stopped() {
             return Ok(None);
         }
@@ -376,9 +391,9 @@ impl Run<'_> {
         if self.is_stopped() {
             return Ok(None);
         }
-        let target = Target::Offset(READ_BYTES_MAX);
+        let target = ReadTarget::Offset(READ_BYTES_MAX);
         let read = self.shell.read_file(self.files, &plan, target, None).await;
-        if !self.shell.has(closed) {
+        if !self.shell.has_closed_segment(closed) {
             return Ok(None);
         }
         let read = read?;
@@ -387,25 +402,27 @@ impl Run<'_> {
     }
 
     /// Compacts a group of adjacent segments into one. A single segment with nothing to remove stays unchanged.
-    async fn group(
+    async fn compact_segment_group(
         &mut self,
-        group: &[Closed],
-        sift: &mut Sift<'_>,
-    ) -> Result<Ended, CompactError> {
+        group: &[ClosedSegment],
+        sift: &mut CompactionFilter<'_>,
+    ) -> Result<CompactionStepOutcome, CompactError> {
         let before = sift.tally;
         if let [alone] = group {
-            let last = last_of(group);
+            let last = last_offset_of(group);
             let (mut is_touched, mut records) = (false, 0);
             let ended = self
                 .each_batch(alone, alone.base, |batch, rows| {
-                    let stays =
-                        rows.map_or(Stays::Whole, |rows| sift.judge(batch.header(), rows, last));
-                    is_touched = stays != Stays::Whole || is_held(batch.header());
+                    let stays = rows.map_or(RetainedRows::Whole, |rows| {
+                        sift.filter_batch(batch.header(), rows, last)
+                    });
+                    is_touched =
+                        stays != RetainedRows::Whole || is_transactional_data(batch.header());
                     records += u64::from(batch.header().record_count);
                     Ok(if is_touched { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
                 })
                 .await?;
-            if matches!(ended, Ended::Stopped) || !is_touched {
+            if matches!(ended, CompactionStepOutcome::Stopped) || !is_touched {
                 self.left_records += records;
                 return Ok(ended);
             }
@@ -415,7 +432,7 @@ impl Run<'_> {
         let is_named = self.files.manifest.get().swap.is_some();
         if rewritten.is_err() && !is_named {
             // The disk may be full, so free the temporary file's space. If that fails, the next run deletes the file.
-            segment_file::remove_if_there(&self.files.dir.join(SWAP_NAME)).await.ok();
+            segment_file::remove_if_exists(&self.files.dir.join(SWAP_NAME)).await.ok();
         }
         rewritten
     }
@@ -423,21 +440,21 @@ impl Run<'_> {
     /// Replaces a group of adjacent segments with one compacted segment.
     async fn rewrite(
         &mut self,
-        group: &[Closed],
-        sift: &mut Sift<'_>,
-    ) -> Result<Ended, CompactError> {
+        group: &[ClosedSegment],
+        sift: &mut CompactionFilter<'_>,
+    ) -> Result<CompactionStepOutcome, CompactError> {
         self.require_space(group).await?;
         let Some(written) = self.write(group, sift).await? else {
-            segment_file::remove_if_there(&self.files.dir.join(SWAP_NAME)).await?;
-            return Ok(Ended::Stopped);
+            segment_file::remove_if_exists(&self.files.dir.join(SWAP_NAME)).await?;
+            return Ok(CompactionStepOutcome::Stopped);
         };
         let is_swapped = self.shell.swap(self.files, group, written).await?;
-        Ok(if is_swapped { Ended::Through } else { Ended::Stopped })
+        Ok(if is_swapped { CompactionStepOutcome::Through } else { CompactionStepOutcome::Stopped })
     }
 
     /// Fails if the rewrite could use up the disk space that appends need. Appends have priority, because no client
     /// waits for compaction.
-    async fn require_space(&self, group: &[Closed]) -> Result<(), CompactError> {
+    async fn require_space(&self, group: &[ClosedSegment]) -> Result<(), CompactError> {
         let most: u64 = group.iter().map(|closed| closed.end_position.get()).sum();
         let needed = most + PREALLOCATE_STEP_MAX;
         let free = file::free_space(&self.files.dir).await?;
@@ -448,13 +465,13 @@ impl Run<'_> {
     /// longer exists or the run must end.
     async fn write(
         &mut self,
-        group: &[Closed],
-        sift: &mut Sift<'_>,
-    ) -> Result<Option<Written>, CompactError> {
+        group: &[ClosedSegment],
+        sift: &mut CompactionFilter<'_>,
+    ) -> Result<Option<WrittenSegment>, CompactError> {
         let path = self.files.dir.join(SWAP_NAME);
         let new = self.shell.replacement(self.files, &swap::bounds(group));
         let mut writer = SegmentWriter::create(&path, &new).await?;
-        let last = last_of(group);
+        let last = last_offset_of(group);
         for closed in group {
             let low = self.shell.machine.borrow().watermarks().low;
             let mut next = closed.base.max(low);
@@ -479,7 +496,7 @@ impl Run<'_> {
     async fn write_batch(
         &mut self,
         batch: &Batch<'_>,
-        sift: &mut Sift<'_>,
+        sift: &mut CompactionFilter<'_>,
         last: Offset,
         writer: &mut SegmentWriter,
     ) -> Result<(), CompactError> {
@@ -490,10 +507,10 @@ impl Run<'_> {
         let rows = decoder.rows(batch).ok();
         let is_thin = match &rows {
             None => false,
-            Some(rows) => match sift.judge(header, rows, last) {
-                Stays::Nothing => return Ok(()),
-                Stays::Whole => false,
-                Stays::Some(keep) => {
+            Some(rows) => match sift.filter_batch(header, rows, last) {
+                RetainedRows::Nothing => return Ok(()),
+                RetainedRows::Whole => false,
+                RetainedRows::Some(keep) => {
                     let is_thin = thinner.thin(header, rows, |row| keep[row], out)
                         && shell.config.key.as_ref().is_none_or(|key| encrypt_again(key, out));
                     if is_thin {
@@ -506,7 +523,7 @@ impl Run<'_> {
         *left_records += records as u64;
         if !is_thin {
             if let Some(rows) = &rows {
-                sift.stays_whole(header, rows);
+                sift.keep_whole_batch(header, rows);
             }
             out.clear();
             out.extend_from_slice(batch.bytes());
@@ -526,14 +543,14 @@ fn encrypt_again(key: &SecretKey, batch: &mut Vec<u8>) -> bool {
 }
 
 /// Returns the offset of the last record in a group of segments.
-fn last_of(group: &[Closed]) -> Offset {
+fn last_offset_of(group: &[ClosedSegment]) -> Offset {
     let end = group.last().map_or(0, |closed| closed.end.get());
     Offset::new(end.saturating_sub(1))
 }
 
-impl Shell {
+impl PartitionShell {
     /// Returns the compaction progress, or the initial progress if the file is missing or unreadable.
-    pub(super) async fn read_progress(&self, files: &Files) -> Progress {
+    pub(super) async fn read_progress(&self, files: &PartitionFiles) -> CompactionProgress {
         if let Some(progress) = self.compaction.borrow().progress {
             return progress;
         }
@@ -545,7 +562,11 @@ impl Shell {
     }
 
     /// Saves the compaction progress in memory and on disk.
-    async fn write_progress(&self, files: &Files, progress: &Progress) -> Result<(), IoError> {
+    async fn write_progress(
+        &self,
+        files: &PartitionFiles,
+        progress: &CompactionProgress,
+    ) -> Result<(), IoError> {
         self.compaction.borrow_mut().progress = Some(*progress);
         let bytes = compaction::encode(self.log, self.partition, progress);
         file::write_small_atomic(&files.dir.join(PROGRESS_NAME), bytes).await

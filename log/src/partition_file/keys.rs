@@ -25,13 +25,13 @@ use std::rc::Rc;
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::{rng, yield_if_needed};
 
-use super::{Partition, Shell};
+use super::{Partition, PartitionShell};
 use crate::batch::{Flags, Items};
 use crate::ids::Offset;
-use crate::index::key_table::{Found, KeyTable};
+use crate::index::key_table::{KeyTable, KeyTableLookup};
 use crate::index::pphm;
 use crate::limits::READ_BYTES_MAX;
-use crate::partition::{Closed, Phase, Read, ReadError};
+use crate::partition::{ClosedSegment, PartitionPhase, PartitionReadResult, ReadError};
 use build::KeyFile;
 
 /// The number of rows to process before yielding to other tasks.
@@ -43,11 +43,11 @@ const TABLES_MAX: usize = 2;
 
 /// The latest record of a key.
 #[derive(Clone, Debug)]
-pub struct Latest {
+pub struct LatestKeyRecord {
     /// The offset of the record.
     pub offset: Offset,
     /// The batch that contains the record.
-    pub read: Read,
+    pub read: PartitionReadResult,
 }
 
 /// The statistics of a key index since it was enabled.
@@ -68,7 +68,7 @@ pub struct KeyIndexStats {
 }
 
 /// The key index of a partition.
-pub(super) struct Keys {
+pub(super) struct PartitionKeyIndex {
     /// The hash seed. It is secret because keys come from untrusted clients.
     seed: u64,
     /// The maximum number of keys in one table.
@@ -91,9 +91,9 @@ pub(super) struct Keys {
 
 /// A guard for the task that is indexing new records. Dropping it clears the `reading` flag and wakes the waiting
 /// tasks.
-struct Reading<'a>(&'a Keys);
+struct IndexingGuard<'a>(&'a PartitionKeyIndex);
 
-impl Drop for Reading<'_> {
+impl Drop for IndexingGuard<'_> {
     fn drop(&mut self) {
         self.0.reading.set(false);
         self.0.read.notify_all();
@@ -101,7 +101,7 @@ impl Drop for Reading<'_> {
 }
 
 /// An event that a walk through records passes to its callback.
-enum Visit<'a> {
+enum KeyScanEvent<'a> {
     /// A batch starts at this offset.
     Batch(Offset),
     /// The key and the offset of a record in the current batch.
@@ -118,11 +118,11 @@ struct Segment {
 
 enum Index {
     Table(Rc<RefCell<KeyTable>>),
-    File(Closed),
+    File(ClosedSegment),
 }
 
-impl Keys {
-    fn new(shell: &Shell) -> Self {
+impl PartitionKeyIndex {
+    fn new(shell: &PartitionShell) -> Self {
         let held_max = shell.config.key_index_keys_max;
         let machine = shell.machine.borrow();
         let segment = machine.segment_of(machine.watermarks().high);
@@ -158,7 +158,7 @@ impl Keys {
     }
 
     /// Starts a new table if `segment` is newer than the segment of the current table.
-    fn enter(&self, segment: Offset) {
+    fn switch_to_segment(&self, segment: Offset) {
         let before = self.open_table();
         if segment <= before.borrow().segment() {
             return;
@@ -208,9 +208,9 @@ impl Keys {
     }
 }
 
-impl Shell {
+impl PartitionShell {
     /// Schedules a background rebuild of a closed segment's key index.
-    pub(super) fn index_again(&self, keys: &Keys, segment: Offset) {
+    pub(super) fn schedule_key_index_rebuild(&self, keys: &PartitionKeyIndex, segment: Offset) {
         if keys.check_again(segment) {
             self.changed.notify_all();
         }
@@ -224,9 +224,9 @@ impl Partition {
         let shell = &self.shell;
         let is_on = shell.keys.borrow().is_some();
         if on && !is_on {
-            let keys = Rc::new(Keys::new(shell));
+            let keys = Rc::new(PartitionKeyIndex::new(shell));
             shell.keys.replace(Some(Rc::clone(&keys)));
-            shell.start(build::run(self.clone(), keys));
+            shell.spawn_background_task(build::run(self.clone(), keys));
         } else if !on {
             shell.keys.take();
             shell.changed.notify_all();
@@ -250,7 +250,7 @@ impl Partition {
     /// # Errors
     /// Returns [`ReadError::NoKeyIndex`] if the index is disabled, and [`ReadError::Damaged`] if unreadable records may
     /// include a later record of the key. Also fails in the same cases as [`Partition::read`].
-    pub async fn latest_by_key(&self, key: &[u8]) -> Result<Option<Latest>, ReadError> {
+    pub async fn latest_by_key(&self, key: &[u8]) -> Result<Option<LatestKeyRecord>, ReadError> {
         let keys = self.keys()?;
         keys.count(|stats| stats.lookups += 1);
         // Retention and compaction remove records during the search. Compaction removes a record when its key has a
@@ -267,17 +267,21 @@ impl Partition {
     }
 
     /// Searches all segments for the key, newest first.
-    async fn search(&self, keys: &Rc<Keys>, key: &[u8]) -> Result<Option<Latest>, ReadError> {
+    async fn search(
+        &self,
+        keys: &Rc<PartitionKeyIndex>,
+        key: &[u8],
+    ) -> Result<Option<LatestKeyRecord>, ReadError> {
         let high = self.watermarks().high;
         while keys.end() < high {
-            self.read_on(keys).await?;
+            self.index_new_records(keys).await?;
         }
         let mut below = keys.end();
         while let Some(segment) = self.segment_before(keys, below) {
             if segment.offsets.end < below {
                 return Err(ReadError::Damaged { offsets: segment.offsets.end..below });
             }
-            if let Some(latest) = self.look_into(keys, &segment, key).await? {
+            if let Some(latest) = self.search_segment(keys, &segment, key).await? {
                 return Ok(Some(latest));
             }
             below = segment.offsets.start;
@@ -286,15 +290,15 @@ impl Partition {
         if low < below { Err(ReadError::Damaged { offsets: low..below }) } else { Ok(None) }
     }
 
-    fn keys(&self) -> Result<Rc<Keys>, ReadError> {
-        if self.shell.machine.borrow().phase() == Phase::Closed {
+    fn keys(&self) -> Result<Rc<PartitionKeyIndex>, ReadError> {
+        if self.shell.machine.borrow().phase() == PartitionPhase::Closed {
             return Err(ReadError::Closed);
         }
         self.shell.keys.borrow().clone().ok_or(ReadError::NoKeyIndex)
     }
 
     /// Returns the newest segment that starts below the offset `below`.
-    fn segment_before(&self, keys: &Keys, below: Offset) -> Option<Segment> {
+    fn segment_before(&self, keys: &PartitionKeyIndex, below: Offset) -> Option<Segment> {
         let closed = self.shell.machine.borrow().closed_before(below);
         let tables = keys.tables.borrow();
         let table = tables.iter().rfind(|table| table.borrow().segment() < below);
@@ -316,20 +320,20 @@ impl Partition {
     }
 
     /// Returns the latest record with the key in one segment.
-    async fn look_into(
+    async fn search_segment(
         &self,
-        keys: &Keys,
+        keys: &PartitionKeyIndex,
         segment: &Segment,
         key: &[u8],
-    ) -> Result<Option<Latest>, ReadError> {
-        let indexed = self.shell.indexed(key);
+    ) -> Result<Option<LatestKeyRecord>, ReadError> {
+        let indexed = self.shell.key_for_index(key);
         let found = match &segment.index {
             Index::Table(table) => {
                 let table = table.borrow();
                 let found = table.find(pphm::hash(keys.seed, &indexed));
                 match (found, table.unread()) {
-                    (Found::At(offset), Some(unread)) if unread.end <= offset => found,
-                    (Found::At(_) | Found::Absent, Some(unread)) => {
+                    (KeyTableLookup::At(offset), Some(unread)) if unread.end <= offset => found,
+                    (KeyTableLookup::At(_) | KeyTableLookup::Absent, Some(unread)) => {
                         return Err(ReadError::Damaged { offsets: unread.clone() });
                     }
                     _ => found,
@@ -338,9 +342,9 @@ impl Partition {
             Index::File(closed) => self.find_in_file(keys, closed, &indexed).await,
         };
         match found {
-            Found::Absent => return Ok(None),
-            Found::Unknown => {}
-            Found::At(offset) => match self.record_with_key(offset, key).await {
+            KeyTableLookup::Absent => return Ok(None),
+            KeyTableLookup::Unknown => {}
+            KeyTableLookup::At(offset) => match self.record_with_key(offset, key).await {
                 Ok(None) => keys.count(|stats| stats.mismatches += 1),
                 // The record was evicted from memory, and so were all earlier records.
                 Err(ReadError::OutOfRange { low, .. }) if offset < low => return Ok(None),
@@ -359,7 +363,7 @@ impl Partition {
         &self,
         offset: Offset,
         key: &[u8],
-    ) -> Result<Option<Latest>, ReadError> {
+    ) -> Result<Option<LatestKeyRecord>, ReadError> {
         let read = self.read(offset, 1).await?;
         let (mut decoder, mut found) = (self.shell.decoder(), false);
         for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()).flatten() {
@@ -369,15 +373,15 @@ impl Partition {
                 found |= record.key == Some(key);
             }
         }
-        Ok(found.then_some(Latest { offset, read }))
+        Ok(found.then_some(LatestKeyRecord { offset, read }))
     }
 
     /// Reads all records in `offsets` and returns the offset of the latest one with the key.
     async fn scan(&self, offsets: Range<Offset>, key: &[u8]) -> Result<Option<Offset>, ReadError> {
         let (mut next, mut found, mut unread) = (offsets.start, None, None::<Range<Offset>>);
         while next < offsets.end {
-            let visit = |visit: Visit<'_>| {
-                if let Visit::Key(other, offset) = visit
+            let visit = |visit: KeyScanEvent<'_>| {
+                if let KeyScanEvent::Key(other, offset) = visit
                     && other == key
                     && offsets.contains(&offset)
                 {
@@ -400,33 +404,33 @@ impl Partition {
     }
 
     /// Indexes some of the newly visible records. If another task is already doing so, waits for that task instead.
-    async fn read_on(&self, keys: &Keys) -> Result<(), ReadError> {
+    async fn index_new_records(&self, keys: &PartitionKeyIndex) -> Result<(), ReadError> {
         if keys.reading.replace(true) {
             keys.read.listen().await;
             return Ok(());
         }
-        let _reading = Reading(keys);
+        let _reading = IndexingGuard(keys);
         let next = keys.end();
         let shell = &self.shell;
         let mut table = keys.open_table();
         if table.borrow().is_full() && shell.files.is_none() {
             make_room(&mut table.borrow_mut(), self.watermarks().low);
         }
-        let visit = |visit: Visit<'_>| match visit {
-            Visit::Batch(base) => {
-                keys.enter(shell.machine.borrow().segment_of(base));
+        let visit = |visit: KeyScanEvent<'_>| match visit {
+            KeyScanEvent::Batch(base) => {
+                keys.switch_to_segment(shell.machine.borrow().segment_of(base));
                 table = keys.open_table();
             }
-            Visit::Key(key, offset) => {
-                table.borrow_mut().insert(pphm::hash(keys.seed, &shell.indexed(key)), offset);
+            KeyScanEvent::Key(key, offset) => {
+                table.borrow_mut().insert(pphm::hash(keys.seed, &shell.key_for_index(key)), offset);
             }
-            Visit::End(end) => table.borrow_mut().advance(end),
+            KeyScanEvent::End(end) => table.borrow_mut().advance(end),
         };
         match self.walk(next, visit).await {
             Ok(_) => Ok(()),
             Err(ReadError::Damaged { offsets }) => {
                 keys.open_table().borrow_mut().skip(offsets.clone());
-                keys.enter(shell.machine.borrow().segment_of(offsets.end));
+                keys.switch_to_segment(shell.machine.borrow().segment_of(offsets.end));
                 Ok(())
             }
             // The records were evicted before they were indexed, so no lookup can return them.
@@ -443,13 +447,13 @@ impl Partition {
     async fn walk(
         &self,
         next: Offset,
-        mut visit: impl FnMut(Visit<'_>),
+        mut visit: impl FnMut(KeyScanEvent<'_>),
     ) -> Result<Offset, ReadError> {
         let read = self.read(next, READ_BYTES_MAX).await?;
         let mut decoder = self.shell.decoder();
         for batch in read.slices.iter().flat_map(|slice| Items::new(slice).batches()).flatten() {
             let (base, end) = (batch.header().owner.base_offset, batch.header().next_offset());
-            visit(Visit::Batch(base));
+            visit(KeyScanEvent::Batch(base));
             // Control batches, and bodies that are invalid or not in row format, have no keys that a client could read.
             if !batch.header().flags.contains(Flags::CONTROL)
                 && let Ok(rows) = decoder.rows(&batch)
@@ -459,13 +463,13 @@ impl Partition {
                         if let Some(record) = rows.get(row)
                             && let Some(key) = record.key
                         {
-                            visit(Visit::Key(key, record.offset));
+                            visit(KeyScanEvent::Key(key, record.offset));
                         }
                     }
                     yield_if_needed().await;
                 }
             }
-            visit(Visit::End(end));
+            visit(KeyScanEvent::End(end));
         }
         Ok(read.next_offset)
     }
@@ -477,6 +481,6 @@ fn make_room(table: &mut KeyTable, low: Offset) {
     let before = table.len();
     table.forget_below(low);
     if table.len() > before - before / 8 {
-        table.narrow();
+        table.drop_upper_shards();
     }
 }

@@ -12,13 +12,13 @@ use crate::manifest_file;
 
 /// The manifest of an open partition. The state that it exposes is always on disk. A failed change may also be on disk,
 /// but takes effect only if it is repeated or recovery finds it.
-pub(crate) struct Keeper {
+pub(crate) struct ManifestStore {
     path: PathBuf,
     manifest: Rc<RefCell<Manifest>>,
     turns: Turns,
 }
 
-impl Keeper {
+impl ManifestStore {
     /// Wraps the current `manifest` of the partition in `dir`.
     pub(super) fn new(dir: &std::path::Path, manifest: Manifest) -> Self {
         let path = dir.join(MANIFEST_NAME);
@@ -49,7 +49,7 @@ impl Keeper {
         let before = self.manifest.borrow().clone();
         let mut next = before.clone();
         let made = change(&mut next);
-        next.note_final();
+        next.advance_committed_past_removed();
         assert!(before.low <= next.low, "the low watermark must not decrease to {}", next.low);
         assert_eq!(next.check(), Ok(()), "the manifest is inconsistent");
         if next == before {
@@ -72,7 +72,7 @@ impl Keeper {
     }
 
     /// Waits until all manifest writes in progress have finished.
-    pub(super) async fn settle(&self) {
+    pub(super) async fn wait_for_manifest_writes(&self) {
         drop(self.turns.take().await);
     }
 }

@@ -20,17 +20,20 @@ use pyralog_runtime::file::REOPEN;
 use pyralog_runtime::{yield_if_needed, yield_now};
 
 use super::tiering::opening_of;
-use super::{Files, Partition, Shell};
+use super::{Partition, PartitionFiles, PartitionShell};
 use crate::ids::{Offset, Timestamp};
-use crate::index::{Index, Start};
+use crate::index::{Index, IndexScanStart};
 use crate::limits::{FETCH_READ_BYTES_MAX, READ_BYTES_MAX};
 use crate::mark::StampKey;
-use crate::partition::walk::{Known, Target, Walk, Walked};
-use crate::partition::{Closed, FilePlan, Located, Machine, Read, ReadError, View};
-use crate::recovery::Damage;
+use crate::partition::walk::{ReadTarget, SegmentWalk, WalkContext, WalkOutcome};
+use crate::partition::{
+    ClosedSegment, FilePlan, PartitionReadResult, PartitionStateMachine, ReadError, ReadLocation,
+    ReadView,
+};
+use crate::recovery::CorruptRange;
 use crate::segment::{FilePosition, segment_name};
 pub use ahead::ReadAhead;
-use ahead::Reader;
+use ahead::SequentialFetch;
 pub(super) use open::{OpenSegment, Readers};
 
 /// The minimum size of a file read, in bytes. It equals one index interval.
@@ -38,25 +41,25 @@ const READ_BYTES_MIN: usize = 64 << 10;
 
 /// The location of records in a segment file, for programs on this host that read the file directly.
 #[derive(Clone, Debug)]
-pub struct FilePlace {
+pub struct SegmentFileLocation {
     /// The path of the segment file.
     pub path: PathBuf,
     /// The key that stamps the file's commit marks.
     pub key: StampKey,
     /// The position and offset at which to start reading.
-    pub start: Start,
+    pub start: IndexScanStart,
     /// The offset after the last record that may be read from the file.
     pub end: Offset,
 }
 
 /// Bytes loaded from a segment, whose checksums have not been verified yet.
 #[derive(Debug)]
-struct Loaded {
+struct LoadedBlock {
     plan: FilePlan,
     segment: Rc<OpenSegment>,
     pieces: Vec<Slice>,
     /// The walk, positioned at the start of `pieces`.
-    walk: Walk,
+    walk: SegmentWalk,
     /// The offset at which the read ends if the checksums are valid. `None` if the headers already show that the
     /// records are corrupt or missing.
     end: Option<Offset>,
@@ -69,16 +72,24 @@ impl Partition {
     ///
     /// # Errors
     /// Fails if the offset is out of range, the records are corrupt, or the file cannot be read.
-    pub async fn read(&self, from: Offset, bytes_max: usize) -> Result<Read, ReadError> {
-        self.read_for(None, from, View::Committed, bytes_max).await
+    pub async fn read(
+        &self,
+        from: Offset,
+        bytes_max: usize,
+    ) -> Result<PartitionReadResult, ReadError> {
+        self.read_for(None, from, ReadView::Committed, bytes_max).await
     }
 
     /// Reads like [`Self::read`], but up to the end of the log. A leader uses this to replicate to its followers.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::read`].
-    pub async fn read_appended(&self, from: Offset, bytes_max: usize) -> Result<Read, ReadError> {
-        self.read_for(None, from, View::Appended, bytes_max).await
+    pub async fn read_appended(
+        &self,
+        from: Offset,
+        bytes_max: usize,
+    ) -> Result<PartitionReadResult, ReadError> {
+        self.read_for(None, from, ReadView::Appended, bytes_max).await
     }
 
     /// Reads like [`Self::read`], for a reader that may be sequential. Files are read ahead for such a reader if the
@@ -86,38 +97,44 @@ impl Partition {
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::read`].
-    pub async fn fetch(&self, from: Offset, bytes_max: usize) -> Result<Read, ReadError> {
-        let mut reader = Reader::new(self, from, bytes_max);
-        let read = self.read_for(Some(&mut reader), from, View::Committed, bytes_max).await?;
-        Ok(reader.left(read))
+    pub async fn fetch(
+        &self,
+        from: Offset,
+        bytes_max: usize,
+    ) -> Result<PartitionReadResult, ReadError> {
+        let mut reader = SequentialFetch::new(self, from, bytes_max);
+        let read = self.read_for(Some(&mut reader), from, ReadView::Committed, bytes_max).await?;
+        Ok(reader.finish_fetch(read))
     }
 
     async fn read_for(
         &self,
-        mut reader: Option<&mut Reader<'_>>,
+        mut reader: Option<&mut SequentialFetch<'_>>,
         from: Offset,
-        view: View,
+        view: ReadView,
         bytes_max: usize,
-    ) -> Result<Read, ReadError> {
+    ) -> Result<PartitionReadResult, ReadError> {
         let shell = &self.shell;
         let mut is_healed = false;
         loop {
             let located = shell.machine.borrow_mut().locate(from, view, bytes_max);
             let read = match (located, &shell.files) {
-                (Ok(Located::InFile(plan)), Some(files)) => {
-                    let (target, reader) = (Target::Offset(bytes_max), reader.as_deref_mut());
+                (Ok(ReadLocation::InFile(plan)), Some(files)) => {
+                    let (target, reader) = (ReadTarget::Offset(bytes_max), reader.as_deref_mut());
                     let read = shell.read_file(files, &plan, target, reader).await;
-                    if read.is_err() && !shell.machine.borrow().has(&plan) {
+                    if read.is_err() && !shell.machine.borrow().has_planned_segment(&plan) {
                         continue; // The segment was deleted or replaced during the read, so locate the offset again.
                     }
                     read
                 }
-                (Ok(Located::InFile(_)), None) => Err(ReadError::Closed),
-                (Ok(Located::InMemory(read)), _) => Ok(read),
+                (Ok(ReadLocation::InFile(_)), None) => Err(ReadError::Closed),
+                (Ok(ReadLocation::InMemory(read)), _) => Ok(read),
                 (Err(error), _) => Err(error),
             };
             match read {
-                Err(error) if !is_healed && shell.heals(from, &error).await => is_healed = true,
+                Err(error) if !is_healed && shell.try_repair_from_store(from, &error).await => {
+                    is_healed = true
+                }
                 Err(error) => return Err(error),
                 Ok(read) => {
                     shell.machine.borrow_mut().note_read(read.len(), read.is_from_file);
@@ -133,17 +150,17 @@ impl Partition {
     ///
     /// # Errors
     /// Fails if the file cannot be opened.
-    pub async fn file_of(&self, from: Offset) -> Result<Option<FilePlace>, ReadError> {
+    pub async fn file_of(&self, from: Offset) -> Result<Option<SegmentFileLocation>, ReadError> {
         let (shell, plan) = (&self.shell, self.shell.machine.borrow().plan_of_file(from));
         let (Some(files), Some(plan)) = (&shell.files, plan) else { return Ok(None) };
         let segment = shell.open(files, &plan).await?;
         if segment.handle.key().is_some() {
             return Ok(None);
         }
-        Ok(Some(FilePlace {
+        Ok(Some(SegmentFileLocation {
             path: files.dir.join(segment_name(plan.segment)),
-            key: shell.known(files, &plan).key,
-            start: shell.start_of(files, &segment, &plan, Target::Offset(0)),
+            key: shell.walk_context(files, &plan).key,
+            start: shell.start_of(files, &segment, &plan, ReadTarget::Offset(0)),
             end: plan.limit,
         }))
     }
@@ -168,22 +185,24 @@ impl Partition {
     }
 }
 
-impl Shell {
+impl PartitionShell {
     /// Tries to replace the corrupt local segment that contains `from` with its copy in the object store. Returns
     /// whether the records are now read from the object store.
-    async fn heals(self: &Rc<Self>, from: Offset, error: &ReadError) -> bool {
-        let Some(files) = self.files.as_ref().filter(|_| error.is_of_the_disk()) else {
+    async fn try_repair_from_store(self: &Rc<Self>, from: Offset, error: &ReadError) -> bool {
+        let Some(files) = self.files.as_ref().filter(|_| error.is_local_disk_error()) else {
             return false;
         };
-        let holds = |closed: &&Closed| closed.base <= from && from < closed.end;
+        let holds = |closed: &&ClosedSegment| closed.base <= from && from < closed.end;
         let hurt = self.machine.borrow().closed().iter().find(holds).map(|closed| closed.base);
-        hurt.is_some() && self.can_heal(files, hurt) && self.heal(hurt).await
+        hurt.is_some()
+            && self.can_repair_from_store(files, hurt)
+            && self.repair_from_store(hurt).await
     }
 
     /// Returns the offset of the first batch in the segment files with a record created at or after `time`.
     async fn time_in_files(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         time: Timestamp,
         from: Offset,
     ) -> Result<Option<Offset>, ReadError> {
@@ -191,8 +210,8 @@ impl Shell {
         loop {
             let plan = self.machine.borrow().plan_of_time(time, from);
             let Some(plan) = plan else { return Ok(None) };
-            match self.read_file(files, &plan, Target::Time(time), None).await {
-                Err(_) if !self.machine.borrow().has(&plan) => {
+            match self.read_file(files, &plan, ReadTarget::Time(time), None).await {
+                Err(_) if !self.machine.borrow().has_planned_segment(&plan) => {
                     from = from.max(self.machine.borrow().watermarks().low);
                 }
                 // All matching records of this segment are below the low watermark.
@@ -207,11 +226,11 @@ impl Shell {
     /// record in the segment matches. If `reader` is sequential, its next block is read ahead.
     pub(super) async fn read_file(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         plan: &FilePlan,
-        target: Target,
-        mut reader: Option<&mut Reader<'_>>,
-    ) -> Result<Read, ReadError> {
+        target: ReadTarget,
+        mut reader: Option<&mut SequentialFetch<'_>>,
+    ) -> Result<PartitionReadResult, ReadError> {
         let watermarks = self.machine.borrow().watermarks();
         let mut is_again = false;
         loop {
@@ -223,7 +242,7 @@ impl Shell {
             let loaded = match ahead {
                 Some(loaded) => loaded,
                 None => match self.load(files, plan, target).await {
-                    Err(error) if forgets_lost(files, plan, &error) => continue,
+                    Err(error) if drop_stale_handle(files, plan, &error) => continue,
                     loaded => loaded?,
                 },
             };
@@ -234,26 +253,26 @@ impl Shell {
                 // verification occupies the core for a millisecond.
                 yield_now().await;
             }
-            let (slices, offsets) = match loaded.walk.verifying().through(&loaded.pieces) {
-                Walked::Found { slices, offsets, end } => {
-                    if self.machine.borrow().has(plan) {
-                        let start = Start { position: end, offset: offsets.end };
+            let (slices, offsets) = match loaded.walk.verifying().walk_pieces(&loaded.pieces) {
+                WalkOutcome::Found { slices, offsets, end } => {
+                    if self.machine.borrow().has_planned_segment(plan) {
+                        let start = IndexScanStart { position: end, offset: offsets.end };
                         files.readers.remember(plan.segment, start);
                     }
                     (slices, offsets)
                 }
-                Walked::Nothing if matches!(target, Target::Time(_)) => {
+                WalkOutcome::Nothing if matches!(target, ReadTarget::Time(_)) => {
                     (Vec::new(), plan.limit..plan.limit)
                 }
                 // The object store may have replaced a corrupt file since the block was read ahead.
                 _ if is_ahead => continue,
-                _ if loaded.segment.handle.may_be_better(&mut is_again) => continue,
-                Walked::Damaged(at, end) => return Err(self.damaged(&loaded, at, end)),
-                _ => return Err(self.damaged(&loaded, loaded.walk.place(), None)),
+                _ if loaded.segment.handle.should_retry_read(&mut is_again) => continue,
+                WalkOutcome::Damaged(at, end) => return Err(self.damaged(&loaded, at, end)),
+                _ => return Err(self.damaged(&loaded, loaded.walk.current_start(), None)),
             };
             let Range { start: first_offset, end: next_offset } = offsets;
             let (is_from_file, is_ahead) = (true, false);
-            return Ok(Read {
+            return Ok(PartitionReadResult {
                 slices,
                 first_offset,
                 next_offset,
@@ -267,60 +286,61 @@ impl Shell {
     /// Loads the bytes that match `target` in the plan's segment, from the disk or the object store.
     async fn load(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         plan: &FilePlan,
-        target: Target,
-    ) -> Result<Loaded, ReadError> {
+        target: ReadTarget,
+    ) -> Result<LoadedBlock, ReadError> {
         let _reading = files.readers.reading(plan.segment);
         let segment = self.open(files, plan).await?;
         let (mut plan, mut most) = (plan.clone(), READ_BYTES_MAX);
-        if let Target::Offset(bytes_max) = target {
+        if let ReadTarget::Offset(bytes_max) = target {
             // Opening the segment may have rebuilt its index and found corruption.
-            plan = self.machine.borrow().heeding_damages(&plan).map_err(damaged)?;
+            plan = self.machine.borrow().limit_plan_to_intact(&plan).map_err(damaged)?;
             most = bytes_max.clamp(READ_BYTES_MIN, FETCH_READ_BYTES_MAX);
         }
         let start = self.start_of(files, &segment, &plan, target);
-        let mut walk = Walk::new(&plan, start, target, self.known(files, &plan));
+        let mut walk = SegmentWalk::new(&plan, start, target, self.walk_context(files, &plan));
         let mut least = 0;
         loop {
-            let pieces = segment.handle.read(walk.place().position, least, most).await?;
+            let pieces = segment.handle.read(walk.current_start().position, least, most).await?;
             let before = walk.clone();
-            let end = match walk.through(&pieces) {
-                Walked::Need(needed) => {
+            let end = match walk.walk_pieces(&pieces) {
+                WalkOutcome::Need(needed) => {
                     least = needed;
                     yield_if_needed().await;
                     continue;
                 }
-                Walked::Found { offsets, .. } => Some(offsets.end),
-                Walked::Nothing | Walked::Damaged(..) => None,
+                WalkOutcome::Found { offsets, .. } => Some(offsets.end),
+                WalkOutcome::Nothing | WalkOutcome::Damaged(..) => None,
             };
-            return Ok(Loaded { plan, segment, pieces, walk: before, end });
+            return Ok(LoadedBlock { plan, segment, pieces, walk: before, end });
         }
     }
 
     /// Returns the position in the segment at which the walk starts.
     fn start_of(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         segment: &OpenSegment,
         plan: &FilePlan,
-        target: Target,
-    ) -> Start {
+        target: ReadTarget,
+    ) -> IndexScanStart {
         let machine = self.machine.borrow();
         let index = index_of(&machine, segment, plan);
         match target {
-            Target::Offset(_) => {
+            ReadTarget::Offset(_) => {
                 files.readers.cursor(plan).unwrap_or_else(|| index.start_of(plan.from))
             }
-            Target::Time(time) => {
-                let nothing = Start { position: FilePosition::STREAM_START, offset: plan.limit };
+            ReadTarget::Time(time) => {
+                let nothing =
+                    IndexScanStart { position: FilePosition::STREAM_START, offset: plan.limit };
                 index.entry_of_time(time).map_or(nothing, |entry| entry.start())
             }
         }
     }
 
     /// Returns the context for a walk through the plan's segment.
-    fn known(&self, files: &Files, plan: &FilePlan) -> Known {
+    fn walk_context(&self, files: &PartitionFiles, plan: &FilePlan) -> WalkContext {
         let key = match &plan.closed {
             Some(closed) => self.key(closed),
             None => files.head.borrow().header().key(),
@@ -328,15 +348,20 @@ impl Shell {
         let machine = self.machine.borrow();
         let ours = machine.damages().iter().filter(|damage| damage.segment == plan.segment);
         let holes = ours.filter(|damage| !damage.positions.is_empty()).cloned().collect();
-        Known { key, opening: opening_of(files, plan), holes }
+        WalkContext { key, opening: opening_of(files, plan), holes }
     }
 
     /// Records and logs the corruption that a walk found. The corrupt range is either one batch, or extends to the next
     /// index entry that is visible to readers.
-    fn damaged(&self, loaded: &Loaded, at: Start, end: Option<Start>) -> ReadError {
-        let Loaded { plan, segment, .. } = loaded;
+    fn damaged(
+        &self,
+        loaded: &LoadedBlock,
+        at: IndexScanStart,
+        end: Option<IndexScanStart>,
+    ) -> ReadError {
+        let LoadedBlock { plan, segment, .. } = loaded;
         let mut machine = self.machine.borrow_mut();
-        if !machine.has(plan) {
+        if !machine.has_planned_segment(plan) {
             return damaged(at.offset..at.offset); // The segment no longer exists, so the caller locates the offset again.
         }
         let after = index_of(&machine, segment, plan).entry_after(at.position);
@@ -347,7 +372,7 @@ impl Shell {
             Some(end) => (at.position..end.position, at.offset..end.offset),
             None => (at.position..at.position, from..plan.limit.max(from)),
         };
-        let damage = Damage { segment: plan.segment, positions, offsets: offsets.clone() };
+        let damage = CorruptRange { segment: plan.segment, positions, offsets: offsets.clone() };
         let object = segment.handle.key();
         tracing::error!(log = %self.log, partition = %self.partition, %damage, object, "found corrupt records");
         machine.note_damage(damage);
@@ -356,7 +381,11 @@ impl Shell {
 }
 
 /// Returns the index of the plan's segment. The state machine holds the index of the active segment.
-fn index_of<'a>(machine: &'a Machine, segment: &'a OpenSegment, plan: &FilePlan) -> &'a Index {
+fn index_of<'a>(
+    machine: &'a PartitionStateMachine,
+    segment: &'a OpenSegment,
+    plan: &FilePlan,
+) -> &'a Index {
     if plan.closed.is_some() { segment.index() } else { &machine.head().index }
 }
 
@@ -367,7 +396,7 @@ fn damaged(offsets: Range<Offset>) -> ReadError {
 /// Drops the cached handle of a closed segment whose idle file could not be reopened because another file now has its
 /// name. Returns whether it did so. The caller then opens the file by name again, because it may be a restored copy of
 /// the same segment.
-fn forgets_lost(files: &Files, plan: &FilePlan, error: &ReadError) -> bool {
+fn drop_stale_handle(files: &PartitionFiles, plan: &FilePlan, error: &ReadError) -> bool {
     let is_lost = matches!(error, ReadError::Io(error) if error.operation() == REOPEN);
     is_lost && plan.closed.is_some() && files.readers.forget(plan.segment)
 }

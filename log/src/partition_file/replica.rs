@@ -11,25 +11,26 @@ use pyralog_runtime::IoError;
 use pyralog_runtime::channel::{Pass, Turn};
 
 use super::background::checkpoint_now;
-use super::{Files, Partition, now};
+use super::{Partition, PartitionFiles, now};
 use crate::durability::Durability;
 use crate::ids::{Epoch, Offset};
 use crate::layout::{Builder, Fields};
 use crate::limits::EPOCHS_MAX;
-use crate::manifest::{EndCut, EpochStart, ReplicaState};
+use crate::manifest::{EpochStart, PendingTruncation, ReplicaState};
 use crate::partition::{
-    AppendError, History, PartitionConfig, Phase, ReplicaError, Role, Settings, Watermarks,
+    AppendError, History, PartitionConfig, PartitionPhase, PartitionSettings, ReplicaError, Role,
+    Watermarks,
 };
 use crate::recovery::RecoveryReport;
-use crate::recovery_file::Opened;
+use crate::recovery_file::RecoveredPartition;
 use crate::sessions::Sessions;
 
 const SESSIONS_MAGIC: [u8; 8] = *b"PYSES001";
 const SESSIONS_VERSION: u32 = 1;
 
 /// A guard for a change of the replica's role. The partition does not close while the guard is held.
-struct Change<'a> {
-    files: &'a Files,
+struct RoleChangeGuard<'a> {
+    files: &'a PartitionFiles,
     /// An upper bound of the sealed epochs: no later epoch is sealed.
     sealed: Epoch,
     pass: Pass,
@@ -56,17 +57,17 @@ impl Partition {
     pub fn level_wanted(&self) -> Durability {
         let began = self.shell.files.as_ref().map(|files| files.manifest.get().epoch_began());
         let machine = self.shell.machine.borrow();
-        if began.is_some_and(|began| machine.final_end() < began) {
+        if began.is_some_and(|began| machine.locally_committable_end() < began) {
             return Durability::Synced;
         }
-        machine.level_wanted()
+        machine.required_replica_durability()
     }
 
     /// Returns whether this replica has every record that it ever acknowledged. With a durability below `synced`, a
     /// crash may have lost some. The replica's [`Self::history`] then must not be used in an election until the replica
     /// has caught up with the end of a leader's log.
     #[must_use]
-    pub fn has_all(&self) -> bool {
+    pub fn has_all_acknowledged_records(&self) -> bool {
         self.reached(Durability::Memory) >= self.shell.complete_from.get()
     }
 
@@ -75,7 +76,10 @@ impl Partition {
     #[must_use]
     pub fn has_failed(&self) -> bool {
         let phase = self.shell.machine.borrow().phase();
-        matches!(phase, Phase::Poisoned(_) | Phase::Closing | Phase::Closed)
+        matches!(
+            phase,
+            PartitionPhase::Poisoned(_) | PartitionPhase::Closing | PartitionPhase::Closed
+        )
     }
 
     /// Returns the log's epochs and its start and end offsets.
@@ -154,8 +158,8 @@ impl Partition {
     /// # Errors
     /// Fails if a later epoch is sealed, or if the disk fails. After a disk failure, do not rely on the seal.
     pub async fn seal(&self, epoch: Epoch) -> Result<(), ReplicaError> {
-        let change = self.begin(epoch, Some(epoch)).await?;
-        self.record(&change, epoch, |_, _| ()).await?;
+        let change = self.begin_role_change(epoch, Some(epoch)).await?;
+        self.persist_replica_state(&change, epoch, |_, _| ()).await?;
         self.enter(Role::Idle, epoch);
         // A leader elected because of unsynced records could lose committed records in a power failure.
         self.flush(Durability::Synced).await?;
@@ -177,7 +181,7 @@ impl Partition {
     /// # Errors
     /// Fails if this or a later epoch is sealed, or if the disk fails. After a disk failure, the replica is idle.
     pub async fn lead(&self, epoch: Epoch) -> Result<(), ReplicaError> {
-        let change = self.begin(epoch, before(epoch)).await?;
+        let change = self.begin_role_change(epoch, previous_epoch(epoch)).await?;
         self.stand_down();
         // The log no longer grows. Once it is synced, a full disk cannot shrink it either.
         self.flush(Durability::Synced).await?;
@@ -190,7 +194,7 @@ impl Partition {
             }
             replica.epochs.push(EpochStart { epoch, start });
         };
-        self.record(&change, epoch, add).await?;
+        self.persist_replica_state(&change, epoch, add).await?;
         self.enter(Role::Leader, epoch);
         self.shell.complete_from.set(Offset::ZERO);
         Ok(())
@@ -216,10 +220,11 @@ impl Partition {
     ) -> crate::Boxed<'a, Result<Self, ReplicaError>> {
         Box::pin(async move {
             let shell = &self.shell;
-            let change = self.begin(epoch, before(epoch)).await?;
+            let change = self.begin_role_change(epoch, previous_epoch(epoch)).await?;
             self.stand_down();
             let begin = self.follower_begin(leader).await?;
-            let complete_from = if self.has_all() { Offset::ZERO } else { leader.end };
+            let complete_from =
+                if self.has_all_acknowledged_records() { Offset::ZERO } else { leader.end };
             let newest = leader.epochs.last().map(|newest| newest.epoch);
             assert_eq!(newest, Some(epoch), "the history must come from the leader of this epoch");
             // All local records of this epoch came from this leader, whose log may have grown since it reported its
@@ -230,7 +235,7 @@ impl Partition {
             // store.
             let begins_anew = common < begin;
             let at = common.max(begin);
-            let committed = shell.machine.borrow().final_end();
+            let committed = shell.machine.borrow().locally_committable_end();
             let committed = committed.max(self.proven_until().unwrap_or_default());
             if at < committed {
                 let refused = ReplicaError::Final { agreed: at, committed };
@@ -242,7 +247,7 @@ impl Partition {
                 self.flush(Durability::Synced).await?;
             }
             let incarnation = shell.machine.borrow().incarnation();
-            let cut = (begins_anew || at < end).then_some(EndCut { at, incarnation });
+            let cut = (begins_anew || at < end).then_some(PendingTruncation { at, incarnation });
             let adopt = |replica: &mut ReplicaState, low: &mut Offset| {
                 replica.epochs.clone_from(&leader.epochs);
                 replica.cut = cut;
@@ -251,7 +256,7 @@ impl Partition {
                 }
             };
             // Do not seal this epoch, because a follower may follow it again after a restart.
-            self.record(&change, change.sealed, adopt).await?;
+            self.persist_replica_state(&change, change.sealed, adopt).await?;
             let partition = if cut.is_some() {
                 let (log, partition) = (shell.log, shell.partition);
                 tracing::warn!(%log, %partition, %epoch, from = %at, to = %end, "truncating records that the leader does not have");
@@ -274,15 +279,16 @@ impl Partition {
     /// # Errors
     /// Fails if the batches come from another leader, do not start at the end of the log, or would currently be
     /// rejected as an append.
-    pub fn take(
+    pub fn append_replicated(
         &self,
         epoch: Epoch,
         batches: &[u8],
         level: Durability,
     ) -> Result<Offset, ReplicaError> {
-        let end = self.shell.machine.borrow_mut().take_sealed(epoch, batches, level, now())?;
+        let end =
+            self.shell.machine.borrow_mut().append_from_leader(epoch, batches, level, now())?;
         self.shell.work.notify_all();
-        self.shell.tell();
+        self.shell.notify_watermark_waiters();
         Ok(end)
     }
 
@@ -307,8 +313,9 @@ impl Partition {
     /// Records that every in-sync replica has all records below `offset`, as reported by the leader of `epoch`, and
     /// acknowledges the appends that wait for this. Call it before [`Self::commit`], so that no append is acknowledged
     /// based on a value from an earlier epoch.
-    pub fn note_everywhere(&self, epoch: Epoch, offset: Offset) {
-        let answers = self.leads(epoch) && self.shell.machine.borrow_mut().note_everywhere(offset);
+    pub fn note_in_sync_offset(&self, epoch: Epoch, offset: Offset) {
+        let answers = self.leads(epoch)
+            && self.shell.machine.borrow_mut().set_fully_replicated_offset(offset);
         if answers {
             self.shell.deliver();
         }
@@ -328,22 +335,26 @@ impl Partition {
 
     /// Starts a role change, after waiting for earlier ones. Fails if an epoch after `sealed` is already sealed, or if
     /// `sealed` is `None` because no epoch precedes `asked`.
-    async fn begin(&self, asked: Epoch, sealed: Option<Epoch>) -> Result<Change<'_>, ReplicaError> {
+    async fn begin_role_change(
+        &self,
+        asked: Epoch,
+        sealed: Option<Epoch>,
+    ) -> Result<RoleChangeGuard<'_>, ReplicaError> {
         let files = self.shell.files.as_ref().ok_or(ReplicaError::InMemory)?;
         let turn = files.entering.take().await;
         let pass = self.shell.background.enter().ok_or(AppendError::Closed)?;
         let current = files.manifest.get().replica.as_ref().map_or(Epoch::ZERO, |it| it.sealed);
         match sealed.filter(|sealed| current <= *sealed) {
-            Some(sealed) => Ok(Change { files, sealed, pass, _turn: turn }),
+            Some(sealed) => Ok(RoleChangeGuard { files, sealed, pass, _turn: turn }),
             None => Err(ReplicaError::Epoch { asked, current }),
         }
     }
 
     /// Stores the replica's state in the manifest. `change` may modify that state and the low watermark. An interrupted
     /// truncation is cancelled, unless `change` sets it again.
-    async fn record(
+    async fn persist_replica_state(
         &self,
-        Change { files, .. }: &Change<'_>,
+        RoleChangeGuard { files, .. }: &RoleChangeGuard<'_>,
         sealed: Epoch,
         change: impl FnOnce(&mut ReplicaState, &mut Offset),
     ) -> Result<(), IoError> {
@@ -378,7 +389,7 @@ impl Partition {
 
     /// Returns the configuration that the partition was opened with, including all later changes.
     fn present_config(&self) -> PartitionConfig {
-        let Settings { durability, segment_bytes, life, tiering, .. } =
+        let PartitionSettings { durability, segment_bytes, life, tiering, .. } =
             *self.shell.machine.borrow().settings();
         let key_index = self.shell.keys.borrow().is_some();
         let config = self.config().clone();
@@ -395,7 +406,7 @@ impl Partition {
         if role == Role::Alone {
             return;
         }
-        let lacks_records = !self.has_all();
+        let lacks_records = !self.has_all_acknowledged_records();
         let updated = files.manifest.update(|manifest| {
             if let Some(replica) = &mut manifest.replica {
                 replica.committed = replica.committed.max(committed);
@@ -410,13 +421,13 @@ impl Partition {
 }
 
 /// Returns the previous epoch, if there is one.
-fn before(epoch: Epoch) -> Option<Epoch> {
+fn previous_epoch(epoch: Epoch) -> Option<Epoch> {
     epoch.get().checked_sub(1).map(Epoch::new)
 }
 
 /// Turns an unreplicated partition into a replica if the configuration requires it. All existing records count as
 /// committed. The manifest on disk records this when the first epoch starts.
-pub(super) fn expect_others(config: &PartitionConfig, opened: &mut Opened) {
+pub(super) fn init_replica_state(config: &PartitionConfig, opened: &mut RecoveredPartition) {
     if config.is_replica {
         let committed = opened.recovered.end;
         let young = || ReplicaState { committed, ..ReplicaState::default() };
@@ -428,7 +439,7 @@ pub(super) fn expect_others(config: &PartitionConfig, opened: &mut Opened) {
 /// ever acknowledged.
 pub(super) fn complete_from(
     config: &PartitionConfig,
-    files: Option<&Files>,
+    files: Option<&PartitionFiles>,
     report: &RecoveryReport,
 ) -> Offset {
     let replica = files.and_then(|files| files.manifest.get().replica.clone());

@@ -4,11 +4,11 @@ use std::rc::{Rc, Weak};
 
 use pyralog_runtime::IoError;
 
-use super::{Files, Partition, Shell};
+use super::{Partition, PartitionFiles, PartitionShell};
 use crate::durability::Durability;
 use crate::ids::{Offset, Timestamp};
 use crate::manifest::Manifest;
-use crate::partition::{AppendError, Closed, Phase, Role, TruncateError};
+use crate::partition::{AppendError, ClosedSegment, PartitionPhase, Role, TruncateError};
 use crate::reserve;
 #[cfg(doc)]
 use crate::retention::Life;
@@ -79,7 +79,7 @@ impl Partition {
             let stepped = shell.stepped.listen();
             let is_over = {
                 let machine = shell.machine.borrow();
-                machine.phase() != Phase::Open || !machine.is_rolling(segment)
+                machine.phase() != PartitionPhase::Open || !machine.is_rolling(segment)
             };
             if is_over {
                 return;
@@ -102,7 +102,8 @@ impl Partition {
     pub fn overdue(&self, now: Timestamp) -> Option<Offset> {
         let until = self.removable_until();
         let machine = self.shell.machine.borrow();
-        let cut = machine.role().takes_appends().then(|| machine.retention_cut(until, now));
+        let cut =
+            machine.role().accepts_appends().then(|| machine.retention_low_watermark(until, now));
         cut.flatten().filter(|cut| *cut > machine.watermarks().low)
     }
 
@@ -115,14 +116,14 @@ impl Partition {
     /// Fails if the manifest cannot be written or files cannot be deleted. Leftover files are deleted when the
     /// partition is next opened.
     #[must_use = "it does nothing until it is awaited"]
-    pub fn retain(&self, now: Timestamp) -> crate::Boxed<'_, Result<u64, TruncateError>> {
+    pub fn apply_retention(&self, now: Timestamp) -> crate::Boxed<'_, Result<u64, TruncateError>> {
         Box::pin(async move {
             let shell = &self.shell;
             let Some(files) = &shell.files else { return Ok(0) };
             let decides = shell.machine.borrow().role() == Role::Alone;
             let low = self.watermarks().low;
             let cut = self.overdue(now).filter(|_| decides).unwrap_or(low);
-            if cut == low && !shell.machine.borrow().holds_gone() {
+            if cut == low && !shell.machine.borrow().has_segment_below_low() {
                 return Ok(0);
             }
             self.raise_low(files, cut).await?;
@@ -133,7 +134,7 @@ impl Partition {
 
     /// Raises the low watermark of a durable partition to `offset`, which must be synced, and deletes the files below
     /// it.
-    async fn raise_low(&self, files: &Files, offset: Offset) -> Result<(), TruncateError> {
+    async fn raise_low(&self, files: &PartitionFiles, offset: Offset) -> Result<(), TruncateError> {
         let shell = &self.shell;
         let Some(pass) = shell.background.enter() else {
             return Err(TruncateError::Unsynced(AppendError::Closed));
@@ -141,10 +142,10 @@ impl Partition {
         let turn = files.removing.take().await;
         let change = |manifest: &mut Manifest| {
             manifest.low = manifest.low.max(offset);
-            Files::forget_remote(manifest)
+            PartitionFiles::forget_remote(manifest)
         };
-        let going = shell.machine.borrow().ending_by(offset);
-        files.note_gone(files.update_to_free(&going, change).await?);
+        let going = shell.machine.borrow().segments_ending_by(offset);
+        files.queue_object_deletion(files.update_to_free(&going, change).await?);
         let gone = shell.machine.borrow_mut().raise_low(offset);
         for closed in &gone {
             shell.remove(files, closed).await?;
@@ -156,33 +157,37 @@ impl Partition {
     }
 }
 
-impl Shell {
+impl PartitionShell {
     /// Returns whether the closed segment still exists unchanged.
-    pub(super) fn has(&self, closed: &Closed) -> bool {
+    pub(super) fn has_closed_segment(&self, closed: &ClosedSegment) -> bool {
         self.machine.borrow().closed().contains(closed)
     }
 
     /// Deletes the files of a segment that the state machine no longer lists. A file that is still being read or
     /// written is not recycled, because another partition would overwrite it while it is in use.
-    pub(super) async fn remove(&self, files: &Files, closed: &Closed) -> Result<(), IoError> {
+    pub(super) async fn remove(
+        &self,
+        files: &PartitionFiles,
+        closed: &ClosedSegment,
+    ) -> Result<(), IoError> {
         files.readers.forget(closed.base);
         if let Some(keys) = self.keys.borrow().as_ref() {
             keys.forget(closed.base);
         }
         let path = files.dir.join(segment_name(closed.base));
-        if files.readers.is_reading(closed.base) || files.is_written(closed.base) {
-            segment_file::remove_if_there(&path).await?;
+        if files.readers.is_reading(closed.base) || files.is_open_for_writing(closed.base) {
+            segment_file::remove_if_exists(&path).await?;
         } else {
             segment_file::discard(&path, &files.recycle).await?;
         }
         for name in advisory_names(closed.base) {
-            segment_file::remove_if_there(&files.dir.join(name)).await?;
+            segment_file::remove_if_exists(&files.dir.join(name)).await?;
         }
         Ok(())
     }
 }
 
-impl Files {
+impl PartitionFiles {
     /// Updates the manifest so that the files of `segments` can be deleted. This is how a full disk regains space, so
     /// the update must not fail for lack of space. If the disk is full, it deletes the recycled files, the disk space
     /// reserve and the rebuildable indexes of these segments, then retries.
@@ -199,7 +204,7 @@ impl Files {
         for base in segments {
             for name in advisory_names(*base) {
                 // A failure is ignored, because it only means that less space is freed.
-                segment_file::remove_if_there(&self.dir.join(name)).await.ok();
+                segment_file::remove_if_exists(&self.dir.join(name)).await.ok();
             }
         }
         self.manifest.update(&change).await
@@ -214,7 +219,7 @@ impl Files {
     }
 
     /// Returns whether a task still has the segment open for writing.
-    pub(super) fn is_written(&self, base: Offset) -> bool {
+    pub(super) fn is_open_for_writing(&self, base: Offset) -> bool {
         let is_held =
             |(other, file): &(Offset, Weak<SegmentFile>)| *other == base && file.strong_count() > 0;
         self.rolled.borrow().iter().any(is_held)

@@ -8,37 +8,37 @@ use pyralog_runtime::file::{self, DirectFile};
 use pyralog_runtime::yield_if_needed;
 
 use super::tree::roots::{leaf_of, read_root};
-use super::{Files, Partition, Shell};
+use super::{Partition, PartitionFiles, PartitionShell};
 use crate::checkpoint::{DAMAGED_NAME, encode_damages};
 use crate::ids::Offset;
 use crate::index::Index;
 use crate::merkle::{SegmentFold, SegmentRoot};
-use crate::pace::Pace;
-use crate::partition::{Closed, Phase, ReadError};
-use crate::recovery::Damage;
-use crate::recovery::scan::{Event, Scan};
+use crate::pace::BackgroundRateLimiter;
+use crate::partition::{ClosedSegment, PartitionPhase, ReadError};
+use crate::recovery::CorruptRange;
+use crate::recovery::scan::{Scan, ScanEvent};
 use crate::recovery_file::Window;
 use crate::segment::{FilePosition, segment_name};
 pub use comparing::Checksums;
-pub use healing::ReadElsewhere;
+pub use healing::ReplicaReadFn;
 
 /// The result of one scrubbing pass over the closed segments of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scrubbed {
+pub struct ScrubReport {
     /// The number of segments that were read.
     pub segments: u64,
     /// The number of bytes that were read.
     pub bytes: u64,
     /// All corruption that the pass found, in file order, including corruption that was already known.
-    pub damaged: Vec<Damage>,
+    pub damaged: Vec<CorruptRange>,
     /// The number of corrupt records that were not known before this pass.
     pub new_records: u64,
 }
 
 /// The result of scrubbing one segment.
-struct Segment {
+struct SegmentScrubResult {
     bytes: u64,
-    damages: Vec<Damage>,
+    damages: Vec<CorruptRange>,
     /// Whether the segment passes its checksums but does not match its Merkle root.
     differs: bool,
 }
@@ -53,10 +53,13 @@ impl Partition {
     ///
     /// # Errors
     /// Fails if the partition closes before the pass completes.
-    pub fn scrub<'a>(&'a self, pace: &'a Pace) -> crate::Boxed<'a, Result<Scrubbed, ReadError>> {
+    pub fn scrub<'a>(
+        &'a self,
+        pace: &'a BackgroundRateLimiter,
+    ) -> crate::Boxed<'a, Result<ScrubReport, ReadError>> {
         Box::pin(async move {
             let shell = &*self.shell;
-            let mut scrubbed = Scrubbed::default();
+            let mut scrubbed = ScrubReport::default();
             let Some(files) = &shell.files else { return Ok(scrubbed) };
             let mut last = None;
             while let Some(closed) = shell.closed_after(last) {
@@ -66,7 +69,7 @@ impl Partition {
                     continue;
                 }
                 let segment = shell.scrub_segment(files, &closed, pace).await;
-                if !shell.has(&closed) {
+                if !shell.has_closed_segment(&closed) {
                     continue; // The segment was deleted or replaced during the read.
                 }
                 match segment {
@@ -78,23 +81,23 @@ impl Partition {
                         scrubbed.bytes += segment.bytes;
                         let known = shell.machine.borrow().damages().len();
                         for damage in segment.damages {
-                            scrubbed.new_records += shell.note_found(&damage);
+                            scrubbed.new_records += shell.record_found_corruption(&damage);
                             scrubbed.damaged.push(damage);
                         }
                         if shell.machine.borrow().damages().len() > known {
-                            shell.remember_damages(files).await;
+                            shell.persist_corrupt_ranges(files).await;
                         }
-                        if shell.can_heal(files, None) {
-                            self.shell.heal(None).await;
+                        if shell.can_repair_from_store(files, None) {
+                            self.shell.repair_from_store(None).await;
                         }
                     }
                     Ok(None) => {}
                     Err(ReadError::Closed) => return Err(ReadError::Closed),
                     Err(error) => {
                         scrubbed.damaged.push(shell.unreadable(&closed, &error));
-                        let hurt = error.is_of_the_disk().then_some(closed.base);
-                        if shell.can_heal(files, hurt) {
-                            self.shell.heal(hurt).await;
+                        let hurt = error.is_local_disk_error().then_some(closed.base);
+                        if shell.can_repair_from_store(files, hurt) {
+                            self.shell.repair_from_store(hurt).await;
                         }
                     }
                 }
@@ -107,15 +110,15 @@ impl Partition {
     /// batches were altered, and their checksums were recomputed.
     async fn find_altered(
         &self,
-        files: &Files,
-        closed: &Closed,
-        pace: &Pace,
-    ) -> Result<Vec<Damage>, ReadError> {
+        files: &PartitionFiles,
+        closed: &ClosedSegment,
+        pace: &BackgroundRateLimiter,
+    ) -> Result<Vec<CorruptRange>, ReadError> {
         let shell = &*self.shell;
         let (log, partition, segment) = (shell.log, shell.partition, closed.base);
         let _reading = files.readers.reading(closed.base);
         let file = DirectFile::open(files.dir.join(segment_name(closed.base))).await?;
-        let (mut window, mut scan) = (Window::default(), Scan::new(shell.subject(closed)));
+        let (mut window, mut scan) = (Window::default(), Scan::new(shell.scan_input_for(closed)));
         let (mut events, mut altered) = (Vec::new(), Vec::new());
         while let Ok(need) = scan.need() {
             let before = window.read_bytes;
@@ -124,7 +127,7 @@ impl Partition {
             shell.check_serving()?;
             scan.supply(&bytes, &mut events);
             for event in events.drain(..) {
-                let Event::Batch { header, position } = event else { continue };
+                let ScanEvent::Batch { header, position } = event else { continue };
                 let end = position.plus(header.total_len() as u64);
                 let leaf = leaf_of(&bytes, need, position, shell.config.key.as_ref()).await;
                 let Some((leaf, offsets)) = leaf else { continue };
@@ -138,7 +141,7 @@ impl Partition {
             }
         }
         if altered.is_empty() {
-            self.mend_root(files, closed).await;
+            self.rewrite_incorrect_root(files, closed).await;
         } else {
             tracing::error!(%log, %partition, %segment, batches = altered.len(), "records have valid checksums but do not match the Merkle tree: they were altered");
         }
@@ -146,31 +149,33 @@ impl Partition {
     }
 }
 
-impl Shell {
+impl PartitionShell {
     /// Returns the first closed segment after the one with base offset `last`.
-    fn closed_after(&self, last: Option<Offset>) -> Option<Closed> {
+    fn closed_after(&self, last: Option<Offset>) -> Option<ClosedSegment> {
         let machine = self.machine.borrow();
         machine.closed().iter().find(|closed| last.is_none_or(|last| closed.base > last)).copied()
     }
 
-    pub(super) fn is_in_store_only(&self, files: &Files, closed: &Closed) -> bool {
+    pub(super) fn is_in_store_only(&self, files: &PartitionFiles, closed: &ClosedSegment) -> bool {
         !matches!(self.remote_of(files, closed), Ok(None))
     }
 
     fn check_serving(&self) -> Result<(), ReadError> {
         match self.machine.borrow().phase() {
-            Phase::Closing | Phase::Closed => Err(ReadError::Closed),
-            Phase::Open | Phase::Poisoned(_) | Phase::Starved(..) => Ok(()),
+            PartitionPhase::Closing | PartitionPhase::Closed => Err(ReadError::Closed),
+            PartitionPhase::Open | PartitionPhase::Poisoned(_) | PartitionPhase::Starved(..) => {
+                Ok(())
+            }
         }
     }
 
     /// Reads and verifies one segment on disk. Returns `None` if compaction has replaced it.
     async fn scrub_segment(
         &self,
-        files: &Files,
-        closed: &Closed,
-        pace: &Pace,
-    ) -> Result<Option<Segment>, ReadError> {
+        files: &PartitionFiles,
+        closed: &ClosedSegment,
+        pace: &BackgroundRateLimiter,
+    ) -> Result<Option<SegmentScrubResult>, ReadError> {
         let _reading = files.readers.reading(closed.base);
         let Some(file) = self.open_segment_file(files, closed).await? else { return Ok(None) };
         let mut window = Window::default();
@@ -192,18 +197,18 @@ impl Shell {
         };
         let is_whole = damages.is_empty() && index.end_offset() == closed.end;
         let differs = is_whole && root.zip(fold).is_some_and(is_other);
-        Ok(Some(Segment { bytes: window.read_bytes, damages, differs }))
+        Ok(Some(SegmentScrubResult { bytes: window.read_bytes, damages, differs }))
     }
 
     /// Scans a whole closed segment through `fetch`, and returns its index and its corrupt ranges. The hashes of its
     /// batches are added to `fold`.
     pub(super) async fn scan_closed(
         &self,
-        closed: &Closed,
+        closed: &ClosedSegment,
         mut fold: Option<&mut SegmentFold>,
         mut fetch: impl AsyncFnMut(FilePosition, usize) -> Result<Slice, ReadError>,
-    ) -> Result<(Index, Vec<Damage>), ReadError> {
-        let mut scan = Scan::new(self.subject(closed));
+    ) -> Result<(Index, Vec<CorruptRange>), ReadError> {
+        let mut scan = Scan::new(self.scan_input_for(closed));
         let (mut index, mut damages) = (Index::new(closed.base), Vec::new());
         let mut events = Vec::new();
         while let Ok(need) = scan.need() {
@@ -211,7 +216,7 @@ impl Shell {
             scan.supply(&bytes, &mut events);
             for event in events.drain(..) {
                 match event {
-                    Event::Batch { header, position } => {
+                    ScanEvent::Batch { header, position } => {
                         index.observe(&header, position);
                         if let Some(fold) = &mut fold
                             && let Some((leaf, _)) =
@@ -220,8 +225,8 @@ impl Shell {
                             fold.push(leaf);
                         }
                     }
-                    Event::Damaged(damage) => damages.push(damage),
-                    Event::Cut(_) => {}
+                    ScanEvent::Damaged(damage) => damages.push(damage),
+                    ScanEvent::Cut(_) => {}
                 }
             }
             yield_if_needed().await;
@@ -230,9 +235,9 @@ impl Shell {
     }
 
     /// Records and logs a corrupt range, unless it is already known. Returns the number of newly corrupt records.
-    fn note_found(&self, damage: &Damage) -> u64 {
+    fn record_found_corruption(&self, damage: &CorruptRange) -> u64 {
         let mut machine = self.machine.borrow_mut();
-        let covers = |known: &Damage| {
+        let covers = |known: &CorruptRange| {
             known.segment == damage.segment
                 && known.offsets.start <= damage.offsets.start
                 && damage.offsets.end <= known.offsets.end
@@ -247,7 +252,7 @@ impl Shell {
     }
 
     /// Persists the list of corrupt ranges, because the next recovery does not read closed segments.
-    pub(super) async fn remember_damages(&self, files: &Files) {
+    pub(super) async fn persist_corrupt_ranges(&self, files: &PartitionFiles) {
         let turn = files.removing.take().await;
         let bytes = encode_damages(self.machine.borrow().damages());
         if let Err(error) = file::write_small_atomic(files.dir.join(DAMAGED_NAME), bytes).await {
@@ -257,10 +262,10 @@ impl Shell {
     }
 
     /// Logs that a segment cannot be read, and returns a corrupt range that covers the whole segment.
-    fn unreadable(&self, closed: &Closed, error: &ReadError) -> Damage {
+    fn unreadable(&self, closed: &ClosedSegment, error: &ReadError) -> CorruptRange {
         let (log, partition, segment) = (self.log, self.partition, closed.base);
         tracing::error!(%log, %partition, %segment, end = %closed.end, %error, "scrubbing cannot read a segment");
-        Damage {
+        CorruptRange {
             segment,
             positions: FilePosition::STREAM_START..closed.end_position,
             offsets: closed.base..closed.end,

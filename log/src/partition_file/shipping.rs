@@ -7,7 +7,7 @@ use pyralog_runtime::channel::Listener;
 use super::Partition;
 use crate::durability::Durability;
 use crate::ids::{Epoch, Offset};
-use crate::partition::{AppendError, Phase, Role};
+use crate::partition::{AppendError, PartitionPhase, Role};
 
 impl Partition {
     /// Returns a listener for the writer's next step or the replica's next role change. One step covers all records
@@ -25,22 +25,22 @@ impl Partition {
     /// Returns the offset after the last record that is written or being written. [`Self::read_appended`] returns those
     /// records without copying, but has to copy records in pending write groups.
     #[must_use]
-    pub fn departed(&self) -> Offset {
-        self.shell.machine.borrow().departed()
+    pub fn submitted_end(&self) -> Offset {
+        self.shell.machine.borrow().submitted_end()
     }
 
     /// Returns the offset range of the uncommitted multi-batch append that contains `offset`, if this replica is the
     /// leader. Followers must receive such an append as a whole, so that no reader ever sees a part of it.
     #[must_use]
-    pub fn append_around(&self, offset: Offset) -> Option<Range<Offset>> {
-        self.shell.machine.borrow().append_around(offset)
+    pub fn append_containing(&self, offset: Offset) -> Option<Range<Offset>> {
+        self.shell.machine.borrow().append_containing(offset)
     }
 
     /// Returns whether this replica is the leader of `epoch` and its disk has not failed.
     #[must_use]
     pub fn leads(&self, epoch: Epoch) -> bool {
         let machine = self.shell.machine.borrow();
-        let works = matches!(machine.phase(), Phase::Open | Phase::Starved(..));
+        let works = matches!(machine.phase(), PartitionPhase::Open | PartitionPhase::Starved(..));
         works && machine.role() == Role::Leader && machine.settings().epoch == epoch
     }
 
@@ -50,12 +50,16 @@ impl Partition {
     /// # Errors
     /// Fails if the records cannot reach `level`: the partition is poisoned, closed, out of disk space, or in memory
     /// only.
-    pub async fn reach(&self, offset: Offset, level: Durability) -> Result<Offset, AppendError> {
+    pub async fn wait_for_durability(
+        &self,
+        offset: Offset,
+        level: Durability,
+    ) -> Result<Offset, AppendError> {
         let shell = &*self.shell;
         if shell.files.is_none() && level > Durability::Memory {
             return Err(AppendError::Unsupported { requested: level });
         }
-        shell.machine.borrow_mut().want(offset, level);
+        shell.machine.borrow_mut().request_durability(offset, level);
         shell.work.notify_all();
         loop {
             let stepped = shell.stepped.listen();
@@ -65,10 +69,10 @@ impl Partition {
             };
             match phase {
                 _ if reached >= offset => return Ok(reached),
-                Phase::Open | Phase::Closing => {}
-                Phase::Starved(fault, _) => return Err(AppendError::NoSpace(fault)),
-                Phase::Poisoned(fault) => return Err(AppendError::Poisoned(fault)),
-                Phase::Closed => return Err(AppendError::Closed),
+                PartitionPhase::Open | PartitionPhase::Closing => {}
+                PartitionPhase::Starved(fault, _) => return Err(AppendError::NoSpace(fault)),
+                PartitionPhase::Poisoned(fault) => return Err(AppendError::Poisoned(fault)),
+                PartitionPhase::Closed => return Err(AppendError::Closed),
             }
             stepped.await;
         }

@@ -31,7 +31,7 @@ mod tree_replicas;
 
 use std::time::Duration;
 
-use harness::{Bench, on_core};
+use harness::{PartitionFixture, on_core};
 
 use super::*;
 use crate::batch::Session;
@@ -46,7 +46,7 @@ fn session(id: u64, first_sequence: u64) -> Option<Session> {
 
 #[test]
 fn what_is_acknowledged_is_read_back_and_survives_a_clean_restart() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, first) = bench.open().await;
         assert_eq!((first.end.get(), first.segments), (0, 1));
         let mut sent = Vec::new();
@@ -73,7 +73,7 @@ fn what_is_acknowledged_is_read_back_and_survives_a_clean_restart() {
 
 #[test]
 fn every_level_is_acknowledged_and_the_watermark_follows_the_log() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         for level in Durability::ALL {
             let bench = bench.with(|config| config.durability = level);
             let (partition, _) = bench.open().await;
@@ -94,11 +94,11 @@ fn every_level_is_acknowledged_and_the_watermark_follows_the_log() {
 
 #[test]
 fn a_memory_request_of_a_synced_log_is_answered_at_once_and_seen_once_it_is_synced() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         let batch = unsealed(1, 100, 1, None);
         let answer = partition.append(&batch, Durability::Memory, Ticket::default());
-        assert!(matches!(answer, AppendNow::Done(_)), "{answer:?}");
+        assert!(matches!(answer, ImmediateAppendResult::Done(_)), "{answer:?}");
         assert_eq!(partition.watermarks().high.get(), 0, "readers wait for the log's promise");
         partition.wait_beyond(Offset::ZERO, 1).await;
         assert_eq!(partition.watermarks().high.get(), 1);
@@ -108,7 +108,7 @@ fn a_memory_request_of_a_synced_log_is_answered_at_once_and_seen_once_it_is_sync
 
 #[test]
 fn a_repeat_is_answered_with_the_original_also_after_a_restart() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         let batches: Vec<_> = (0..5).map(|at| unsealed(at, 50, 2, session(9, at * 2))).collect();
         let mut originals = Vec::new();
@@ -135,7 +135,7 @@ fn a_repeat_is_answered_with_the_original_also_after_a_restart() {
 
 #[test]
 fn segments_roll_are_read_across_and_come_back() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = bench.with(|config| config.tail_bytes = 0);
         let (partition, _) = bench.open().await;
         let sent: Vec<_> = (0..40).map(|seed| unsealed(seed, 150_000, 7, None)).collect();
@@ -158,7 +158,7 @@ fn segments_roll_are_read_across_and_come_back() {
 
 #[test]
 fn a_killed_partition_is_scanned_and_whole() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         let sent: Vec<_> = (0..30).map(|seed| unsealed(seed, 90_000, 1, None)).collect();
         for batch in &sent {
@@ -176,7 +176,7 @@ fn a_killed_partition_is_scanned_and_whole() {
 
 #[test]
 fn reading_at_or_beyond_the_end_is_empty_or_refused_with_the_range() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         let batch = unsealed(1, 100, 5, None);
         bench.append(&partition, &batch, Durability::Synced).await.unwrap();
@@ -188,13 +188,13 @@ fn reading_at_or_beyond_the_end_is_empty_or_refused_with_the_range() {
         partition.close().await;
         assert!(matches!(partition.read(Offset::ZERO, 1).await, Err(ReadError::Closed)));
         let answer = partition.append(&batch, Durability::Synced, Ticket::default());
-        assert_eq!(answer, AppendNow::Refused(AppendError::Closed));
+        assert_eq!(answer, ImmediateAppendResult::Refused(AppendError::Closed));
     });
 }
 
 #[test]
 fn a_waiting_reader_is_woken_by_enough_bytes_and_by_closing() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         let batch = unsealed(1, 1000, 1, None);
         let waiter = partition.clone();
@@ -220,7 +220,7 @@ fn a_waiting_reader_is_woken_by_enough_bytes_and_by_closing() {
 
 #[test]
 fn offsets_are_found_by_time_in_files_and_in_memory() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         // The seed is also the batch's create time.
         for seed in [10, 20, 15, 30, 40] {
@@ -244,7 +244,7 @@ fn offsets_are_found_by_time_in_files_and_in_memory() {
 
 #[test]
 fn a_deleted_partition_leaves_its_files_to_the_next_and_none_of_its_records() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         let sent: Vec<_> = (0..20).map(|seed| unsealed(seed, 100_000, 1, None)).collect();
         for batch in &sent {
@@ -271,7 +271,7 @@ fn a_deleted_partition_leaves_its_files_to_the_next_and_none_of_its_records() {
 
 #[test]
 fn a_memory_only_log_evicts_by_bytes_and_says_where_it_begins() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bytes_max = 64 << 20;
         let bench = bench.in_memory(bytes_max, None);
         let (partition, _) = bench.open().await;
@@ -290,13 +290,13 @@ fn a_memory_only_log_evicts_by_bytes_and_says_where_it_begins() {
         assert!(matches!(partition.read(below, 1).await, Err(ReadError::OutOfRange { .. })));
         let refused = partition.append(&batch, Durability::Written, Ticket::default());
         let requested = Durability::Written;
-        assert_eq!(refused, AppendNow::Refused(AppendError::Unsupported { requested }));
+        assert_eq!(refused, ImmediateAppendResult::Refused(AppendError::Unsupported { requested }));
         partition.close().await;
         let bench = bench.in_memory(crate::limits::MEMORY_BYTES_MIN, None);
         let (partition, _) = bench.open().await;
         let refused = partition.append(&batch, Durability::Memory, Ticket::default());
         let (max, found) = (1 << 18, batch.len());
-        assert_eq!(refused, AppendNow::Refused(AppendError::TooLarge { max, found }));
+        assert_eq!(refused, ImmediateAppendResult::Refused(AppendError::TooLarge { max, found }));
         for seed in 0..100 {
             let bytes = unsealed(seed, 200_000, 1, None);
             bench.append(&partition, &bytes, Durability::Memory).await.unwrap();
@@ -310,7 +310,7 @@ fn a_memory_only_log_evicts_by_bytes_and_says_where_it_begins() {
 
 #[test]
 fn a_memory_only_log_reads_its_own_writes_and_expires_them() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let ttl = Duration::from_millis(50);
         let bench = bench.in_memory(crate::limits::MEMORY_BYTES_MIN, Some(ttl));
         let (partition, _) = bench.open().await;
@@ -330,7 +330,7 @@ fn a_memory_only_log_reads_its_own_writes_and_expires_them() {
 
 #[test]
 fn an_impossible_configuration_is_refused() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let small = bench.with(|config| config.segment_bytes = 1000);
         assert!(matches!(small.try_open().await, Err(OpenError::SegmentBytes { .. })));
         let small = bench.in_memory(1000, None);
@@ -349,7 +349,7 @@ fn an_impossible_configuration_is_refused() {
 
 #[test]
 fn an_idle_partition_marks_its_last_group_and_then_rests() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = bench.with(|config| config.durability = Durability::Written);
         let (partition, _) = bench.open().await;
         let batch = unsealed(1, 100, 1, None);
@@ -371,14 +371,15 @@ fn an_idle_partition_marks_its_last_group_and_then_rests() {
 
 #[test]
 fn a_checkpoint_promises_only_what_is_synced() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = bench.with(|config| config.durability = Durability::Written);
         let (partition, _) = bench.open().await;
         let batch = unsealed(1, 100, 1, None);
         bench.append(&partition, &batch, Durability::Synced).await.unwrap();
         bench.append(&partition, &batch, Durability::Written).await.unwrap();
         let shell = &partition.shell;
-        let content = background::contents(shell, shell.files.as_ref().unwrap()).1;
+        let content =
+            background::encode_index_and_checkpoint(shell, shell.files.as_ref().unwrap()).1;
         let checkpoint = crate::checkpoint::Checkpoint::decode(&content).unwrap();
         assert_eq!(checkpoint.start.offset.get(), 1, "the second record is not synced");
         assert_eq!(partition.watermarks().high.get(), 2);
@@ -388,15 +389,15 @@ fn a_checkpoint_promises_only_what_is_synced() {
 
 #[test]
 fn a_partition_poisoned_under_a_write_answers_refuses_reads_on_and_closes() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         let batch = unsealed(1, 100, 1, None);
         bench.append(&partition, &batch, Durability::Synced).await.unwrap();
         let kind = pyralog_runtime::IoErrorKind::Device;
-        let fault = crate::partition::Fault { kind, operation: "sync" };
+        let fault = crate::partition::StorageFault { kind, operation: "sync" };
         let before = partition.shell.machine.borrow().head().position;
         let (answer, pending) = bench.submit(&partition, &batch, Durability::Synced);
-        assert_eq!(answer, AppendNow::Pending);
+        assert_eq!(answer, ImmediateAppendResult::Pending);
         let poisoner = partition.clone();
         let task = pyralog_runtime::spawn(async move {
             // The writer was woken first, so its write is in flight when the concurrent sync fails.

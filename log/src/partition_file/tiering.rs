@@ -26,17 +26,17 @@ use std::task::Poll;
 use pyralog_runtime::IoError;
 use pyralog_runtime::time::{self, Monotonic};
 
-use super::{Files, Partition, Shell};
+use super::{Partition, PartitionFiles, PartitionShell};
 use crate::ids::{Epoch, Offset, Timestamp};
 use crate::limits::{ORPHAN_AGE_MIN, REMOTE_SEGMENTS_MAX, SWEEP_INTERVAL};
 use crate::manifest::{Manifest, RemoteSegment};
-use crate::pace::Pace;
-use crate::partition::{Closed, Phase, ReadError};
+use crate::pace::BackgroundRateLimiter;
+use crate::partition::{ClosedSegment, PartitionPhase, ReadError};
 use crate::remote::{Operation, RemoteError};
 use crate::segment::segment_name;
 use crate::segment_file;
 use crate::tier::{AgreedObjects, ObjectName, RemoteFile, Tier};
-pub use replicas::ObjectsWanted;
+pub use replicas::ObjectListProposal;
 pub(super) use replicas::opening_of;
 
 /// A partition's usage of the object store.
@@ -134,7 +134,7 @@ impl From<ReadError> for TierError {
 
 /// The tiering state that a partition keeps between rounds. None of it needs to survive a restart.
 #[derive(Debug, Default)]
-pub(super) struct Tiering {
+pub(super) struct TieringState {
     /// The objects that were removed from the manifest and must still be deleted. If a crash loses this list, the sweep
     /// finds them.
     gone: RefCell<Vec<RemoteSegment>>,
@@ -166,7 +166,10 @@ impl Partition {
     /// # Errors
     /// Returns the error of a failed step after the other steps have been tried. After an object store failure, tiering
     /// backs off for a while.
-    pub fn tier<'a>(&'a self, pace: &'a Pace) -> crate::Boxed<'a, Result<bool, TierError>> {
+    pub fn tier<'a>(
+        &'a self,
+        pace: &'a BackgroundRateLimiter,
+    ) -> crate::Boxed<'a, Result<bool, TierError>> {
         Box::pin(async move {
             let shell = &self.shell;
             let Some(files) = &shell.files else { return Ok(false) };
@@ -175,9 +178,9 @@ impl Partition {
             if !shell.may_tier() || !tier.is_ready() {
                 return Ok(false);
             }
-            shell.start_settling();
-            if shell.can_heal(files, None) {
-                shell.heal(None).await;
+            shell.start_swap_recovery();
+            if shell.can_repair_from_store(files, None) {
+                shell.repair_from_store(None).await;
             }
             let round = async {
                 if shell.has_replicas() {
@@ -185,7 +188,7 @@ impl Partition {
                     if !shell.knows_objects(files) {
                         return Ok(false);
                     }
-                    shell.find_store(files, tier).await?;
+                    shell.verify_store_access(files, tier).await?;
                 }
                 shell.tier_round(files, tier, pace).await
             };
@@ -208,7 +211,7 @@ impl Partition {
             found.segments += 1;
             found.bytes += remote.bytes;
         }
-        for closed in machine.closed().iter().filter(|closed| !is_here(&manifest, closed)) {
+        for closed in machine.closed().iter().filter(|closed| !has_local_file(&manifest, closed)) {
             found.remote_only += 1;
             found.remote_only_bytes += closed.end_position.get();
         }
@@ -226,7 +229,7 @@ impl Partition {
 
 /// Returns whether the manifest lists exactly this segment in the object store. In a replicated partition, returns
 /// whether objects cover its records.
-fn is_stored(manifest: &Manifest, closed: &Closed) -> bool {
+fn is_stored(manifest: &Manifest, closed: &ClosedSegment) -> bool {
     if manifest.replica.is_some() {
         return manifest.stores(&(closed.base.max(manifest.low)..closed.end));
     }
@@ -234,20 +237,20 @@ fn is_stored(manifest: &Manifest, closed: &Closed) -> bool {
 }
 
 /// Returns whether the segment has a local file.
-fn is_here(manifest: &Manifest, closed: &Closed) -> bool {
+fn has_local_file(manifest: &Manifest, closed: &ClosedSegment) -> bool {
     remote_of(manifest, closed).is_none_or(|remote| remote.is_local)
 }
 
-fn remote_of<'a>(manifest: &'a Manifest, closed: &Closed) -> Option<&'a RemoteSegment> {
+fn remote_of<'a>(manifest: &'a Manifest, closed: &ClosedSegment) -> Option<&'a RemoteSegment> {
     let found = manifest.remote.binary_search_by_key(&closed.base, |remote| remote.base).ok()?;
     Some(&manifest.remote[found]).filter(|remote| remote.generation == closed.generation)
 }
 
-impl Shell {
+impl PartitionShell {
     /// Returns whether tiering may run. It also runs on a full disk, because deleting the files of uploaded segments
     /// frees space.
     fn may_tier(&self) -> bool {
-        matches!(self.machine.borrow().phase(), Phase::Open | Phase::Starved(..))
+        matches!(self.machine.borrow().phase(), PartitionPhase::Open | PartitionPhase::Starved(..))
     }
 
     /// Returns the result of `work`, or `None` if the partition closes first. In that case `work` is dropped, because
@@ -269,14 +272,19 @@ impl Shell {
         }
     }
 
-    async fn tier_round(&self, files: &Files, tier: &Tier, pace: &Pace) -> Result<bool, TierError> {
+    async fn tier_round(
+        &self,
+        files: &PartitionFiles,
+        tier: &Tier,
+        pace: &BackgroundRateLimiter,
+    ) -> Result<bool, TierError> {
         let is_on = self.machine.borrow().settings().tiering.is_on;
         // Followers neither upload nor delete objects.
-        let changes_objects = self.machine.borrow().role().takes_appends();
+        let changes_objects = self.machine.borrow().role().accepts_appends();
         let uploads = is_on && changes_objects;
         if uploads
             && let Some(closed) = self.next_with_aborted(files)
-            && let Err(error) = self.free_of_aborted(files, closed, pace).await
+            && let Err(error) = self.rewrite_without_aborted(files, closed, pace).await
         {
             tracing::warn!(log = %self.log, partition = %self.partition, %error, "cannot remove the aborted records from a segment, so it is not tiered yet");
         }
@@ -288,8 +296,9 @@ impl Shell {
             }
             None => Ok(()),
         };
-        let let_go = if is_on { self.let_go(files, tier).await } else { Ok(()) };
-        if changes_objects && let Err(error) = self.delete_gone(files, tier).await {
+        let let_go =
+            if is_on { self.delete_expired_local_files(files, tier).await } else { Ok(()) };
+        if changes_objects && let Err(error) = self.delete_removed_objects(files, tier).await {
             // A failed deletion must not delay uploads, because the credentials may allow writing but not deleting. The
             // deletion is retried later, at the latest by a sweep.
             tracing::warn!(log = %self.log, partition = %self.partition, %error, "cannot delete the objects of removed segments yet");
@@ -302,25 +311,26 @@ impl Shell {
     }
 
     /// Returns the oldest closed segment that cannot be uploaded because it has aborted records.
-    fn next_with_aborted(&self, files: &Files) -> Option<Closed> {
+    fn next_with_aborted(&self, files: &PartitionFiles) -> Option<ClosedSegment> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let settled = machine.settled();
         let mut closed = machine.closed().iter().take_while(|closed| closed.end <= settled);
-        let has_aborted =
-            |closed: &&Closed| machine.transactions().has_aborted(&(closed.base..closed.end));
+        let has_aborted = |closed: &&ClosedSegment| {
+            machine.transactions().has_aborted(&(closed.base..closed.end))
+        };
         closed.find(|closed| !is_stored(&manifest, closed) && has_aborted(closed)).copied()
     }
 
     /// Returns the oldest closed segment that is ready for upload. A corrupt segment is skipped, so that the corruption
     /// does not become permanent. So is a segment that is not yet committed. A segment with aborted records is skipped
     /// too, because replicas that read the object could not identify those records.
-    fn next_upload(&self, files: &Files) -> Option<Closed> {
+    fn next_upload(&self, files: &PartitionFiles) -> Option<ClosedSegment> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let is_full = manifest.remote.len() >= REMOTE_SEGMENTS_MAX;
         if is_full || manifest.swap.is_some() || self.uploaded(files).is_some() {
             return None;
         }
-        let is_sound = |closed: &Closed| {
+        let is_sound = |closed: &ClosedSegment| {
             !machine.damages().iter().any(|damage| damage.segment == closed.base)
                 && !machine.transactions().has_aborted(&(closed.base..closed.end))
         };
@@ -336,8 +346,8 @@ impl Shell {
     /// Returns the segment's object, if the segment must be read from the object store.
     pub(super) fn remote_of(
         &self,
-        files: &Files,
-        closed: &Closed,
+        files: &PartitionFiles,
+        closed: &ClosedSegment,
     ) -> Result<Option<RemoteFile>, ReadError> {
         let manifest = files.manifest.get();
         let Some(remote) = remote_of(&manifest, closed).filter(|remote| !remote.is_local) else {
@@ -349,26 +359,30 @@ impl Shell {
     }
 
     /// Deletes the local files of uploaded segments that exceed local retention, oldest first.
-    async fn let_go(&self, files: &Files, tier: &Tier) -> Result<(), TierError> {
-        let not_kept = self.not_kept(files);
+    async fn delete_expired_local_files(
+        &self,
+        files: &PartitionFiles,
+        tier: &Tier,
+    ) -> Result<(), TierError> {
+        let not_kept = self.beyond_local_retention(files);
         if self.has_replicas() {
             let Some(oldest) = self.oldest_files(files, &not_kept) else { return Ok(()) };
-            return self.let_go_of_oldest(files, tier, oldest).await.map(drop);
+            return self.delete_oldest_local_files(files, tier, oldest).await.map(drop);
         }
         let going: Vec<Offset> = not_kept.iter().map(|closed| closed.base).collect();
         for closed in &not_kept {
-            self.let_go_of(files, tier, closed, &going).await?;
+            self.delete_local_copy(files, tier, closed, &going).await?;
         }
         Ok(())
     }
 
     /// Deletes the local file of one uploaded segment, and returns whether it was deleted. `going` lists all segments
     /// whose files are being deleted.
-    async fn let_go_of(
+    async fn delete_local_copy(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         tier: &Tier,
-        closed: &Closed,
+        closed: &ClosedSegment,
         going: &[Offset],
     ) -> Result<bool, TierError> {
         let remote = remote_of(&files.manifest.get(), closed).copied();
@@ -394,21 +408,21 @@ impl Shell {
         self.remove_file(files, remote.base).await?;
         drop(turn);
         if is_hurt {
-            self.remember_damages(files).await;
+            self.persist_corrupt_ranges(files).await;
         }
         Ok(true)
     }
 
     /// Returns the uploaded segments whose local files exceed local retention, oldest first.
-    fn not_kept(&self, files: &Files) -> Vec<Closed> {
+    fn beyond_local_retention(&self, files: &PartitionFiles) -> Vec<ClosedSegment> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let tiering = machine.settings().tiering;
         let oldest = match i64::try_from(tiering.local_age.as_micros()) {
             Ok(age) if age > 0 => Timestamp::new(time::unix_us().saturating_sub(age)),
             _ => Timestamp::MIN,
         };
-        let closed = machine.closed().iter().filter(|closed| is_here(&manifest, closed));
-        let closed: Vec<&Closed> = closed.collect();
+        let closed = machine.closed().iter().filter(|closed| has_local_file(&manifest, closed));
+        let closed: Vec<&ClosedSegment> = closed.collect();
         let mut held: u64 = closed.iter().map(|closed| closed.end_position.get()).sum();
         held += machine.head().position.get();
         let mut chosen = Vec::new();
@@ -427,11 +441,11 @@ impl Shell {
 
     /// Deletes the local file of an uploaded segment. Its indexes are kept, because they are small and reduce a lookup
     /// to one read.
-    async fn remove_file(&self, files: &Files, base: Offset) -> Result<(), IoError> {
+    async fn remove_file(&self, files: &PartitionFiles, base: Offset) -> Result<(), IoError> {
         files.readers.forget(base);
         let path = files.dir.join(segment_name(base));
-        if files.readers.is_reading(base) || files.is_written(base) {
-            segment_file::remove_if_there(&path).await?;
+        if files.readers.is_reading(base) || files.is_open_for_writing(base) {
+            segment_file::remove_if_exists(&path).await?;
         } else {
             segment_file::discard(&path, &files.recycle).await?;
         }
@@ -439,7 +453,7 @@ impl Shell {
     }
 
     async fn verify_length(&self, tier: &Tier, key: &str, sent: u64) -> Result<(), TierError> {
-        let found = tier.ask(Operation::Length, key, tier.store().length(key)).await?;
+        let found = tier.timed_request(Operation::Length, key, tier.store().length(key)).await?;
         if found == Some(sent) {
             return Ok(());
         }
@@ -448,7 +462,11 @@ impl Shell {
     }
 
     /// Deletes the objects of segments that were removed from the manifest.
-    async fn delete_gone(&self, files: &Files, tier: &Tier) -> Result<(), TierError> {
+    async fn delete_removed_objects(
+        &self,
+        files: &PartitionFiles,
+        tier: &Tier,
+    ) -> Result<(), TierError> {
         let prefix = tier.prefix(self.log, self.partition);
         loop {
             let next = files.tiering.gone.borrow().last().copied();
@@ -462,7 +480,7 @@ impl Shell {
 
     /// Deletes sufficiently old objects that the manifest does not list. It runs once after a start, and then
     /// periodically.
-    async fn sweep(&self, files: &Files, tier: &Tier) -> Result<(), TierError> {
+    async fn sweep(&self, files: &PartitionFiles, tier: &Tier) -> Result<(), TierError> {
         let epoch = self.object_epoch();
         let swept = files.tiering.swept.get();
         let due = swept.is_none_or(|(swept, next)| swept != epoch || time::now() >= next);
@@ -520,7 +538,7 @@ fn is_named(manifest: &Manifest, name: &ObjectName) -> bool {
     found.is_ok_and(|at| ObjectName::of(&manifest.remote[at]) == *name)
 }
 
-impl Files {
+impl PartitionFiles {
     /// Removes the segments that end at or below the low watermark from a manifest, and returns them. Their objects
     /// must be deleted only after the manifest is durable.
     pub(super) fn forget_remote(manifest: &mut Manifest) -> Vec<RemoteSegment> {
@@ -530,7 +548,7 @@ impl Files {
 
     /// Queues objects that were removed from the manifest for deletion in the next round. In a replicated partition,
     /// objects are instead deleted once the replicas have agreed to remove them.
-    pub(super) fn note_gone(&self, gone: Vec<RemoteSegment>) {
+    pub(super) fn queue_object_deletion(&self, gone: Vec<RemoteSegment>) {
         let has_replicas = self.manifest.get().replica.is_some();
         if self.tier.is_some() && !gone.is_empty() && !has_replicas {
             self.tiering.is_tidy.set(false);

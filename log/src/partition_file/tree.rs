@@ -30,8 +30,8 @@ use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::Monotonic;
 use pyralog_runtime::{IoError, away, file, time};
 
-use self::roots::{hash_slowly, proven};
-use super::{Files, Partition, Shell};
+use self::roots::{bytes_to_hash, hash_in_chunks};
+use super::{Partition, PartitionFiles, PartitionShell};
 use crate::batch::{Batch, Items, SecretKey};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::{
@@ -40,12 +40,12 @@ use crate::limits::{
 };
 use crate::merkle::{Frontier, Hash, Node, TREE_STATE_NAME, TreeState, leaf};
 use crate::partition::{
-    AppendError, Fault, Phase, Proofs, Published, Read, ReadError, Role, TreeFault, TreeStatus,
-    TruncateError,
+    AppendError, PartitionPhase, PartitionReadResult, Proofs, PublishedCheckpoint, ReadError, Role,
+    StorageFault, TreeFault, TreeStatus, TruncateError,
 };
 use crate::proof::Checkpoint;
 use crate::segment_file::is_full;
-use nodes::{End, NodeFile};
+use nodes::{NodeAppendPosition, NodeFile};
 use replicas::next_checkpoint;
 pub use restoring::TreeRestore;
 
@@ -64,7 +64,7 @@ const FAILED_WAIT: Duration = Duration::from_secs(5);
 /// extends it unless the nodes are being rebuilt.
 pub(super) struct Tree {
     proofs: Proofs,
-    grown: RefCell<Grown>,
+    grown: RefCell<TreeProgress>,
     file: RefCell<Option<Rc<NodeFile>>>,
     /// Notified when the hashing task has work.
     due: Event,
@@ -78,12 +78,12 @@ pub(super) struct Tree {
     is_asked: Cell<bool>,
     /// The newest checkpoint that is visible to clients. In a replicated partition, a majority of the replicas stores
     /// it.
-    told: Cell<Option<Published>>,
-    replicas: replicas::Replicas,
+    told: Cell<Option<PublishedCheckpoint>>,
+    replicas: replicas::TreeReplicationState,
 }
 
 #[derive(Default)]
-struct Grown {
+struct TreeProgress {
     frontier: Frontier,
     /// The nodes that have not been written to the file yet.
     pending: Vec<Node>,
@@ -106,7 +106,7 @@ enum Rebuild {
     Proven,
 }
 
-impl Grown {
+impl TreeProgress {
     /// Returns whether the published checkpoint is known, or can never be known. After an I/O error it is still
     /// undecided, because the files are read again.
     const fn is_decided(&self) -> bool {
@@ -148,7 +148,7 @@ impl Tree {
             rooted: Cell::new(Offset::ZERO),
             is_asked: Cell::new(false),
             told: Cell::new(None),
-            replicas: replicas::Replicas::default(),
+            replicas: replicas::TreeReplicationState::default(),
         }
     }
 
@@ -172,7 +172,7 @@ impl Tree {
     }
 
     /// Adds a read to the statistics of hashed bytes.
-    fn count(&self, read: &Read) {
+    fn count(&self, read: &PartitionReadResult) {
         let (memory, file) = self.read.get();
         let bytes = read.len() as u64;
         self.read.set(if read.is_from_file {
@@ -183,7 +183,7 @@ impl Tree {
     }
 
     /// Returns whether the tree has leaves that no checkpoint covers.
-    fn has_news(&self) -> bool {
+    fn has_unpublished_leaves(&self) -> bool {
         let grown = self.grown.borrow();
         let published = grown.published.as_ref().map_or(0, |state| state.frontier.size());
         grown.frontier.size() > published
@@ -205,7 +205,7 @@ impl Partition {
             lag_records: settled.since(hashed),
             memory_bytes,
             file_bytes,
-            is_open: grown.is_decided() && tree.may_tell(&self.shell),
+            is_open: grown.is_decided() && tree.may_publish(&self.shell),
             published: tree.told.get(),
             was_rebuilt: grown.was_rebuilt,
             fault: grown.fault,
@@ -215,9 +215,9 @@ impl Partition {
     /// Creates a new checkpoint if the newest one is older than `age`. For a log that is not growing, the checkpoint's
     /// time shows that nothing was appended until then. Resolves when the checkpoint is published or cannot be created.
     /// The future may be dropped.
-    pub async fn restate(&self, age: Duration) {
+    pub async fn refresh_checkpoint(&self, age: Duration) {
         let Some(tree) = &self.shell.tree else { return };
-        let is_old = |published: &Published| {
+        let is_old = |published: &PublishedCheckpoint| {
             let since = time::unix_us().saturating_sub(published.checkpoint.time.get());
             since > i64::try_from(age.as_micros()).unwrap_or(i64::MAX)
         };
@@ -227,7 +227,7 @@ impl Partition {
         loop {
             let changed = self.shell.changed.listen();
             let is_failed = tree.grown.borrow().fault.is_some();
-            if tree.told.get() != Some(old) || is_failed || is_over(&self.shell) {
+            if tree.told.get() != Some(old) || is_failed || is_partition_closing(&self.shell) {
                 return;
             }
             changed.await;
@@ -255,7 +255,7 @@ impl Partition {
             let fault = tree.grown.borrow().fault;
             match fault {
                 Some(fault) => return Err(TruncateError::Unproven(fault)),
-                None if is_over(&self.shell) => {
+                None if is_partition_closing(&self.shell) => {
                     return Err(TruncateError::Unsynced(AppendError::Closed));
                 }
                 None => changed.await,
@@ -267,7 +267,7 @@ impl Partition {
     pub(super) fn grow_tree(&self) {
         if let Some(tree) = self.shell.tree.clone() {
             let partition = self.clone();
-            self.shell.start(async move { run(&partition, &tree).await });
+            self.shell.spawn_background_task(async move { run(&partition, &tree).await });
         }
     }
 }
@@ -278,32 +278,36 @@ async fn run(partition: &Partition, tree: &Tree) {
     let shell = &partition.shell;
     let Some(files) = &shell.files else { return };
     while let Err(fault) = open_and_grow(partition, tree, files).await {
-        replicas::note(partition, &fault);
+        replicas::log_tree_fault(partition, &fault);
         tree.grown.borrow_mut().fault = Some(fault);
         // Hashing has stopped, so the tail no longer needs to keep unhashed records.
         shell.machine.borrow_mut().note_hashed(Offset::new(u64::MAX));
         tree.grown.borrow_mut().pending = Vec::new();
         shell.changed.notify_all();
-        if !matches!(fault, TreeFault::Io(_)) || !wait_out(shell, tree).await {
+        if !matches!(fault, TreeFault::Io(_)) || !wait_for_io_backoff(shell, tree).await {
             return;
         }
     }
 }
 
 /// Waits for the backoff after an I/O error. Returns `false` if the partition closes.
-async fn wait_out(shell: &Shell, tree: &Tree) -> bool {
+async fn wait_for_io_backoff(shell: &PartitionShell, tree: &Tree) -> bool {
     let until = time::now().after(FAILED_WAIT);
     loop {
         let due = tree.due.listen();
         let now = time::now();
-        if is_over(shell) || until <= now {
-            return !is_over(shell);
+        if is_partition_closing(shell) || until <= now {
+            return !is_partition_closing(shell);
         }
         time::timeout(until.since(now), due).await.ok(); // A timeout and a notification are handled in the same way.
     }
 }
 
-async fn open_and_grow(partition: &Partition, tree: &Tree, files: &Files) -> Result<(), TreeFault> {
+async fn open_and_grow(
+    partition: &Partition,
+    tree: &Tree,
+    files: &PartitionFiles,
+) -> Result<(), TreeFault> {
     let opened = opening::open(partition, tree, files).await;
     // Publish the stored checkpoint even if the tree cannot grow. Clients may have seen it, and would treat its absence
     // as a rollback.
@@ -319,8 +323,8 @@ async fn open_and_grow(partition: &Partition, tree: &Tree, files: &Files) -> Res
 async fn grow(
     partition: &Partition,
     tree: &Tree,
-    files: &Files,
-    mut end: End,
+    files: &PartitionFiles,
+    mut end: NodeAppendPosition,
 ) -> Result<(), TreeFault> {
     let shell = &partition.shell;
     let mut published_at: Option<Monotonic> = None;
@@ -328,21 +332,21 @@ async fn grow(
     loop {
         let due = tree.due.listen();
         tree.wake_at.set(u64::MAX);
-        while !is_over(shell) && hash_some(partition, tree).await? {
+        while !is_partition_closing(shell) && hash_some(partition, tree).await? {
             let hashed = Offset::new(tree.grown.borrow().frontier.records());
             shell.machine.borrow_mut().note_hashed(hashed);
-            settle(shell, tree, &mut end).await.map_err(failed)?;
+            complete_rebuild(shell, tree, &mut end).await.map_err(failed)?;
             let has_room = make_room(tree, &mut end).await?;
             // Records that arrived in the meantime are left for the next hashing job.
-            if !has_room || waiting_bytes(shell, tree) < trip_bytes() {
+            if !has_room || waiting_bytes(shell, tree) < hashing_job_bytes_min() {
                 break;
             }
         }
-        let over = is_over(shell);
+        let over = is_partition_closing(shell);
         let next = published_at.map(|at| at.after(tree.proofs.interval));
         let now = time::now();
         let is_rebuilding = tree.grown.borrow().rebuild.is_some();
-        let is_due = tree.has_news() && (over || next.is_none_or(|next| next <= now));
+        let is_due = tree.has_unpublished_leaves() && (over || next.is_none_or(|next| next <= now));
         let is_due = is_due || tree.is_asked.get();
         if !is_rebuilding
             && let Some(state) = next_checkpoint(shell, tree, &mut end, is_due).await?
@@ -357,14 +361,15 @@ async fn grow(
         }
         let wait = match next {
             _ if tree.wanted(shell).is_some() => Some(SYNC_WAIT),
-            Some(next) if tree.has_news() && tree.makes(shell) => {
+            Some(next) if tree.has_unpublished_leaves() && tree.creates_checkpoints(shell) => {
                 Some(next.since(now).max(SYNC_WAIT))
             }
-            _ if is_behind(shell, tree) => Some(tree.patience(shell)),
+            _ if is_behind(shell, tree) => Some(tree.unsynced_wait(shell)),
             _ => None,
         };
         let written = shell.machine.borrow().written_bytes();
-        let room = trip_bytes().saturating_sub(waiting_bytes(shell, tree)).max(WAKE_BYTES);
+        let room =
+            hashing_job_bytes_min().saturating_sub(waiting_bytes(shell, tree)).max(WAKE_BYTES);
         tree.wake_at.set(written + if wait.is_some() { room } else { 1 });
         match wait {
             // A timeout and a notification are handled in the same way.
@@ -374,24 +379,24 @@ async fn grow(
     }
 }
 
-fn is_over(shell: &Shell) -> bool {
-    matches!(shell.machine.borrow().phase(), Phase::Closing | Phase::Closed)
+fn is_partition_closing(shell: &PartitionShell) -> bool {
+    matches!(shell.machine.borrow().phase(), PartitionPhase::Closing | PartitionPhase::Closed)
 }
 
 /// Returns whether some appended records are not hashed yet, and will be once they are synced.
-fn is_behind(shell: &Shell, tree: &Tree) -> bool {
-    let end = shell.machine.borrow().final_end();
+fn is_behind(shell: &PartitionShell, tree: &Tree) -> bool {
+    let end = shell.machine.borrow().locally_committable_end();
     end.get() > tree.grown.borrow().frontier.records()
 }
 
 /// Returns the minimum number of waiting bytes that justifies another hashing job. It is zero if the core does the
 /// hashing, because the core yields between chunks anyway.
-fn trip_bytes() -> u64 {
+fn hashing_job_bytes_min() -> u64 {
     if away::has_spare_cpu() { MERKLE_TRIP_BYTES } else { 0 }
 }
 
 /// Returns the number of visible bytes that have not been hashed, or `u64::MAX` if the tail no longer has them.
-fn waiting_bytes(shell: &Shell, tree: &Tree) -> u64 {
+fn waiting_bytes(shell: &PartitionShell, tree: &Tree) -> u64 {
     let hashed = Offset::new(tree.grown.borrow().frontier.records());
     shell.machine.borrow().readable_bytes(hashed)
 }
@@ -423,7 +428,7 @@ async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool, TreeFault
     tree.count(&read);
     let key = shell.config.key.clone();
     let Some(turn) = turn else {
-        return hash_here(tree, &read.slices, offsets.end, key.as_ref()).await;
+        return hash_on_core(tree, &read.slices, offsets.end, key.as_ref()).await;
     };
     let hashing =
         turn.read(read.slices, move |pieces| leaves(pieces, &offsets, key.as_ref())).await;
@@ -454,10 +459,10 @@ fn leaves(
 ) -> (Vec<Node>, Option<TreeFault>) {
     let (mut leaves, mut from) = (Vec::new(), offsets.start);
     for batch in pieces.iter().flat_map(|piece| Items::new(piece).batches()).flatten() {
-        match place(&batch, from, offsets.end) {
+        match batch_end_within(&batch, from, offsets.end) {
             Ok(None) => break,
             Ok(Some(next)) => {
-                let hash = Hash::new(*blake3::hash(&proven(&batch, key)).as_bytes());
+                let hash = Hash::new(*blake3::hash(&bytes_to_hash(&batch, key)).as_bytes());
                 leaves.push(leaf(hash, next.since(from)));
                 from = next;
             }
@@ -468,7 +473,7 @@ fn leaves(
 }
 
 /// Hashes batches on this core and adds their leaves to the tree, yielding between chunks.
-async fn hash_here(
+async fn hash_on_core(
     tree: &Tree,
     slices: &[Slice],
     until: Offset,
@@ -477,8 +482,8 @@ async fn hash_here(
     let mut is_any = false;
     for batch in slices.iter().flat_map(|slice| Items::new(slice).batches()).flatten() {
         let from = Offset::new(tree.grown.borrow().frontier.records());
-        let Some(next) = place(&batch, from, until)? else { break };
-        let hash = hash_slowly(&proven(&batch, key)).await;
+        let Some(next) = batch_end_within(&batch, from, until)? else { break };
+        let hash = hash_in_chunks(&bytes_to_hash(&batch, key)).await;
         tree.grown.borrow_mut().push(leaf(hash, next.since(from)))?;
         is_any = true;
     }
@@ -486,7 +491,11 @@ async fn hash_here(
 }
 
 /// Returns the end offset of a batch, which must start at `from`. Returns `None` if the batch extends beyond `until`.
-fn place(batch: &Batch<'_>, from: Offset, until: Offset) -> Result<Option<Offset>, TreeFault> {
+fn batch_end_within(
+    batch: &Batch<'_>,
+    from: Offset,
+    until: Offset,
+) -> Result<Option<Offset>, TreeFault> {
     let (base, next) = (batch.header().owner.base_offset, batch.header().next_offset());
     match next > until {
         true => Ok(None),
@@ -496,7 +505,7 @@ fn place(batch: &Batch<'_>, from: Offset, until: Offset) -> Result<Option<Offset
 }
 
 /// Writes the nodes that exist only in memory.
-async fn write_nodes(tree: &Tree, end: &mut End) -> Result<(), IoError> {
+async fn write_nodes(tree: &Tree, end: &mut NodeAppendPosition) -> Result<(), IoError> {
     let file = tree.file.borrow().clone();
     let pending = tree.grown.borrow().pending.clone();
     if let Some(file) = file {
@@ -507,7 +516,7 @@ async fn write_nodes(tree: &Tree, end: &mut End) -> Result<(), IoError> {
 }
 
 /// Writes the pending nodes if they have reached their limit. Returns whether there is room for more.
-async fn make_room(tree: &Tree, end: &mut End) -> Result<bool, TreeFault> {
+async fn make_room(tree: &Tree, end: &mut NodeAppendPosition) -> Result<bool, TreeFault> {
     if tree.grown.borrow().pending.len() < MERKLE_PENDING_NODES_MAX {
         return Ok(true);
     }
@@ -520,7 +529,11 @@ async fn make_room(tree: &Tree, end: &mut End) -> Result<bool, TreeFault> {
 
 /// Completes a rebuild whose nodes match the published root. The rebuilt nodes take effect once they are on stable
 /// storage.
-async fn settle(shell: &Shell, tree: &Tree, end: &mut End) -> Result<(), IoError> {
+async fn complete_rebuild(
+    shell: &PartitionShell,
+    tree: &Tree,
+    end: &mut NodeAppendPosition,
+) -> Result<(), IoError> {
     let is_proven = tree.grown.borrow().rebuild == Some(Rebuild::Proven);
     if is_proven {
         write_nodes(tree, end).await?;
@@ -537,9 +550,9 @@ async fn settle(shell: &Shell, tree: &Tree, end: &mut End) -> Result<(), IoError
 
 /// Publishes a checkpoint: writes the nodes, then the state file, and then announces the checkpoint.
 async fn publish(
-    shell: &Shell,
+    shell: &PartitionShell,
     tree: &Tree,
-    end: &mut End,
+    end: &mut NodeAppendPosition,
     state: TreeState,
 ) -> Result<(), TreeFault> {
     let Some(files) = &shell.files else { return Ok(()) };
@@ -547,7 +560,7 @@ async fn publish(
         Ok(()) => {
             let published = state.published;
             tree.grown.borrow_mut().published = Some(state);
-            tree.keeps(shell, &published);
+            tree.on_checkpoint_stored(shell, &published);
             shell.changed.notify_all();
             Ok(())
         }
@@ -561,15 +574,18 @@ async fn publish(
 
 #[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
 fn failed(error: IoError) -> TreeFault {
-    TreeFault::Io(Fault::from(&error))
+    TreeFault::Io(StorageFault::from(&error))
 }
 
 /// Builds the tree state for all records hashed so far. The time of its checkpoint is later than that of the previous
 /// checkpoint.
-fn next_state(shell: &Shell, tree: &Tree) -> TreeState {
+fn next_state(shell: &PartitionShell, tree: &Tree) -> TreeState {
     let grown = tree.grown.borrow();
     let before = grown.published.as_ref().map(|state| state.published.checkpoint);
-    let before = before.into_iter().chain(tree.before()).max_by_key(|before| before.time);
+    let before = before
+        .into_iter()
+        .chain(tree.previous_leader_checkpoint())
+        .max_by_key(|before| before.time);
     let now = Timestamp::new(time::unix_us());
     let root = grown.frontier.root();
     let checkpoint = Checkpoint {
@@ -584,14 +600,14 @@ fn next_state(shell: &Shell, tree: &Tree) -> TreeState {
         previous: before.map_or([0; 32], |before| before.hash()),
     };
     let signed = tree.proofs.key.as_ref().map(|key| checkpoint.sign(key));
-    let published = Published { checkpoint, signed };
+    let published = PublishedCheckpoint { checkpoint, signed };
     TreeState { frontier: grown.frontier.clone(), published }
 }
 
 async fn persist(
-    files: &Files,
+    files: &PartitionFiles,
     tree: &Tree,
-    end: &mut End,
+    end: &mut NodeAppendPosition,
     state: &TreeState,
 ) -> Result<(), IoError> {
     write_nodes(tree, end).await?;

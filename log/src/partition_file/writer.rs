@@ -5,15 +5,17 @@ use std::rc::Rc;
 use pyralog_runtime::file::{self, Sync};
 use pyralog_runtime::{IoError, spawn_durable, time};
 
-use super::{Files, Shell, now};
+use super::{PartitionFiles, PartitionShell, now};
 use crate::ids::Offset;
 use crate::limits::IDLE_MARK_AFTER;
-use crate::partition::{Fault, Mode, Phase, Work, Write, WriteSample};
+use crate::partition::{
+    PartitionPhase, StorageFault, Write, WriteMode, WriteSample, WriterOperation,
+};
 use crate::segment::segment_name;
 use crate::segment_file::{self, SegmentFile, is_full, lacks_space};
 
 /// Runs the partition until it is closed.
-pub(super) fn run(shell: Rc<Shell>) -> crate::Boxed<'static, ()> {
+pub(super) fn run(shell: Rc<PartitionShell>) -> crate::Boxed<'static, ()> {
     Box::pin(async move {
         let mut may_rest = true;
         loop {
@@ -21,9 +23,11 @@ pub(super) fn run(shell: Rc<Shell>) -> crate::Boxed<'static, ()> {
             let work = shell.machine.borrow_mut().poll(now());
             shell.deliver();
             match (work, &shell.files) {
-                (Some(Work::Write(write)), Some(files)) => write_group(&shell, files, write).await,
-                (Some(Work::Roll(base)), Some(files)) => roll(&shell, files, base).await,
-                (Some(Work::Sync), Some(files)) => start_sync(&shell, files),
+                (Some(WriterOperation::Write(write)), Some(files)) => {
+                    write_group(&shell, files, write).await
+                }
+                (Some(WriterOperation::Roll(base)), Some(files)) => roll(&shell, files, base).await,
+                (Some(WriterOperation::Sync), Some(files)) => start_sync(&shell, files),
                 (Some(_), None) => unreachable!("an in-memory log has no disk operations"),
                 (None, _) => {
                     let (phase, wakes_in) = {
@@ -31,7 +35,7 @@ pub(super) fn run(shell: Rc<Shell>) -> crate::Boxed<'static, ()> {
                         (machine.phase(), machine.wakes_in(now()))
                     };
                     match wakes_in {
-                        _ if phase == Phase::Closed => break,
+                        _ if phase == PartitionPhase::Closed => break,
                         // After both a timeout and a notification, the state machine is polled again.
                         Some(wait) => drop(time::timeout(wait, work_came).await),
                         None if may_rest && shell.has_no_record() => {
@@ -53,26 +57,28 @@ pub(super) fn run(shell: Rc<Shell>) -> crate::Boxed<'static, ()> {
     })
 }
 
-async fn write_group(shell: &Rc<Shell>, files: &Files, write: Write) {
+async fn write_group(shell: &Rc<PartitionShell>, files: &PartitionFiles, write: Write) {
     let head = Rc::clone(&files.head.borrow());
     let started = time::now();
     let bytes = write.buffer.len();
-    let sync = if write.mode == Mode::Synced { Sync::Data } else { Sync::No };
+    let sync = if write.mode == WriteMode::Synced { Sync::Data } else { Sync::No };
     let mut written = head.write(write.position, &write.buffer, sync).await;
-    if written.as_ref().is_err_and(lacks_space) && segment_file::give_back(&files.recycle).await {
+    if written.as_ref().is_err_and(lacks_space)
+        && segment_file::delete_recycled_files(&files.recycle).await
+    {
         written = head.write(write.position, &write.buffer, sync).await;
     }
     let result = match (written, write.mode) {
         (Err(error), _) if is_full(&error) => Err((error, true)),
         (Err(error), _) => Err((error, false)),
         // A failed sync is never retried, whatever the error.
-        (Ok(()), Mode::PlainThenSync) => {
+        (Ok(()), WriteMode::PlainThenSync) => {
             head.file().sync_data().await.map_err(|error| (error, false))
         }
-        (Ok(()), Mode::Plain | Mode::Synced) => Ok(()),
+        (Ok(()), WriteMode::Plain | WriteMode::Synced) => Ok(()),
     };
     drop(write);
-    if shell.is_over() {
+    if shell.is_closed_or_poisoned() {
         return; // The partition was deleted, or a concurrent sync failed, so nothing waits for this write.
     }
     match result {
@@ -90,14 +96,14 @@ async fn write_group(shell: &Rc<Shell>, files: &Files, write: Write) {
 }
 
 /// Reports a disk failure to the state machine and to the operator.
-fn fail(shell: &Shell, error: &IoError, full: bool) {
-    let fault = Fault::from(error);
+fn fail(shell: &PartitionShell, error: &IoError, full: bool) {
+    let fault = StorageFault::from(error);
     let (log, partition) = (shell.log, shell.partition);
     if full {
         // This repeats once per second while the disk is full, so log at debug level. The sink informs the operator.
         tracing::debug!(%log, %partition, %error, "appends are temporarily rejected");
         shell.sink.starved(fault);
-        let lost = shell.machine.borrow_mut().starve(fault, now());
+        let lost = shell.machine.borrow_mut().handle_no_space(fault, now());
         if !lost.is_empty() {
             let (from, to) = (lost.start, lost.end);
             tracing::error!(
@@ -121,26 +127,26 @@ fn fail(shell: &Shell, error: &IoError, full: bool) {
 }
 
 /// Syncs the written data in a separate task while the writer continues.
-fn start_sync(shell: &Rc<Shell>, files: &Files) {
+fn start_sync(shell: &Rc<PartitionShell>, files: &PartitionFiles) {
     let (shell, head) = (Rc::clone(shell), Rc::clone(&files.head.borrow()));
     let Some(pass) = shell.background.enter() else { return };
     // The task can be detached because the gate waits for it.
     spawn_durable("partition sync", async move {
         match head.file().sync_data().await {
-            Ok(()) if shell.is_over() => {}
+            Ok(()) if shell.is_closed_or_poisoned() => {}
             Ok(()) => {
                 shell.machine.borrow_mut().synced();
                 shell.deliver();
                 shell.work.notify_all();
             }
-            Err(error) => shell.fail_beside(&error),
+            Err(error) => shell.handle_background_io_error(&error),
         }
         drop(pass);
     })
     .detach();
 }
 
-impl Shell {
+impl PartitionShell {
     /// Returns whether the active segment file has no records yet.
     pub(super) fn has_no_record(&self) -> bool {
         let machine = self.machine.borrow();
@@ -152,18 +158,21 @@ impl Shell {
     async fn rest(&self) {
         if let Some(files) = &self.files {
             let head = Rc::clone(&files.head.borrow());
-            head.file().rest().await;
+            head.file().release_descriptors().await;
         }
     }
 
     /// Returns whether the partition has stopped writing and acknowledging, because it is closed or poisoned.
-    fn is_over(&self) -> bool {
-        matches!(self.machine.borrow().phase(), Phase::Closed | Phase::Poisoned(_))
+    fn is_closed_or_poisoned(&self) -> bool {
+        matches!(
+            self.machine.borrow().phase(),
+            PartitionPhase::Closed | PartitionPhase::Poisoned(_)
+        )
     }
 
     /// Handles the failure of a write or sync of the segment that ran outside the writer task.
-    pub(super) fn fail_beside(&self, error: &IoError) {
-        if !self.is_over() {
+    pub(super) fn handle_background_io_error(&self, error: &IoError) {
+        if !self.is_closed_or_poisoned() {
             fail(self, error, false);
         }
         self.deliver();
@@ -172,7 +181,7 @@ impl Shell {
 }
 
 /// Makes the next segment the active one.
-async fn roll(shell: &Rc<Shell>, files: &Files, base: Offset) {
+async fn roll(shell: &Rc<PartitionShell>, files: &PartitionFiles, base: Offset) {
     match next_segment(shell, files, base).await {
         Ok(next) => {
             let key = next.header().key();
@@ -184,7 +193,7 @@ async fn roll(shell: &Rc<Shell>, files: &Files, base: Offset) {
         }
         // The new segment is unused, so the state of the disk is known once its file is removed. If the file remained,
         // recovery would assume that the old segment ends where the new one starts.
-        Err(error) => match unname(files, base).await {
+        Err(error) => match remove_partial_segment(files, base).await {
             Ok(()) => fail(shell, &error, true),
             Err(error) => fail(shell, &error, false),
         },
@@ -192,12 +201,16 @@ async fn roll(shell: &Rc<Shell>, files: &Files, base: Offset) {
 }
 
 /// Durably deletes a partially created segment.
-async fn unname(files: &Files, base: Offset) -> Result<(), IoError> {
-    segment_file::remove_if_there(&files.dir.join(segment_name(base))).await?;
+async fn remove_partial_segment(files: &PartitionFiles, base: Offset) -> Result<(), IoError> {
+    segment_file::remove_if_exists(&files.dir.join(segment_name(base))).await?;
     file::sync_dir(&files.dir).await
 }
 
-async fn next_segment(shell: &Shell, files: &Files, base: Offset) -> Result<SegmentFile, IoError> {
+async fn next_segment(
+    shell: &PartitionShell,
+    files: &PartitionFiles,
+    base: Offset,
+) -> Result<SegmentFile, IoError> {
     while shell.preparing.get() {
         shell.work.listen().await;
     }
@@ -206,14 +219,16 @@ async fn next_segment(shell: &Shell, files: &Files, base: Offset) -> Result<Segm
         Some(prepared) => prepared,
         None => prepare(shell, files).await?,
     };
-    segment_file::name(&files.dir, prepared, base).await
+    segment_file::activate_prepared_segment(&files.dir, prepared, base).await
 }
 
 /// Prepares the next segment. If the disk is full, deletes the recycled files and retries.
-async fn prepare(shell: &Shell, files: &Files) -> Result<SegmentFile, IoError> {
+async fn prepare(shell: &PartitionShell, files: &PartitionFiles) -> Result<SegmentFile, IoError> {
     let header = shell.next_header();
     match segment_file::prepare(&files.dir, &files.recycle, &header).await {
-        Err(error) if lacks_space(&error) && segment_file::give_back(&files.recycle).await => {
+        Err(error)
+            if lacks_space(&error) && segment_file::delete_recycled_files(&files.recycle).await =>
+        {
             segment_file::prepare(&files.dir, &files.recycle, &header).await
         }
         prepared => prepared,

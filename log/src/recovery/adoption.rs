@@ -13,7 +13,7 @@
 
 use std::fmt;
 
-use super::scan::{End, Event, Need, Scan, Subject};
+use super::scan::{NeededRange, Scan, ScanEnd, ScanEvent, ScanInput};
 use crate::limits::READ_BYTES_MAX;
 use crate::segment::{BLOCK_BYTES, FilePosition};
 
@@ -22,18 +22,18 @@ const PIECE_BYTES_MIN: usize = READ_BYTES_MAX;
 
 /// The error that the file returned different bytes than during the first scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Changed;
+pub(crate) struct SegmentChanged;
 
 /// Whole blocks that the caller must write synchronously.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct BlockRewrite {
     /// The position of the write, which is a block boundary.
     pub(crate) position: FilePosition,
     /// The content of the blocks, padded with zeros after the end of the log.
     pub(crate) bytes: Vec<u8>,
 }
 
-impl fmt::Debug for Piece {
+impl fmt::Debug for BlockRewrite {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "Piece({} bytes at {})", self.bytes.len(), self.position)
     }
@@ -51,18 +51,18 @@ pub(crate) struct Adoption {
     /// The number of bytes at the start of the first block that have yet to be supplied. They are known to be durable,
     /// but are rewritten with the rest.
     lead: usize,
-    events: Vec<Event>,
+    events: Vec<ScanEvent>,
 }
 
 impl Adoption {
     /// Starts the adoption of the data before `end` that is not known to be durable. Returns `None` if there is no such
     /// data. `subject` describes the segment.
-    pub(crate) fn new(subject: Subject, end: &End) -> Option<Self> {
+    pub(crate) fn new(subject: ScanInput, end: &ScanEnd) -> Option<Self> {
         let vouched = end.vouched;
         if vouched.position == end.position {
             return None;
         }
-        let scan = Scan::new(Subject {
+        let scan = Scan::new(ScanInput {
             file_len: end.position.get(),
             promised: vouched.offset,
             start: vouched.position,
@@ -81,9 +81,9 @@ impl Adoption {
     }
 
     /// Returns the byte range to supply next, or `None` if all bytes have been supplied.
-    pub(crate) fn need(&self) -> Option<Need> {
+    pub(crate) fn need(&self) -> Option<NeededRange> {
         if self.lead > 0 {
-            return Some(Need { position: self.position, len: self.lead });
+            return Some(NeededRange { position: self.position, len: self.lead });
         }
         self.scan.need().ok().filter(|need| need.position < self.end)
     }
@@ -92,20 +92,20 @@ impl Adoption {
     ///
     /// # Errors
     /// Fails if the bytes differ from those of the first scan. None of them has been or will be written.
-    pub(crate) fn supply(&mut self, bytes: &[u8]) -> Result<(), Changed> {
+    pub(crate) fn supply(&mut self, bytes: &[u8]) -> Result<(), SegmentChanged> {
         self.bytes.extend_from_slice(bytes);
         if self.lead > 0 {
             let whole = bytes.len() == self.lead;
             self.lead = 0;
-            return if whole { Ok(()) } else { Err(Changed) };
+            return if whole { Ok(()) } else { Err(SegmentChanged) };
         }
         self.scan.supply(bytes, &mut self.events);
         self.events.clear(); // The first scan already reported these events.
-        if self.scan.runs() { Ok(()) } else { Err(Changed) }
+        if self.scan.is_intact_so_far() { Ok(()) } else { Err(SegmentChanged) }
     }
 
     /// Returns the blocks to write now, if enough have accumulated or all bytes have been supplied.
-    pub(crate) fn piece(&mut self) -> Option<Piece> {
+    pub(crate) fn piece(&mut self) -> Option<BlockRewrite> {
         let (is_last, len) = (self.need().is_none(), self.bytes.len());
         let len = if is_last { len } else { len - len % BLOCK_BYTES };
         if len == 0 || len < PIECE_BYTES_MIN && !is_last {
@@ -116,7 +116,7 @@ impl Adoption {
         bytes.resize(len.next_multiple_of(BLOCK_BYTES), 0);
         let position = self.position;
         self.position = position.plus(bytes.len() as u64);
-        Some(Piece { position, bytes })
+        Some(BlockRewrite { position, bytes })
     }
 }
 

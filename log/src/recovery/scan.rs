@@ -2,12 +2,12 @@
 //!
 //! The scan does no I/O: [`Scan::need`] returns the byte range that it needs next, and [`Scan::supply`] consumes those
 //! bytes. The same code therefore scans byte vectors in tests and files in the shell. It reports its findings as
-//! [`Event`]s in file order.
+//! [`ScanEvent`]s in file order.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::{Cut, Damage, Facts, Row, Stop, decide};
+use super::{CorruptRange, RecoveryAction, ScanStop, ScanStopFacts, TailTruncation, decide};
 use crate::batch::{Batch, BatchHeader, MARK_BYTES, MARK_MAGIC, verify_header};
 use crate::ids::Offset;
 use crate::layout::u32_at;
@@ -24,7 +24,7 @@ const fn max_of(one: usize, other: usize) -> usize {
 
 /// The position at which the partition's last recovery started its incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Opening {
+pub(crate) struct IncarnationStart {
     /// The base offset of the segment.
     pub(crate) segment: Offset,
     /// The byte position in the segment. No valid commit mark at or after it has an older incarnation.
@@ -35,7 +35,7 @@ pub(crate) struct Opening {
 
 /// The input of a scan: the facts that are known about a segment beforehand.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Subject {
+pub(crate) struct ScanInput {
     /// Base offset of the segment.
     pub(crate) segment: Offset,
     /// The key that stamps the file's commit marks.
@@ -53,12 +53,12 @@ pub(crate) struct Subject {
     /// The oldest incarnation that a valid commit mark at or after `start` can have.
     pub(crate) incarnation: Incarnation,
     /// The position at which the last recovery started its incarnation, if known.
-    pub(crate) opening: Option<Opening>,
+    pub(crate) opening: Option<IncarnationStart>,
 }
 
 /// The byte range that the scan needs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Need {
+pub(crate) struct NeededRange {
     /// The start of the range.
     pub(crate) position: FilePosition,
     /// The number of bytes. The caller may supply fewer only at the end of the file.
@@ -67,19 +67,19 @@ pub(crate) struct Need {
 
 /// A finding of the scan. Events are reported in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Event {
+pub(crate) enum ScanEvent {
     /// A batch that is part of the log.
     Batch { header: BatchHeader, position: FilePosition },
     /// Records that were known to be on stable storage but cannot be read.
-    Damaged(Damage),
+    Damaged(CorruptRange),
     /// The log was truncated before incomplete writes.
-    Cut(Cut),
+    Cut(TailTruncation),
 }
 
 /// The point before which the whole stream is known to have been on stable storage. It is at a commit mark or at the
 /// end of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Vouched {
+pub(crate) struct DurablePoint {
     /// The byte position in the segment.
     pub(crate) position: FilePosition,
     /// The offset of the first record at or after `position`.
@@ -90,7 +90,7 @@ pub(crate) struct Vouched {
 
 /// The end of the log in the scanned segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct ScanEnd {
     /// The position of the next commit mark.
     pub(crate) position: FilePosition,
     /// The offset of the next record.
@@ -99,7 +99,7 @@ pub(crate) struct End {
     pub(crate) incarnation: Incarnation,
     /// The end of the data that is known to be durable, at or before `position`. The data between the two is only known
     /// to be readable.
-    pub(crate) vouched: Vouched,
+    pub(crate) vouched: DurablePoint,
     /// Whether synced records before `offset` are lost. If so, the log must continue in a new segment.
     pub(crate) lost: bool,
     /// The replacement mark for the last write group, if the log was truncated inside that group. It covers only the
@@ -109,8 +109,8 @@ pub(crate) struct End {
 
 /// A search for valid commit marks after the position where the scan stopped.
 #[derive(Clone, Copy, Debug)]
-struct Search {
-    stop: Stop,
+struct MarkSearch {
+    stop: ScanStop,
     /// The mark of the write group at which the scan stopped, if only its batch bodies are corrupt.
     group: Option<Mark>,
     /// The position at which the search continues.
@@ -123,7 +123,7 @@ struct Search {
 
 /// The way in which a write group is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reading {
+enum GroupReadMode {
     /// Accept the whole group or none of it.
     Strict,
     /// Accept each intact batch, because the decision table chose to skip the corrupt ones.
@@ -133,24 +133,24 @@ enum Reading {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Mark,
-    Group(Mark, Reading),
-    Search(Search),
-    Ended(End),
+    Group(Mark, GroupReadMode),
+    Search(MarkSearch),
+    Ended(ScanEnd),
 }
 
 /// The result of verifying the batches of a write group.
-enum Checked {
+enum GroupCheckResult {
     /// All batches are intact.
-    Whole(Kept),
+    Whole(KeptGroupPart),
     /// The headers are intact, but at least one body is corrupt.
-    Rotten(Kept),
+    Rotten(KeptGroupPart),
     /// The data does not match the group's commit mark.
     Torn,
 }
 
 /// The part of a write group that belongs to the segment. This is the whole group, unless the log was truncated inside
 /// it.
-struct Kept {
+struct KeptGroupPart {
     /// The offset after the last kept record.
     end: Offset,
     /// The commit mark that describes the kept batches.
@@ -161,7 +161,7 @@ struct Kept {
 /// as corrupt.
 #[derive(Debug)]
 pub(crate) struct Scan {
-    subject: Subject,
+    subject: ScanInput,
     position: FilePosition,
     offset: Offset,
     incarnation: Incarnation,
@@ -173,14 +173,14 @@ pub(crate) struct Scan {
     last_mark: Option<FilePosition>,
     /// The accepted marks, starting with the last one before which all data is known to be durable. There are as many
     /// as there are write groups between two syncs.
-    doubted: VecDeque<Vouched>,
+    doubted: VecDeque<DurablePoint>,
     shortened: Option<Mark>,
     state: State,
 }
 
 impl Scan {
     /// Starts a scan.
-    pub(crate) fn new(subject: Subject) -> Self {
+    pub(crate) fn new(subject: ScanInput) -> Self {
         Self {
             subject,
             position: subject.start,
@@ -196,25 +196,25 @@ impl Scan {
     }
 
     /// Returns whether the scan has not stopped so far, which means that all supplied data was intact.
-    pub(super) const fn runs(&self) -> bool {
-        matches!(self.state, State::Mark | State::Group(_, Reading::Strict))
+    pub(super) const fn is_intact_so_far(&self) -> bool {
+        matches!(self.state, State::Mark | State::Group(_, GroupReadMode::Strict))
     }
 
     /// Returns the byte range to supply next, or the end of the log once the scan is complete.
-    pub(crate) fn need(&self) -> Result<Need, End> {
+    pub(crate) fn need(&self) -> Result<NeededRange, ScanEnd> {
         match self.state {
-            State::Mark => Ok(Need { position: self.position, len: MARK_BYTES }),
+            State::Mark => Ok(NeededRange { position: self.position, len: MARK_BYTES }),
             State::Group(mark, _) => {
                 let position = mark.position.plus(MARK_BYTES as u64);
-                Ok(Need { position, len: mark.group_len as usize })
+                Ok(NeededRange { position, len: mark.group_len as usize })
             }
-            State::Search(search) => Ok(Need { position: search.at, len: READ_BYTES_MAX }),
+            State::Search(search) => Ok(NeededRange { position: search.at, len: READ_BYTES_MAX }),
             State::Ended(end) => Err(end),
         }
     }
 
     /// Consumes the bytes that [`Self::need`] requested, and appends the findings to `events`.
-    pub(crate) fn supply(&mut self, bytes: &[u8], events: &mut Vec<Event>) {
+    pub(crate) fn supply(&mut self, bytes: &[u8], events: &mut Vec<ScanEvent>) {
         match self.state {
             State::Mark => self.at_mark(bytes, events),
             State::Group(mark, reading) => self.at_group(&mark, reading, bytes, events),
@@ -223,18 +223,20 @@ impl Scan {
         }
     }
 
-    fn at_mark(&mut self, bytes: &[u8], events: &mut Vec<Event>) {
+    fn at_mark(&mut self, bytes: &[u8], events: &mut Vec<ScanEvent>) {
         match self.chained(bytes) {
             Some(mark) if mark.group_len == 0 => self.keep(&mark, self.offset),
-            Some(mark) if self.fits(&mark) => self.state = State::Group(mark, Reading::Strict),
-            Some(_) => self.stop(Stop::Torn, None, events),
-            None => self.stop(Stop::Nothing, None, events),
+            Some(mark) if self.fits(&mark) => {
+                self.state = State::Group(mark, GroupReadMode::Strict)
+            }
+            Some(_) => self.stop(ScanStop::Torn, None, events),
+            None => self.stop(ScanStop::Nothing, None, events),
         }
     }
 
     /// Returns the commit mark at the current position, if it continues the chain of write groups.
     fn chained(&self, bytes: &[u8]) -> Option<Mark> {
-        let mark = self.ours(bytes, self.position)?;
+        let mark = self.decode_valid_mark(bytes, self.position)?;
         let in_turn =
             mark.incarnation == self.incarnation || mark.flags.contains(MarkFlags::OPENING);
         // If another segment follows, records at or above its base offset belong to that segment and not to this one.
@@ -243,7 +245,7 @@ impl Scan {
     }
 
     /// Returns the commit mark at `position`, if it belongs to this file generation and not to a truncated incarnation.
-    fn ours(&self, bytes: &[u8], position: FilePosition) -> Option<Mark> {
+    fn decode_valid_mark(&self, bytes: &[u8], position: FilePosition) -> Option<Mark> {
         let mark = Mark::decode(bytes, position, self.subject.key).ok()?;
         let opening = self.subject.opening.filter(|opening| {
             opening.segment == self.subject.segment && position >= opening.position
@@ -257,64 +259,79 @@ impl Scan {
             && mark.next_position().get() <= self.subject.file_len
     }
 
-    fn at_group(&mut self, mark: &Mark, reading: Reading, bytes: &[u8], events: &mut Vec<Event>) {
+    fn at_group(
+        &mut self,
+        mark: &Mark,
+        reading: GroupReadMode,
+        bytes: &[u8],
+        events: &mut Vec<ScanEvent>,
+    ) {
         let before = events.len();
         match self.check_group(mark, bytes, events) {
-            Checked::Whole(kept) => self.keep_group(mark, &kept),
-            Checked::Rotten(kept) if reading == Reading::Salvage => self.keep_group(mark, &kept),
-            Checked::Rotten(_) => {
-                events.truncate(before);
-                self.stop(Stop::Rotten, Some(*mark), events);
+            GroupCheckResult::Whole(kept) => self.keep_group(mark, &kept),
+            GroupCheckResult::Rotten(kept) if reading == GroupReadMode::Salvage => {
+                self.keep_group(mark, &kept)
             }
-            Checked::Torn => {
+            GroupCheckResult::Rotten(_) => {
                 events.truncate(before);
-                self.stop(Stop::Torn, None, events);
+                self.stop(ScanStop::Rotten, Some(*mark), events);
+            }
+            GroupCheckResult::Torn => {
+                events.truncate(before);
+                self.stop(ScanStop::Torn, None, events);
             }
         }
     }
 
     /// Verifies a write group, and reports each of its batches as intact or corrupt.
-    fn check_group(&self, mark: &Mark, bytes: &[u8], events: &mut Vec<Event>) -> Checked {
+    fn check_group(
+        &self,
+        mark: &Mark,
+        bytes: &[u8],
+        events: &mut Vec<ScanEvent>,
+    ) -> GroupCheckResult {
         if bytes.len() != mark.group_len as usize {
-            return Checked::Torn;
+            return GroupCheckResult::Torn;
         }
         let (mut offset, mut crc, mut rotten) = (mark.base_offset, 0, false);
         let mut position = mark.position.plus(MARK_BYTES as u64);
         let (mut rest, mut shortened) = (bytes, None);
         while !rest.is_empty() {
-            let Ok((batch, behind)) = Batch::split_first(rest) else { return Checked::Torn };
+            let Ok((batch, behind)) = Batch::split_first(rest) else {
+                return GroupCheckResult::Torn;
+            };
             let header = *batch.header();
             let chained = header.covered_from() == offset;
             if !chained || verify_header(batch.header_bytes()).is_err() {
-                return Checked::Torn;
+                return GroupCheckResult::Torn;
             }
             if !self.subject.last && header.next_offset() > self.promised && shortened.is_none() {
                 let group_len = u32::try_from(bytes.len() - rest.len()).unwrap_or(mark.group_len);
                 let mark = Mark { group_len, batches_crc: crc, ..*mark };
-                shortened = Some(Kept { end: offset, mark });
+                shortened = Some(KeptGroupPart { end: offset, mark });
             }
             crc = crc32c::crc32c_append(crc, batch.header_bytes());
             let end = position.plus(header.total_len() as u64);
             if shortened.is_some() {
                 // The batch is part of the write group but not of the log, which was truncated before it.
             } else if batch.verify().is_ok() {
-                events.push(Event::Batch { header, position });
+                events.push(ScanEvent::Batch { header, position });
             } else {
                 rotten = true;
                 events.push(self.damage(position..end, offset..header.next_offset()));
             }
             (offset, position, rest) = (header.next_offset(), end, behind);
         }
-        let kept = shortened.unwrap_or(Kept { end: offset, mark: *mark });
+        let kept = shortened.unwrap_or(KeptGroupPart { end: offset, mark: *mark });
         match (crc == mark.batches_crc, rotten) {
-            (false, _) => Checked::Torn,
-            (true, false) => Checked::Whole(kept),
-            (true, true) => Checked::Rotten(kept),
+            (false, _) => GroupCheckResult::Torn,
+            (true, false) => GroupCheckResult::Whole(kept),
+            (true, true) => GroupCheckResult::Rotten(kept),
         }
     }
 
     /// Advances past the part of a reported write group that belongs to the segment.
-    fn keep_group(&mut self, mark: &Mark, kept: &Kept) {
+    fn keep_group(&mut self, mark: &Mark, kept: &KeptGroupPart) {
         self.shortened = (kept.mark != *mark).then_some(kept.mark);
         self.keep(&kept.mark, kept.end);
     }
@@ -327,8 +344,8 @@ impl Scan {
         self.incarnation = mark.incarnation;
         self.promised = self.promised.max(mark.synced_offset);
         let Mark { position, base_offset: offset, incarnation, .. } = *mark;
-        self.doubted.push_back(Vouched { position, offset, incarnation });
-        self.vouch();
+        self.doubted.push_back(DurablePoint { position, offset, incarnation });
+        self.drop_durable_marks();
         if mark.group_len > 0 && offset < self.promised {
             self.doubted.clear(); // The group was a single write, so if part of it was synced, all of it was.
         }
@@ -337,21 +354,21 @@ impl Scan {
 
     /// Drops each doubted mark whose successor has only synced records before it. A mark without records needs no
     /// promise of its own, because an incarnation syncs each such mark and writes no further mark after a failure.
-    fn vouch(&mut self) {
+    fn drop_durable_marks(&mut self) {
         while self.doubted.get(1).is_some_and(|mark| mark.offset <= self.promised) {
             self.doubted.pop_front();
         }
     }
 
     /// Handles a stop in the chain of write groups, searching for later marks if the decision table needs them.
-    fn stop(&mut self, stop: Stop, group: Option<Mark>, events: &mut Vec<Event>) {
+    fn stop(&mut self, stop: ScanStop, group: Option<Mark>, events: &mut Vec<ScanEvent>) {
         let promised = self.offset < self.promised;
         let search = |whole| {
             let at = self.position.plus(MARK_BYTES as u64);
-            State::Search(Search { stop, group, at, first: None, whole })
+            State::Search(MarkSearch { stop, group, at, first: None, whole })
         };
         match (promised, self.last_mark) {
-            (true, _) if stop == Stop::Rotten => self.apply(stop, group, None, events),
+            (true, _) if stop == ScanStop::Rotten => self.apply(stop, group, None, events),
             (true, _) => self.state = search(false),
             (false, _) if !self.subject.last => self.apply(stop, group, None, events),
             (false, None) => self.state = search(true),
@@ -359,7 +376,7 @@ impl Scan {
         }
     }
 
-    fn at_search(&mut self, mut search: Search, bytes: &[u8], events: &mut Vec<Event>) {
+    fn at_search(&mut self, mut search: MarkSearch, bytes: &[u8], events: &mut Vec<ScanEvent>) {
         for at in (0..bytes.len()).step_by(MARK_BYTES) {
             let bytes = &bytes[at..];
             if bytes.len() < MARK_BYTES || u32_at(bytes, 0) != MARK_MAGIC {
@@ -388,7 +405,7 @@ impl Scan {
 
     /// Returns the valid commit mark at `position`, after the stop, if it can be part of this segment.
     fn later(&self, bytes: &[u8], position: FilePosition) -> Option<Mark> {
-        let mark = self.ours(bytes, position)?;
+        let mark = self.decode_valid_mark(bytes, position)?;
         let inside = self.subject.last || mark.base_offset <= self.promised;
         (inside && mark.base_offset >= self.offset).then_some(mark)
     }
@@ -396,18 +413,18 @@ impl Scan {
     /// Applies the action that the decision table selects.
     fn apply(
         &mut self,
-        stop: Stop,
+        stop: ScanStop,
         group: Option<Mark>,
         first: Option<Mark>,
-        events: &mut Vec<Event>,
+        events: &mut Vec<ScanEvent>,
     ) {
         let later = first.is_some() || self.last_mark.is_some_and(|last| last > self.position);
         let promised = self.offset < self.promised;
-        let row = decide(Facts { stop, later, promised, last: self.subject.last });
+        let row = decide(ScanStopFacts { stop, later, promised, last: self.subject.last });
         match (row, first, group) {
-            (Row::End | Row::Leftover, ..) => self.end(false),
-            (Row::CutTorn | Row::CutHole, ..) => {
-                events.push(Event::Cut(Cut {
+            (RecoveryAction::End | RecoveryAction::Leftover, ..) => self.end(false),
+            (RecoveryAction::CutTorn | RecoveryAction::CutHole, ..) => {
+                events.push(ScanEvent::Cut(TailTruncation {
                     segment: self.subject.segment,
                     position: self.position,
                     offset: self.offset,
@@ -415,10 +432,10 @@ impl Scan {
                 }));
                 self.end(false);
             }
-            (Row::SkipBatches, _, Some(mark)) => {
-                self.state = State::Group(mark, Reading::Salvage);
+            (RecoveryAction::SkipBatches, _, Some(mark)) => {
+                self.state = State::Group(mark, GroupReadMode::Salvage);
             }
-            (Row::SkipGroups, Some(mark), _) => {
+            (RecoveryAction::SkipGroups, Some(mark), _) => {
                 let offsets = self.offset..mark.base_offset;
                 events.push(self.damage(self.position..mark.position, offsets));
                 self.position = mark.position;
@@ -427,8 +444,11 @@ impl Scan {
                 self.doubted.clear(); // Everything before the corruption is known to be synced, and the corrupt bytes are kept in quarantine.
                 self.state = State::Mark;
             }
-            (Row::LoseRest | Row::SkipGroups | Row::SkipBatches, ..) => {
-                assert_eq!(row, Row::LoseRest, "{row:?} requires a mark to skip to");
+            (
+                RecoveryAction::LoseRest | RecoveryAction::SkipGroups | RecoveryAction::SkipBatches,
+                ..,
+            ) => {
+                assert_eq!(row, RecoveryAction::LoseRest, "{row:?} requires a mark to skip to");
                 let end = FilePosition::new(self.subject.file_len).max(self.position);
                 events.push(self.damage(self.position..end, self.offset..self.promised));
                 self.offset = self.promised;
@@ -439,19 +459,20 @@ impl Scan {
 
     fn end(&mut self, lost: bool) {
         let (position, offset, incarnation) = (self.position, self.offset, self.incarnation);
-        self.vouch(); // A search may have found later marks that raise `promised`.
-        let end = Vouched { position, offset, incarnation };
+        self.drop_durable_marks(); // A search may have found later marks that raise `promised`.
+        let end = DurablePoint { position, offset, incarnation };
         let vouched = self.doubted.front().copied().unwrap_or(end);
         assert!(
             vouched.position <= position,
             "the durable part extends beyond the end of the log at {position}"
         );
         let shortened = self.shortened;
-        self.state = State::Ended(End { position, offset, incarnation, vouched, lost, shortened });
+        self.state =
+            State::Ended(ScanEnd { position, offset, incarnation, vouched, lost, shortened });
     }
 
-    fn damage(&self, positions: Range<FilePosition>, offsets: Range<Offset>) -> Event {
-        Event::Damaged(Damage { segment: self.subject.segment, positions, offsets })
+    fn damage(&self, positions: Range<FilePosition>, offsets: Range<Offset>) -> ScanEvent {
+        ScanEvent::Damaged(CorruptRange { segment: self.subject.segment, positions, offsets })
     }
 }
 

@@ -11,7 +11,7 @@ use crate::ids::Offset;
 use crate::index::Index;
 use crate::limits::{READ_BYTES_MAX, SMALL_FILE_BYTES_MAX};
 use crate::partition::OpenError;
-use crate::recovery::Damage;
+use crate::recovery::CorruptRange;
 use crate::segment::{FilePosition, index_name};
 
 /// A read-ahead buffer for a file, which avoids a separate read for each commit mark and small write group.
@@ -56,7 +56,7 @@ pub(super) async fn read_checkpoint(dir: &Path) -> Result<Option<Checkpoint>, Op
     }
 }
 
-pub(super) async fn read_damages(dir: &Path) -> Result<Vec<Damage>, OpenError> {
+pub(super) async fn read_damages(dir: &Path) -> Result<Vec<CorruptRange>, OpenError> {
     let Some(bytes) = read_advisory(&dir.join(DAMAGED_NAME)).await? else { return Ok(Vec::new()) };
     match decode_damages(&bytes) {
         Ok(damages) => Ok(damages),

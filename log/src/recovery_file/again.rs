@@ -9,18 +9,18 @@ use pyralog_runtime::{IoError, IoErrorKind, yield_if_needed};
 use super::{Recovery, Window};
 use crate::limits::READ_BYTES_MAX;
 use crate::partition::OpenError;
-use crate::recovery::adoption::{Adoption, Piece};
-use crate::recovery::scan::{End, Subject};
+use crate::recovery::adoption::{Adoption, BlockRewrite};
+use crate::recovery::scan::{ScanEnd, ScanInput};
 use crate::segment_file::SegmentFile;
 
 impl Recovery<'_> {
     /// Rewrites the data before `end` that is not known to be durable, and resolves when it is on stable storage. If
     /// this fails or is dropped, the readable content is unchanged.
-    pub(super) async fn write_again(
+    pub(super) async fn rewrite_unsynced_end(
         &mut self,
         head: &SegmentFile,
-        subject: Subject,
-        end: &End,
+        subject: ScanInput,
+        end: &ScanEnd,
     ) -> Result<(), OpenError> {
         let segment = subject.segment;
         let Some(mut adoption) = Adoption::new(subject, end) else { return Ok(()) };
@@ -39,7 +39,7 @@ impl Recovery<'_> {
 }
 
 /// Writes the piece in chunks of bounded length, each of which is on stable storage before the next is written.
-async fn write_synced(head: &SegmentFile, piece: &Piece) -> Result<(), IoError> {
+async fn write_synced(head: &SegmentFile, piece: &BlockRewrite) -> Result<(), IoError> {
     let mut position = piece.position;
     for part in piece.bytes.chunks(READ_BYTES_MAX) {
         let mut buffer = BufferMut::with_capacity(part.len());
@@ -52,7 +52,7 @@ async fn write_synced(head: &SegmentFile, piece: &Piece) -> Result<(), IoError> 
 }
 
 /// Makes the name of a directory durable, as [`file::create_dir_all`] does for a directory that it creates.
-pub(super) async fn keep_name(dir: &Path) -> Result<(), IoError> {
+pub(super) async fn sync_parent_directory(dir: &Path) -> Result<(), IoError> {
     let above = dir.parent().filter(|above| !above.as_os_str().is_empty());
     match file::sync_dir(above.unwrap_or(Path::new("."))).await {
         // A parent that cannot be opened cannot be synced, so the durability of the name is left to the file system.

@@ -18,11 +18,11 @@ use super::{Recovery, Window, read_index};
 use crate::batch::{BatchHeader, HEADER_BYTES, MARK_BYTES, verify_header};
 use crate::checkpoint::{DAMAGED_NAME, encode_damages};
 use crate::ids::Offset;
-use crate::index::Start;
+use crate::index::IndexScanStart;
 use crate::limits::READ_BYTES_MAX;
 use crate::mark::Mark;
 use crate::partition::OpenError;
-use crate::recovery::scan::{GROUP_BYTES_MAX, Subject};
+use crate::recovery::scan::{GROUP_BYTES_MAX, ScanInput};
 use crate::segment::{BLOCK_BYTES, FilePosition, SegmentHeader};
 use crate::segment_file::SegmentFile;
 use crate::sessions::Sessions;
@@ -61,8 +61,8 @@ impl Recovery<'_> {
         &self,
         file: &DirectFile,
         header: &SegmentHeader,
-        subject: Subject,
-    ) -> Result<Subject, IoError> {
+        subject: ScanInput,
+    ) -> Result<ScanInput, IoError> {
         let index = read_index(self.dir, header.generation, subject.segment).await;
         let Some(index) = index else { return Ok(subject) };
         let end = index.start_of(subject.promised).position.get();
@@ -74,7 +74,7 @@ impl Recovery<'_> {
             let Some(entry) = entry else { break };
             if let Some(mark) = next_mark(file, header, entry.start(), subject.promised).await? {
                 let Mark { position: start, base_offset: start_offset, incarnation, .. } = mark;
-                return Ok(Subject { start, start_offset, incarnation, ..subject });
+                return Ok(ScanInput { start, start_offset, incarnation, ..subject });
             }
         }
         Ok(subject)
@@ -85,12 +85,12 @@ impl Recovery<'_> {
 async fn next_mark(
     file: &DirectFile,
     header: &SegmentHeader,
-    mut at: Start,
+    mut at: IndexScanStart,
     end: Offset,
 ) -> Result<Option<Mark>, IoError> {
     let mut window = Window::default();
     while at.offset < end {
-        let Start { position, offset } = at;
+        let IndexScanStart { position, offset } = at;
         let bytes = window.fetch(file, position, HEADER_BYTES).await?;
         if let Ok(mark) = Mark::decode(&bytes, position, header.key()) {
             return Ok(Some(mark).filter(|mark| mark.base_offset == offset));
@@ -99,7 +99,7 @@ async fn next_mark(
             |batch: &BatchHeader| batch.covered_from() == offset && verify_header(&bytes).is_ok();
         let Some(batch) = BatchHeader::parse(&bytes).ok().filter(is_next) else { break };
         let position = position.plus(batch.total_len() as u64);
-        at = Start { position, offset: batch.next_offset() };
+        at = IndexScanStart { position, offset: batch.next_offset() };
     }
     Ok(None)
 }

@@ -4,24 +4,26 @@ use pyralog_runtime::buffer::BufferMut;
 use pyralog_runtime::file::{self, Sync};
 use pyralog_runtime::rng;
 
-use super::{Opened, Recovery, Scanned};
+use super::{RecoveredPartition, Recovery, ScannedSegment};
 use crate::batch::{BatchHeader, MARK_BYTES};
-use crate::checkpoint::{CHECKPOINT_NAME, Checkpoint, DAMAGED_NAME, Start, encode_damages};
+use crate::checkpoint::{
+    CHECKPOINT_NAME, Checkpoint, DAMAGED_NAME, RecoveryScanStart, encode_damages,
+};
 use crate::ids::{Offset, Timestamp};
 use crate::mark::{Mark, MarkFlags};
-use crate::partition::{AppendTimes, Head, OpenError, Recovered};
+use crate::partition::{AppendTimes, OpenError, RecoveredPartitionState, SegmentWriteHead};
 use crate::recovery::RecoveryReport;
-use crate::recovery::scan::Opening;
+use crate::recovery::scan::IncarnationStart;
 use crate::segment::{FilePosition, SEGMENT_HEADER_BYTES, index_name};
-use crate::segment_file::{self, SegmentFile, lacks_space, remove_if_there};
+use crate::segment_file::{self, SegmentFile, lacks_space, remove_if_exists};
 
 /// The initial state of the new incarnation.
-struct Beginning {
+struct NewIncarnationState {
     head: SegmentFile,
-    place: Head,
+    place: SegmentWriteHead,
     /// The bytes of the current block that precede the write position.
     carry: Vec<u8>,
-    opening: Opening,
+    opening: IncarnationStart,
     /// Whether the previous incarnation was closed cleanly.
     clean: bool,
 }
@@ -31,10 +33,10 @@ impl Recovery<'_> {
     pub(super) async fn open_incarnation(
         mut self,
         head: SegmentFile,
-        scanned: Scanned,
+        scanned: ScannedSegment,
         clean: bool,
-    ) -> Result<Opened, OpenError> {
-        let (Scanned { end, index, append_max }, header) = (scanned, *head.header());
+    ) -> Result<RecoveredPartition, OpenError> {
+        let (ScannedSegment { end, index, append_max }, header) = (scanned, *head.header());
         self.incarnation = self.incarnation.next();
         let mark = Mark {
             position: end.position,
@@ -56,7 +58,7 @@ impl Recovery<'_> {
         let carry = buffer.as_slice()[..before.len() + MARK_BYTES].to_vec();
         let carry = if position.in_block() == 0 { Vec::new() } else { carry };
         head.write(block, &buffer.freeze(), Sync::Data).await?;
-        let opening = Opening {
+        let opening = IncarnationStart {
             segment: header.base_offset.unwrap_or_default(),
             position: end.position,
             incarnation: self.incarnation,
@@ -68,15 +70,16 @@ impl Recovery<'_> {
             let first = first.unwrap_or_else(|| header.created.min(append_max));
             times = Some(AppendTimes { first, last: append_max });
         }
-        let place = Head { segment: opening.segment, position, index, opens: false, times };
-        self.finish(Beginning { head, place, carry, opening, clean }).await
+        let place =
+            SegmentWriteHead { segment: opening.segment, position, index, opens: false, times };
+        self.finish(NewIncarnationState { head, place, carry, opening, clean }).await
     }
 
     /// Creates a new segment at the end of the log, either as its first segment or because the newest one is unusable.
     pub(super) async fn continue_in_new_segment(
         mut self,
         first: bool,
-    ) -> Result<Opened, OpenError> {
+    ) -> Result<RecoveredPartition, OpenError> {
         let promised = self.promised(self.end);
         self.missing_until(promised);
         self.sessions.roll_back(self.end);
@@ -90,14 +93,14 @@ impl Recovery<'_> {
             // own, which loses nothing if the log is empty.
             file::sync_dir(self.dir).await?;
         }
-        let opening = Opening {
+        let opening = IncarnationStart {
             segment: self.end,
             position: FilePosition::STREAM_START,
             incarnation: self.incarnation,
         };
         let clean = first && self.checkpoint.is_none();
-        let place = Head::new(self.end);
-        self.finish(Beginning { head, place, carry: Vec::new(), opening, clean }).await
+        let place = SegmentWriteHead::new(self.end);
+        self.finish(NewIncarnationState { head, place, carry: Vec::new(), opening, clean }).await
     }
 
     /// Writes an index file, unless the disk is full. A missing index is rebuilt when it is needed.
@@ -106,7 +109,7 @@ impl Recovery<'_> {
         match file::write_small_atomic(&path, index).await {
             Err(error) if lacks_space(&error) => {
                 // Any existing index file is outdated, and its space is needed.
-                remove_if_there(&path).await?;
+                remove_if_exists(&path).await?;
                 Ok(())
             }
             written => Ok(written?),
@@ -126,10 +129,14 @@ impl Recovery<'_> {
     /// Writes the checkpoint of the new incarnation and returns the recovered partition.
     async fn finish(
         mut self,
-        Beginning { head, place, carry, opening, clean }: Beginning,
-    ) -> Result<Opened, OpenError> {
+        NewIncarnationState { head, place, carry, opening, clean }: NewIncarnationState,
+    ) -> Result<RecoveredPartition, OpenError> {
         let generation = head.header().generation;
-        let start = Start { segment: place.segment, position: place.position, offset: self.end };
+        let start = RecoveryScanStart {
+            segment: place.segment,
+            position: place.position,
+            offset: self.end,
+        };
         if place.position > FilePosition::STREAM_START {
             self.write_index(place.segment, place.index.encode(generation)).await?;
         }
@@ -160,8 +167,8 @@ impl Recovery<'_> {
             transactions: self.transactions.clone(),
         };
         file::write_small_atomic(self.dir.join(CHECKPOINT_NAME), checkpoint.encode()).await?;
-        self.settled().await?;
-        let recovered = Recovered {
+        self.clear_completed_operations().await?;
+        let recovered = RecoveredPartitionState {
             head: place,
             generation,
             key: head.header().key(),
@@ -176,7 +183,7 @@ impl Recovery<'_> {
             clean: false,
             low,
         };
-        Ok(Opened { recovered, head, opening, report, manifest: self.manifest })
+        Ok(RecoveredPartition { recovered, head, opening, report, manifest: self.manifest })
     }
 
     /// Returns the low watermark. Records that are corrupt or in the object store count as present.

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use pyralog_runtime::file::{self, DirectFile};
 
-use super::{Found, Recovery};
+use super::{ListedSegment, Recovery};
 use crate::ids::Offset;
-use crate::manifest::{MANIFEST_NAME, Manifest, SWAP_NAME, Swap};
+use crate::manifest::{MANIFEST_NAME, Manifest, SWAP_NAME, SegmentSwap};
 use crate::partition::OpenError;
-use crate::recovery::{SwapFound, SwapRow, decide_swap};
+use crate::recovery::{SwapFilesState, SwapRecoveryAction, decide_swap};
 use crate::segment::{
     SEGMENT_HEADER_BYTES, SegmentHeader, advisory_names, parse_advisory_name, segment_name,
 };
@@ -17,9 +17,12 @@ use crate::segment_file;
 impl Recovery<'_> {
     /// Reconciles the directory and the segment list with the manifest. `names` lists all files in the directory. This
     /// may be interrupted at any point.
-    pub(super) async fn settle(&mut self, names: &[String]) -> Result<(), OpenError> {
+    pub(super) async fn reconcile_with_manifest(
+        &mut self,
+        names: &[String],
+    ) -> Result<(), OpenError> {
         self.settle_swap(names).await?;
-        self.move_leftovers_away().await?;
+        self.quarantine_merged_segments().await?;
         let low = self.manifest.low;
         let gone = low.max(self.manifest.local());
         while self.end_of_first().is_some_and(|end| end <= gone)
@@ -31,7 +34,7 @@ impl Recovery<'_> {
         for name in names {
             let Some(base) = parse_advisory_name(name) else { continue };
             if base < first && self.manifest.remote_at(base).is_none() {
-                segment_file::remove_if_there(&self.dir.join(name)).await?;
+                segment_file::remove_if_exists(&self.dir.join(name)).await?;
             }
         }
         self.damages.retain(|damage| first <= damage.segment || first < damage.offsets.end);
@@ -41,10 +44,10 @@ impl Recovery<'_> {
 
     /// Quarantines the files of segments that compaction had merged into another segment and that an operator has since
     /// restored. Their records are in the merged segment, or were removed on purpose.
-    async fn move_leftovers_away(&mut self) -> Result<(), OpenError> {
+    async fn quarantine_merged_segments(&mut self) -> Result<(), OpenError> {
         let Some(known) = &self.checkpoint else { return Ok(()) };
         let segments = std::mem::take(&mut self.segments).into_iter();
-        let (left, kept): (Vec<Found>, Vec<Found>) =
+        let (left, kept): (Vec<ListedSegment>, Vec<ListedSegment>) =
             segments.partition(|found| known.covers(found.base));
         self.segments = kept.into();
         for found in left {
@@ -82,20 +85,20 @@ impl Recovery<'_> {
         };
         let target = self.dir.join(segment_name(swap.first));
         let is_named = self.segments.iter().any(|found| found.base == swap.first);
-        let found = SwapFound {
-            staged: is_staged && is_of(&staged, &swap).await?,
-            named: is_named && is_of(&target, &swap).await?,
+        let found = SwapFilesState {
+            staged: is_staged && is_swap_segment(&staged, &swap).await?,
+            named: is_named && is_swap_segment(&target, &swap).await?,
         };
         let row = decide_swap(found);
         tracing::info!(dir = %self.dir.display(), ?swap, ?found, ?row, "found an interrupted segment swap");
         match row {
-            SwapRow::Finish => {
+            SwapRecoveryAction::Finish => {
                 file::rename(&staged, &target).await?;
                 file::sync_dir(self.dir).await?;
-                self.take_swapped(&swap).await
+                self.drop_replaced_segments(&swap).await
             }
-            SwapRow::Finished => self.take_swapped(&swap).await,
-            SwapRow::Undo => {
+            SwapRecoveryAction::Finished => self.drop_replaced_segments(&swap).await,
+            SwapRecoveryAction::Undo => {
                 if is_staged {
                     segment_file::discard(&staged, self.recycle).await?;
                 }
@@ -105,9 +108,9 @@ impl Recovery<'_> {
     }
 
     /// Deletes the segments that the renamed new segment replaces, and drops their metadata.
-    async fn take_swapped(&mut self, swap: &Swap) -> Result<(), OpenError> {
+    async fn drop_replaced_segments(&mut self, swap: &SegmentSwap) -> Result<(), OpenError> {
         let replaced = swap.first..swap.end;
-        let gone: Vec<Found> = self.segments.iter().copied().collect();
+        let gone: Vec<ListedSegment> = self.segments.iter().copied().collect();
         for found in gone.iter().filter(|found| replaced.contains(&found.base)) {
             if found.base != swap.first {
                 self.remove_segment(found.base).await?;
@@ -120,7 +123,7 @@ impl Recovery<'_> {
         let len = file.len()?;
         file.close().await?;
         let at = self.segments.partition_point(|found| found.base < swap.first);
-        self.segments.insert(at, Found { base: swap.first, len });
+        self.segments.insert(at, ListedSegment { base: swap.first, len });
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.closed.retain(|closed| {
                 !replaced.contains(&closed.base) || closed.generation == swap.generation
@@ -159,7 +162,7 @@ impl Recovery<'_> {
     /// Deletes a segment and the files that are derived from it.
     pub(super) async fn remove_segment(&self, base: Offset) -> Result<(), OpenError> {
         for name in advisory_names(base) {
-            segment_file::remove_if_there(&self.dir.join(name)).await?;
+            segment_file::remove_if_exists(&self.dir.join(name)).await?;
         }
         self.remove_file(base).await
     }
@@ -172,7 +175,7 @@ impl Recovery<'_> {
     }
 
     /// Clears the completed swap or truncation from the manifest. Call this after the checkpoint is written.
-    pub(super) async fn settled(&mut self) -> Result<(), OpenError> {
+    pub(super) async fn clear_completed_operations(&mut self) -> Result<(), OpenError> {
         let cut = self.manifest.replica.as_mut().and_then(|replica| replica.cut.take());
         if self.manifest.swap.take().is_some() || cut.is_some() {
             // Sync both directories first. Otherwise a moved file could reappear after the manifest no longer explains
@@ -187,7 +190,7 @@ impl Recovery<'_> {
 }
 
 /// Returns whether the file is the new segment of the swap.
-async fn is_of(path: &Path, swap: &Swap) -> Result<bool, OpenError> {
+async fn is_swap_segment(path: &Path, swap: &SegmentSwap) -> Result<bool, OpenError> {
     let file = DirectFile::open(path).await?;
     let block = file.read(0, SEGMENT_HEADER_BYTES).await?;
     file.close().await?;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pyralog_runtime::file;
 
-use super::{Opened, try_open};
+use super::{RecoveredPartition, try_open};
 use crate::checkpoint::CHECKPOINT_NAME;
 use crate::partition::{OpenError, PartitionConfig};
 use crate::reserve;
@@ -24,7 +24,7 @@ pub(crate) fn open<'a>(
     config: &'a PartitionConfig,
     dir: &'a Path,
     recycle: &'a Path,
-) -> crate::Boxed<'a, Result<Opened, OpenError>> {
+) -> crate::Boxed<'a, Result<RecoveredPartition, OpenError>> {
     Box::pin(async move {
         // A partition is new if it has no checkpoint, because the first opening writes one.
         let is_new = !file::exists(dir.join(CHECKPOINT_NAME)).await?;
@@ -33,13 +33,13 @@ pub(crate) fn open<'a>(
             match Box::pin(try_open(config, dir, recycle)).await {
                 Err(OpenError::Io(error)) if lacks_space(&error) && is_new => {
                     tracing::warn!(dir = %dir.display(), %error, "no disk space for a new partition");
-                    if !segment_file::give_back(recycle).await {
+                    if !segment_file::delete_recycled_files(recycle).await {
                         break;
                     }
                 }
                 Err(OpenError::Io(error)) if lacks_space(&error) => {
                     tracing::warn!(dir = %dir.display(), %error, "no disk space to open a partition; freeing reserved space");
-                    reserve::give(recycle, dir, tries).await;
+                    reserve::free_space_for_opening(recycle, dir, tries).await;
                 }
                 opened => return opened,
             }

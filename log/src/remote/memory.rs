@@ -21,7 +21,7 @@ const PAGE: usize = 3;
 
 /// The behaviour that is injected into a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum CallBehaviour {
     /// The call succeeds normally.
     Done,
     /// The call is executed after this delay.
@@ -44,7 +44,7 @@ pub enum Fate {
 }
 
 /// A callback that chooses the behaviour of a call from its sequence number, operation and key.
-pub type Faults = Rc<dyn Fn(u64, Operation, &str) -> Fate>;
+pub type Faults = Rc<dyn Fn(u64, Operation, &str) -> CallBehaviour>;
 
 /// A callback that returns the store's current time.
 pub type StoreClock = Rc<dyn Fn() -> Timestamp>;
@@ -98,12 +98,12 @@ impl MemoryStore {
     }
 
     /// Sets the callback that injects faults into all later calls.
-    pub fn set_faults(&self, faults: impl Fn(u64, Operation, &str) -> Fate + 'static) {
+    pub fn set_faults(&self, faults: impl Fn(u64, Operation, &str) -> CallBehaviour + 'static) {
         *self.shared.faults.borrow_mut() = Some(Rc::new(faults));
     }
 
     /// Stops injecting faults.
-    pub fn heal(&self) {
+    pub fn clear_injected_faults(&self) {
         *self.shared.faults.borrow_mut() = None;
     }
 
@@ -144,13 +144,13 @@ impl MemoryStore {
     }
 
     /// Inserts an object directly with the modification time `modified`, as an external writer would.
-    pub fn place(&self, key: &str, bytes: Vec<u8>, modified: Timestamp) {
+    pub fn insert_object(&self, key: &str, bytes: Vec<u8>, modified: Timestamp) {
         let object = Object { bytes: Rc::new(bytes), modified };
         self.shared.objects.borrow_mut().insert(key.to_owned(), object);
     }
 
     /// Modifies an object in place, to simulate corruption in the store.
-    pub fn rot(&self, key: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    pub fn corrupt_object(&self, key: &str, change: impl FnOnce(&mut Vec<u8>)) {
         if let Some(object) = self.shared.objects.borrow_mut().get_mut(key) {
             let mut bytes = object.bytes.to_vec();
             change(&mut bytes);
@@ -176,26 +176,28 @@ impl MemoryStore {
         let faults = self.shared.faults.borrow().clone();
         let away =
             |problem: &str| Err(RemoteError::new(operation, key, RemoteErrorKind::Away, problem));
-        match faults.map_or(Fate::Done, |faults| faults(number, operation, key)) {
-            Fate::Done => done(false),
-            Fate::Lies => done(true),
-            Fate::Late(after) => {
+        match faults.map_or(CallBehaviour::Done, |faults| faults(number, operation, key)) {
+            CallBehaviour::Done => done(false),
+            CallBehaviour::Lies => done(true),
+            CallBehaviour::Late(after) => {
                 time::sleep(after).await;
                 done(false)
             }
-            Fate::Answers(after) => {
+            CallBehaviour::Answers(after) => {
                 let answer = done(false);
                 time::sleep(after).await;
                 answer
             }
-            Fate::Breaks(after) => {
+            CallBehaviour::Breaks(after) => {
                 time::sleep(after).await;
                 away("the connection broke")
             }
-            Fate::Fails(kind) => Err(RemoteError::new(operation, key, kind, "injected failure")),
-            Fate::Unheard => done(false).and_then(|_| away("the response was lost")),
-            Fate::Silent => std::future::pending().await,
-            Fate::Mute => {
+            CallBehaviour::Fails(kind) => {
+                Err(RemoteError::new(operation, key, kind, "injected failure"))
+            }
+            CallBehaviour::Unheard => done(false).and_then(|_| away("the response was lost")),
+            CallBehaviour::Silent => std::future::pending().await,
+            CallBehaviour::Mute => {
                 drop(done(false));
                 std::future::pending().await
             }
@@ -294,7 +296,7 @@ impl Upload for MemoryUpload {
             let done = |lies: bool| {
                 let mut bytes = bytes;
                 bytes.truncate(bytes.len() - usize::from(lies && !bytes.is_empty()));
-                store.place(&key, bytes, store.now());
+                store.insert_object(&key, bytes, store.now());
                 store.count(|stats| stats.finished += 1);
                 Ok(())
             };

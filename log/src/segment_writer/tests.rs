@@ -7,7 +7,7 @@ use quickcheck::QuickCheck;
 
 use super::*;
 use crate::batch::{BatchHeader, Owner, seal_behind_gap};
-use crate::recovery::scan::{Event, Scan, Subject};
+use crate::recovery::scan::{Scan, ScanEvent, ScanInput};
 use crate::testing::unsealed;
 
 const BASE: Offset = Offset::new(1000);
@@ -28,7 +28,7 @@ fn batches(shapes: &[(usize, u64)]) -> Vec<Vec<u8>> {
 }
 
 /// Writes the batches with a segment writer, and returns the file's content and metadata.
-fn written(batches: Vec<Vec<u8>>) -> Result<(Vec<u8>, Written), SegmentWriteError> {
+fn written(batches: Vec<Vec<u8>>) -> Result<(Vec<u8>, WrittenSegment), SegmentWriteError> {
     let directory = tempfile::tempdir().unwrap();
     let (sender, receiver) = std::sync::mpsc::channel();
     let dir: PathBuf = directory.path().to_owned();
@@ -41,7 +41,7 @@ fn written(batches: Vec<Vec<u8>>) -> Result<(Vec<u8>, Written), SegmentWriteErro
     outcome.map(|written| (std::fs::read(directory.path().join("new")).unwrap(), written))
 }
 
-async fn write_all(dir: &Path, batches: &[Vec<u8>]) -> Result<Written, SegmentWriteError> {
+async fn write_all(dir: &Path, batches: &[Vec<u8>]) -> Result<WrittenSegment, SegmentWriteError> {
     let (log, partition) = (LogId::new(7), PartitionId::new(1));
     let incarnation = Incarnation::new(4);
     let segment = NewSegment {
@@ -60,9 +60,9 @@ async fn write_all(dir: &Path, batches: &[Vec<u8>]) -> Result<Written, SegmentWr
 }
 
 /// Scans the file as a recovery would that has no promised records.
-fn scanned(file: &[u8]) -> (Vec<Event>, crate::recovery::scan::End) {
+fn scanned(file: &[u8]) -> (Vec<ScanEvent>, crate::recovery::scan::ScanEnd) {
     let header = SegmentHeader::decode(file).unwrap();
-    let mut scan = Scan::new(Subject {
+    let mut scan = Scan::new(ScanInput {
         segment: BASE,
         key: header.key(),
         file_len: file.len() as u64,
@@ -93,11 +93,11 @@ fn a_recovery_finds_every_batch_and_a_promise_for_each() {
         let shapes: Vec<_> =
             shapes.iter().map(|(len, gap)| (usize::from(*len) * 24 + 8, u64::from(*gap))).collect();
         let batches = batches(&shapes);
-        let (file, Written { closed, index }) = written(batches.clone()).unwrap();
+        let (file, WrittenSegment { closed, index }) = written(batches.clone()).unwrap();
         let (events, end) = scanned(&file);
         let mut found = Vec::new();
         for event in events {
-            let Event::Batch { header, position } = event else { panic!("{event:?}") };
+            let ScanEvent::Batch { header, position } = event else { panic!("{event:?}") };
             let at = usize::try_from(position.get()).unwrap();
             found.push(file[at..at + header.total_len()].to_vec());
         }

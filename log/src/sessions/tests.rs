@@ -16,10 +16,10 @@ fn append(
     session: &Session,
     count: u32,
     base: u64,
-) -> Result<Verdict, SessionError> {
+) -> Result<SequenceVerdict, SessionError> {
     sessions.begin();
     let verdict = sessions.check(session, count)?;
-    if verdict == Verdict::New {
+    if verdict == SequenceVerdict::New {
         sessions.record(session, count, Offset::new(base), Timestamp::new(5));
     }
     Ok(verdict)
@@ -30,7 +30,7 @@ fn with_batches(batches: u64) -> Sessions {
     let mut sessions = Sessions::default();
     for batch in 0..batches {
         let taken = append(&mut sessions, &session(1, batch * 10), 10, 1000 + batch * 10);
-        assert_eq!(taken, Ok(Verdict::New));
+        assert_eq!(taken, Ok(SequenceVerdict::New));
     }
     sessions
 }
@@ -46,7 +46,7 @@ fn an_unknown_session_starts_at_zero_or_not_at_all() {
     let mut sessions = Sessions::default();
     assert_eq!(append(&mut sessions, &session(1, 5), 10, 0), Err(SessionError::Unknown));
     assert!(sessions.is_empty());
-    assert_eq!(append(&mut sessions, &session(1, 0), 10, 0), Ok(Verdict::New));
+    assert_eq!(append(&mut sessions, &session(1, 0), 10, 0), Ok(SequenceVerdict::New));
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_repeat_gets_its_original_offset_within_the_window_and_a_refusal_below_it() 
         let repeat = append(&mut sessions, &session(1, batch * 10), 10, 9999);
         let base_offset = Offset::new(1000 + batch * 10);
         let append_time = Timestamp::new(5);
-        assert_eq!(repeat, Ok(Verdict::Repeat { base_offset, append_time }));
+        assert_eq!(repeat, Ok(SequenceVerdict::Repeat { base_offset, append_time }));
     }
     let too_old = Err(SessionError::TooOld { expected: 200 });
     assert_eq!(append(&mut sessions, &session(1, 30), 10, 9999), too_old);
@@ -76,7 +76,7 @@ fn a_higher_epoch_restarts_and_fences_the_lower() {
     let mut sessions = with_batches(2);
     let skipping = append(&mut sessions, &session(2, 20), 10, 9999);
     assert_eq!(skipping, Err(SessionError::Gap { expected: 0 }));
-    assert_eq!(append(&mut sessions, &session(2, 0), 5, 2000), Ok(Verdict::New));
+    assert_eq!(append(&mut sessions, &session(2, 0), 5, 2000), Ok(SequenceVerdict::New));
     let fenced = append(&mut sessions, &session(1, 20), 10, 9999);
     assert_eq!(fenced, Err(SessionError::Fenced { epoch: 2 }));
 }
@@ -85,11 +85,15 @@ fn a_higher_epoch_restarts_and_fences_the_lower() {
 fn batches_of_one_append_chain_and_a_refusal_leaves_nothing_behind() {
     let mut sessions = with_batches(1);
     sessions.begin();
-    assert_eq!(sessions.check(&session(1, 10), 5), Ok(Verdict::New));
-    assert_eq!(sessions.check(&session(1, 15), 5), Ok(Verdict::New));
+    assert_eq!(sessions.check(&session(1, 10), 5), Ok(SequenceVerdict::New));
+    assert_eq!(sessions.check(&session(1, 15), 5), Ok(SequenceVerdict::New));
     assert_eq!(sessions.check(&session(1, 25), 5), Err(SessionError::Gap { expected: 20 }));
     sessions.begin();
-    assert_eq!(sessions.check(&session(1, 10), 5), Ok(Verdict::New), "nothing was recorded");
+    assert_eq!(
+        sessions.check(&session(1, 10), 5),
+        Ok(SequenceVerdict::New),
+        "nothing was recorded"
+    );
 }
 
 #[test]
@@ -103,9 +107,9 @@ fn the_least_recently_used_sessions_are_forgotten_and_no_others() {
     append(&mut sessions, &nth(1, 1), 1, 5000).unwrap();
     append(&mut sessions, &nth(9999, 0), 1, 5001).unwrap();
     assert!(sessions.len() <= SESSIONS_MAX);
-    assert_eq!(append(&mut sessions, &nth(1, 2), 1, 5002), Ok(Verdict::New), "just used");
+    assert_eq!(append(&mut sessions, &nth(1, 2), 1, 5002), Ok(SequenceVerdict::New), "just used");
     assert_eq!(append(&mut sessions, &nth(2, 1), 1, 5003), Err(SessionError::Unknown));
-    assert_eq!(append(&mut sessions, &nth(4096, 1), 1, 5004), Ok(Verdict::New));
+    assert_eq!(append(&mut sessions, &nth(4096, 1), 1, 5004), Ok(SequenceVerdict::New));
 }
 
 #[test]

@@ -17,9 +17,9 @@ fn batch(base: u64, count: u32, body_len: usize) -> Vec<u8> {
     bytes
 }
 
-fn span(base: u64, end: u64) -> Span {
+fn span(base: u64, end: u64) -> GroupSpan {
     let arrived = Monotonic::from_nanos(base);
-    Span { base: Offset::new(base), end: Offset::new(end), arrived }
+    GroupSpan { base: Offset::new(base), end: Offset::new(end), arrived }
 }
 
 /// Fills a tail with groups of batches, sharing every third group. Also returns each batch's base and end offset.

@@ -47,7 +47,7 @@ impl AgreedObjects {
     }
 
     /// Returns whether the list contains exactly this object.
-    pub(crate) fn names(&self, object: &RemoteSegment) -> bool {
+    pub(crate) fn contains_object(&self, object: &RemoteSegment) -> bool {
         let found = self.objects.binary_search_by_key(&object.base, |known| known.base);
         found.is_ok_and(|at| self.objects[at].is_same(object))
     }
@@ -87,7 +87,7 @@ impl Manifest {
     }
 
     /// Records that the local segment files that end at or before `offset` are being deleted.
-    pub(crate) fn let_go_before(&mut self, offset: Offset) {
+    pub(crate) fn release_local_before(&mut self, offset: Offset) {
         if let Some(replica) = &mut self.replica {
             replica.local = replica.local.max(offset);
         }

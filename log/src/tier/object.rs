@@ -39,7 +39,7 @@ const RUN_MIN: u32 = 3;
 
 /// A run of sequential reads, each of which started within or at the end of the previous one.
 #[derive(Clone, Copy, Debug)]
-struct Reader {
+struct SequentialRun {
     start: u64,
     end: u64,
     /// The number of reads in the run.
@@ -58,14 +58,14 @@ pub(crate) struct RemoteFile {
     /// [`Self::range_of`].
     cuts: RefCell<Vec<u64>>,
     /// The last read of each recent reader. Readers are not identified, so they are matched by position.
-    readers: RefCell<VecDeque<Reader>>,
+    readers: RefCell<VecDeque<SequentialRun>>,
 }
 
 impl RemoteFile {
     /// Creates a reader for an object of `bytes` under its partition's `prefix`. Sends no request to the store.
     pub(crate) fn new(tier: &Tier, prefix: String, name: ObjectName, bytes: u64) -> Self {
         let key = name.segment(&prefix);
-        let cuts = RefCell::new(cuts(bytes, None));
+        let cuts = RefCell::new(block_boundaries(bytes, None));
         let (tier, readers) = (tier.clone(), RefCell::default());
         Self { tier, name, prefix, key, bytes, cuts, readers }
     }
@@ -76,8 +76,8 @@ impl RemoteFile {
     }
 
     /// Aligns the block boundaries with the batches that `index` lists, for all later reads.
-    pub(crate) fn cut_by(&self, index: &Index) {
-        *self.cuts.borrow_mut() = cuts(self.bytes, Some(index));
+    pub(crate) fn align_blocks_to_index(&self, index: &Index) {
+        *self.cuts.borrow_mut() = block_boundaries(self.bytes, Some(index));
     }
 
     /// Reads up to `most` bytes at `position`, or fewer at the end of the object. The first returned slice has at least
@@ -98,7 +98,7 @@ impl RemoteFile {
         let behind = self.cuts.borrow().partition_point(|cut| *cut < end);
         // Download the remaining blocks concurrently with the first.
         self.fetch_ahead(first + 1..behind).await;
-        if self.goes_on(position, end) {
+        if self.track_sequential_read(position, end) {
             let held = self.tier.shared.cache.borrow().most() / REMOTE_BLOCK_BYTES as u64;
             let ahead = usize::try_from(REMOTE_AHEAD_BLOCKS.min(held / 4)).unwrap_or_default();
             self.fetch_ahead(behind..behind + ahead).await;
@@ -151,14 +151,14 @@ impl RemoteFile {
 
     /// Records a read and returns whether it continues a sequential run. A reader starts where the last complete batch
     /// of its previous read ended.
-    fn goes_on(&self, start: u64, end: u64) -> bool {
+    fn track_sequential_read(&self, start: u64, end: u64) -> bool {
         let mut readers = self.readers.borrow_mut();
         let before = readers.iter().position(|before| before.start < start && start <= before.end);
         let run = before.and_then(|before| readers.remove(before)).map_or(0, |before| before.run);
         if readers.len() >= READERS_MAX {
             readers.pop_front();
         }
-        readers.push_back(Reader { start, end, run: run + 1 });
+        readers.push_back(SequentialRun { start, end, run: run + 1 });
         run + 1 >= RUN_MIN
     }
 
@@ -200,7 +200,7 @@ impl RemoteFile {
     }
 
     /// Counts a read of this object that returned corrupt data.
-    pub(crate) fn note_unsound(&self) {
+    pub(crate) fn note_corruption(&self) {
         self.tier.count(|stats| stats.unsound += 1);
     }
 
@@ -208,13 +208,13 @@ impl RemoteFile {
     pub(crate) async fn index(&self) -> Option<Index> {
         let key = self.name.index(&self.prefix);
         let tier = &self.tier;
-        let asked = tier.ask(Operation::Length, &key, tier.store().length(&key)).await;
+        let asked = tier.timed_request(Operation::Length, &key, tier.store().length(&key)).await;
         let len = asked.ok().flatten().filter(|len| *len <= SMALL_FILE_BYTES_MAX as u64)?;
         let bytes = tier.get(&key, 0..len, Vec::new()).await.ok()?;
         let index = Index::decode(&bytes, self.name.generation, self.name.base);
         if let Err(error) = &index {
             tracing::warn!(key, %error, "ignoring an invalid index in the object store");
-            self.note_unsound();
+            self.note_corruption();
         }
         index.ok()
     }
@@ -228,7 +228,7 @@ fn within(place: u64, range: &Range<u64>) -> usize {
 /// Returns the block boundaries for an object of `bytes`, aligned with the batches in `index` if there is one. A block
 /// normally has between half and all of [`REMOTE_BLOCK_BYTES`]. If no batch starts in that range, it has up to twice as
 /// many bytes. If none starts there either, the boundary may fall inside a batch.
-fn cuts(bytes: u64, index: Option<&Index>) -> Vec<u64> {
+fn block_boundaries(bytes: u64, index: Option<&Index>) -> Vec<u64> {
     let unit = REMOTE_BLOCK_BYTES as u64;
     let (mut cuts, mut last) = (vec![0], 0);
     while bytes - last > unit {

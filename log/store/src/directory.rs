@@ -18,7 +18,7 @@ use crate::job::{Outcome, short};
 use crate::limits::MEMORY_UNIT;
 
 /// Returns whether `key` names a staging file.
-pub(crate) fn is_stage(key: &str) -> bool {
+pub(crate) fn is_staging_file(key: &str) -> bool {
     let digits = key.rsplit_once('#').map(|(_, digits)| digits);
     digits.is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()))
 }

@@ -15,7 +15,7 @@ use pyralog_runtime::channel::{Event, OnceSender, oneshot};
 use pyralog_runtime::mesh::Inbox;
 use tokio::sync::mpsc;
 
-use crate::job::{self, Done, Outcome, Owed};
+use crate::job::{self, JobResult, Outcome, ReplyGuard};
 use crate::limits::{CALLS_IN_FLIGHT_MAX, PART_BYTES};
 use crate::upload::{self, Step};
 use crate::{Shared, Store};
@@ -52,11 +52,11 @@ impl CoreStore {
     }
 
     /// Delivers results to their waiters until the core stops.
-    pub(crate) async fn receive(self, mut inbox: Inbox<Done>) {
+    pub(crate) async fn receive(self, mut inbox: Inbox<JobResult>) {
         let mut answers = Vec::new();
         loop {
             inbox.recv_many(&mut answers).await;
-            for (_, Done { call, outcome }) in answers.drain(..) {
+            for (_, JobResult { call, outcome }) in answers.drain(..) {
                 let waiter = self.inner.waiting.borrow_mut()[call].take();
                 self.inner.out.set(self.inner.out.get() - 1);
                 if let Some(waiter) = waiter {
@@ -76,7 +76,7 @@ impl CoreStore {
         &self,
         operation: Operation,
         key: &str,
-        start: impl FnOnce(Owed),
+        start: impl FnOnce(ReplyGuard),
     ) -> Result<Outcome, RemoteError> {
         let inner = &*self.inner;
         while inner.out.get() >= CALLS_IN_FLIGHT_MAX {
@@ -95,7 +95,7 @@ impl CoreStore {
         inner.out.set(inner.out.get() + 1);
         let of = Some((operation, key.to_owned()));
         let shared = Arc::clone(self.shared());
-        start(Owed { shared, shard: inner.shard, call, of });
+        start(ReplyGuard { shared, shard: inner.shard, call, of });
         let ended = || {
             let problem = "the object store has shut down";
             RemoteError::new(operation, key, RemoteErrorKind::Away, problem)
@@ -114,8 +114,8 @@ impl CoreStore {
         F: Future<Output = Result<Outcome, RemoteError>> + Send + 'static,
     {
         let future = job(Arc::clone(self.shared()));
-        let start = |owed: Owed| {
-            self.inner.store.handle.spawn(async move { owed.pay(future.await) });
+        let start = |owed: ReplyGuard| {
+            self.inner.store.handle.spawn(async move { owed.send_result(future.await) });
         };
         self.call(operation, key, start).await
     }
@@ -188,14 +188,14 @@ impl RemoteStore for CoreStore {
 struct CoreUpload {
     end: CoreStore,
     key: String,
-    steps: mpsc::Sender<(Step, Owed)>,
+    steps: mpsc::Sender<(Step, ReplyGuard)>,
     /// The bytes buffered for the next part.
     part: Vec<u8>,
 }
 
 impl CoreUpload {
     async fn step(&self, operation: Operation, step: Step) -> Result<(), RemoteError> {
-        let start = |owed: Owed| {
+        let start = |owed: ReplyGuard| {
             // A send error means that the upload ended with a failure that was already reported. Dropping `owed` sends
             // an error result.
             self.steps.try_send((step, owed)).ok();
@@ -239,13 +239,13 @@ impl Upload for CoreUpload {
 struct CoreListing {
     end: CoreStore,
     prefix: String,
-    questions: mpsc::Sender<Owed>,
+    questions: mpsc::Sender<ReplyGuard>,
 }
 
 impl Listing for CoreListing {
     fn next(&mut self) -> RemoteFuture<'_, Vec<RemoteObject>> {
         Box::pin(async move {
-            let start = |owed: Owed| {
+            let start = |owed: ReplyGuard| {
                 self.questions.try_send(owed).ok(); // Err: dropping `owed` sends an error result
             };
             match self.end.call(Operation::List, &self.prefix, start).await? {

@@ -19,7 +19,7 @@ const OTHER_NAMES: [(&str, &str); 4] = [
 const CONNECTION_STRING: &str = "AZURE_STORAGE_CONNECTION_STRING";
 
 /// Unsupported variables, each with its replacement and a hint.
-const UNREAD: [(&str, &str, &str); 8] = [
+const IGNORED_VARIABLES: [(&str, &str, &str); 8] = [
     ("AWS_PROFILE", "AWS_ACCESS_KEY_ID", PROFILES),
     ("AWS_DEFAULT_PROFILE", "AWS_ACCESS_KEY_ID", PROFILES),
     ("AWS_SHARED_CREDENTIALS_FILE", "AWS_ACCESS_KEY_ID", PROFILES),
@@ -45,7 +45,8 @@ pub(crate) fn variables(config: &StoreConfig) -> Vec<(String, String)> {
         Some(((*known).to_owned(), value.clone()))
     });
     let connection = set().find(|(name, _)| name == CONNECTION_STRING);
-    let connection = connection.map(|(_, value)| parts_of(value)).unwrap_or_default();
+    let connection =
+        connection.map(|(_, value)| parse_connection_string(value)).unwrap_or_default();
     let exact = set().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
     other.chain(connection).chain(exact).collect()
 }
@@ -70,16 +71,16 @@ pub(crate) fn unreadable(config: &StoreConfig) -> Option<&str> {
 }
 
 /// Returns warnings about variables that are set but ignored, for the provider whose variables start with `prefix`.
-pub(crate) fn unread(config: &StoreConfig, prefix: &str) -> Vec<String> {
+pub(crate) fn ignored_variable_warnings(config: &StoreConfig, prefix: &str) -> Vec<String> {
     let is_set = |name: &str| config.environment.iter().any(|(set, _)| set == name);
-    let ours = UNREAD.iter().filter(|(name, ..)| name.starts_with(prefix));
+    let ours = IGNORED_VARIABLES.iter().filter(|(name, ..)| name.starts_with(prefix));
     ours.filter(|(name, instead, _)| is_set(name) && !is_set(instead))
         .map(|(name, instead, how)| format!("{name} is ignored: set {instead} instead ({how})"))
         .collect()
 }
 
 /// Parses an Azure connection string, such as `AccountName=…;AccountKey=…;EndpointSuffix=core.windows.net`.
-fn parts_of(connection: &str) -> Vec<(String, String)> {
+fn parse_connection_string(connection: &str) -> Vec<(String, String)> {
     let pairs: Vec<(&str, &str)> =
         connection.split(';').filter_map(|part| part.trim().split_once('=')).collect();
     let value = |wanted: &str| {
@@ -151,10 +152,13 @@ mod tests {
 
     #[test]
     fn what_is_not_read_is_said_unless_something_else_does_the_same() {
-        let said = unread(&config(&[("AWS_PROFILE", "work")]), "AWS_");
+        let said = ignored_variable_warnings(&config(&[("AWS_PROFILE", "work")]), "AWS_");
         assert!(said.len() == 1 && said[0].contains("export-credentials"), "{said:?}");
         let with_key = [("AWS_PROFILE", "work"), ("AWS_ACCESS_KEY_ID", "k")];
-        assert_eq!(unread(&config(&with_key), "AWS_"), Vec::<String>::new());
-        assert_eq!(unread(&config(&[("AWS_PROFILE", "work")]), "AZURE_"), Vec::<String>::new());
+        assert_eq!(ignored_variable_warnings(&config(&with_key), "AWS_"), Vec::<String>::new());
+        assert_eq!(
+            ignored_variable_warnings(&config(&[("AWS_PROFILE", "work")]), "AZURE_"),
+            Vec::<String>::new()
+        );
     }
 }

@@ -18,10 +18,12 @@ pub(crate) fn error(operation: Operation, key: &str, error: &Error) -> RemoteErr
         | Error::UnknownConfigurationKey { .. } => RemoteErrorKind::Refused,
         // The client uses one error kind for connection failures, timeouts, overload statuses and disk errors. It uses
         // the same kind for denials that S3 reports inside a successful response, as it does for deletions.
-        _ if DENIALS.iter().any(|code| told(error).contains(code)) => RemoteErrorKind::Denied,
+        _ if DENIALS.iter().any(|code| format_with_causes(error).contains(code)) => {
+            RemoteErrorKind::Denied
+        }
         _ => RemoteErrorKind::Away,
     };
-    RemoteError::new(operation, key, kind, shorten(&told(error)))
+    RemoteError::new(operation, key, kind, shorten(&format_with_causes(error)))
 }
 
 /// The S3 error codes that can only be fixed by changing credentials or permissions.
@@ -34,7 +36,7 @@ const DENIALS: [&str; 5] = [
 ];
 
 /// Formats an error with its chain of causes, without repeating any.
-fn told(error: &Error) -> String {
+fn format_with_causes(error: &Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

@@ -27,14 +27,14 @@ pub(crate) enum Outcome {
 
 /// The result of a call, with its call number.
 #[derive(Debug)]
-pub(crate) struct Done {
+pub(crate) struct JobResult {
     pub(crate) call: usize,
     pub(crate) outcome: Result<Outcome, RemoteError>,
 }
 
-/// A guard that sends exactly one [`Done`] to a core, even if the job panics or is dropped.
+/// A guard that sends exactly one [`JobResult`] to a core, even if the job panics or is dropped.
 #[derive(Debug)]
-pub(crate) struct Owed {
+pub(crate) struct ReplyGuard {
     pub(crate) shared: Arc<Shared>,
     pub(crate) shard: usize,
     pub(crate) call: usize,
@@ -42,15 +42,15 @@ pub(crate) struct Owed {
     pub(crate) of: Option<(Operation, String)>,
 }
 
-impl Owed {
+impl ReplyGuard {
     /// Sends the result to the core.
-    pub(crate) fn pay(mut self, outcome: Result<Outcome, RemoteError>) {
+    pub(crate) fn send_result(mut self, outcome: Result<Outcome, RemoteError>) {
         self.of = None;
         self.post(outcome);
     }
 
     fn post(&self, outcome: Result<Outcome, RemoteError>) {
-        let done = Done { call: self.call, outcome };
+        let done = JobResult { call: self.call, outcome };
         if let Err(refused) = self.shared.outside.post(self.shard, done) {
             // The lane has room for the result of every call that can be in flight.
             assert!(!refused.is_full(), "the result lane is full");
@@ -58,7 +58,7 @@ impl Owed {
     }
 }
 
-impl Drop for Owed {
+impl Drop for ReplyGuard {
     fn drop(&mut self) {
         if let Some((operation, key)) = self.of.take() {
             let problem = "the object store's threads have stopped";
@@ -109,7 +109,7 @@ pub(crate) fn short(key: &str, found: u64) -> RemoteError {
 /// Returns the length of an object, or no length if it does not exist.
 pub(crate) async fn length(shared: &Shared, key: &str) -> Result<Outcome, RemoteError> {
     let failed = |failure: &Error| error(Operation::Length, key, failure);
-    for path in places(shared, key).map_err(|failure| failed(&failure))? {
+    for path in candidate_paths(shared, key).map_err(|failure| failed(&failure))? {
         match shared.location.client().head(&path).await {
             Ok(found) => return Ok(Outcome::Length(Some(found.size))),
             Err(Error::NotFound { .. }) => {}
@@ -121,13 +121,13 @@ pub(crate) async fn length(shared: &Shared, key: &str) -> Result<Outcome, Remote
 
 /// Removes an object.
 pub(crate) async fn delete(shared: &Shared, key: &str) -> Result<Outcome, RemoteError> {
-    if directory::is_stage(key)
+    if directory::is_staging_file(key)
         && let Some(directory) = shared.location.directory()
     {
         return directory::remove(directory.join(key), key).await;
     }
     let failed = |failure: &Error| error(Operation::Delete, key, failure);
-    for path in places(shared, key).map_err(|failure| failed(&failure))? {
+    for path in candidate_paths(shared, key).map_err(|failure| failed(&failure))? {
         match shared.location.client().delete(&path).await {
             Ok(()) | Err(Error::NotFound { .. }) => {}
             Err(failure) => return Err(failed(&failure)),
@@ -137,7 +137,7 @@ pub(crate) async fn delete(shared: &Shared, key: &str) -> Result<Outcome, Remote
 }
 
 /// Returns the possible paths of `key`: the current path, and the path that earlier versions used.
-fn places(shared: &Shared, key: &str) -> Result<Vec<Path>, Error> {
+fn candidate_paths(shared: &Shared, key: &str) -> Result<Vec<Path>, Error> {
     let path = shared.location.path(key)?;
     Ok([Some(path), shared.location.former_path(key)].into_iter().flatten().collect())
 }
@@ -150,7 +150,11 @@ enum Pages {
 }
 
 /// Responds to each request with the next page of objects under `prefix`, until the channel closes.
-pub(crate) async fn list(shared: Arc<Shared>, prefix: String, mut questions: mpsc::Receiver<Owed>) {
+pub(crate) async fn list(
+    shared: Arc<Shared>,
+    prefix: String,
+    mut questions: mpsc::Receiver<ReplyGuard>,
+) {
     let mut pages = None;
     while let Some(owed) = questions.recv().await {
         let opened = match pages.take() {
@@ -165,7 +169,7 @@ pub(crate) async fn list(shared: Arc<Shared>, prefix: String, mut questions: mps
             }
             Err(failure) => Err(failure),
         };
-        owed.pay(page.map(Outcome::Page));
+        owed.send_result(page.map(Outcome::Page));
     }
 }
 
@@ -174,8 +178,8 @@ async fn open_list(shared: &Arc<Shared>, prefix: &str) -> Result<Pages, RemoteEr
         let files = directory::list(directory.clone(), prefix.to_owned()).await?;
         return Ok(Pages::Files(files.into_iter()));
     }
-    let places =
-        places(shared, prefix).map_err(|failure| error(Operation::List, prefix, &failure))?;
+    let places = candidate_paths(shared, prefix)
+        .map_err(|failure| error(Operation::List, prefix, &failure))?;
     let lists = places.into_iter().map(|path| shared.location.client().list(Some(&path)));
     let lists: Vec<_> = lists.collect();
     // Fuse the stream, because a caller that reads to the end polls it once more.

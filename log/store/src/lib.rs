@@ -25,11 +25,11 @@ pub use location::{OpenError, StoreConfig};
 use std::fmt;
 use std::sync::Arc;
 
-use pyralog_runtime::mesh::{Mesh, Outside};
+use pyralog_runtime::mesh::{ExternalSender, Mesh};
 use pyralog_runtime::{Core, spawn};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use job::Done;
+use job::JobResult;
 use limits::{CALLS_IN_FLIGHT_MAX, THREADS};
 use location::Location;
 
@@ -37,7 +37,7 @@ use location::Location;
 #[derive(Debug)]
 struct Shared {
     location: Location,
-    outside: Outside<Done>,
+    outside: ExternalSender<JobResult>,
 }
 
 /// The Tokio runtime. Its threads stop when the last handle is dropped, without waiting for jobs in flight.
@@ -56,7 +56,7 @@ impl Drop for Threads {
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
-    mesh: Mesh<Done>,
+    mesh: Mesh<JobResult>,
     handle: Handle,
     /// Stops the threads when the last clone is dropped.
     _threads: Arc<Threads>,

@@ -185,7 +185,8 @@ impl Location {
         }
         let (short, is_remote) = (client(Calls::Short)?, scheme.variables().is_some());
         let uploads = if is_remote { client(Calls::Uploads)? } else { Arc::clone(&short) };
-        let unread = scheme.variables().map(|prefix| environment::unread(config, prefix));
+        let unread =
+            scheme.variables().map(|prefix| environment::ignored_variable_warnings(config, prefix));
         for text in unread.into_iter().flatten() {
             tracing::warn!(url = config.url, "{text}");
         }

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use crate::Shared;
 use crate::directory;
 use crate::errors::error;
-use crate::job::{Outcome, Owed};
+use crate::job::{Outcome, ReplyGuard};
 use crate::limits::PARTS_IN_FLIGHT_MAX;
 
 /// The next step of an upload.
@@ -25,7 +25,7 @@ pub(crate) enum Step {
 }
 
 /// An upload in progress. A small object is sent in a single request.
-struct Sending {
+struct ActiveUpload {
     shared: Arc<Shared>,
     key: String,
     parts: Option<Box<dyn MultipartUpload>>,
@@ -35,19 +35,23 @@ struct Sending {
 }
 
 /// Executes the steps of an upload until one ends it or the channel closes.
-pub(crate) async fn run(shared: Arc<Shared>, key: String, mut steps: mpsc::Receiver<(Step, Owed)>) {
-    let mut sending = Sending { shared, key, parts: None, sent: 0, under_way: JoinSet::new() };
+pub(crate) async fn run(
+    shared: Arc<Shared>,
+    key: String,
+    mut steps: mpsc::Receiver<(Step, ReplyGuard)>,
+) {
+    let mut sending = ActiveUpload { shared, key, parts: None, sent: 0, under_way: JoinSet::new() };
     while let Some((step, owed)) = steps.recv().await {
         let (ends, outcome) = match step {
             Step::Part(bytes) => (false, sending.part(bytes).await),
             Step::Last(bytes) => (true, sending.last(bytes).await),
             Step::Abort => {
-                sending.give_up().await;
+                sending.abort_upload().await;
                 (true, Ok(()))
             }
         };
         let failed = outcome.is_err();
-        owed.pay(outcome.map(|()| Outcome::Done));
+        owed.send_result(outcome.map(|()| Outcome::Done));
         if failed {
             break;
         }
@@ -55,10 +59,10 @@ pub(crate) async fn run(shared: Arc<Shared>, key: String, mut steps: mpsc::Recei
             return;
         }
     }
-    sending.give_up().await;
+    sending.abort_upload().await;
 }
 
-impl Sending {
+impl ActiveUpload {
     fn failed(&self, operation: Operation, failure: &Error) -> RemoteError {
         error(operation, &self.key, failure)
     }
@@ -114,7 +118,7 @@ impl Sending {
                     Ok(_) => {}
                     // If the first attempt timed out but completed the object, the retry finds no such upload.
                     Err(Error::NotFound { .. })
-                        if is_there(&self.shared, &self.key, self.sent).await => {}
+                        if exists_with_length(&self.shared, &self.key, self.sent).await => {}
                     Err(failure) => return Err(self.failed(Operation::Finish, &failure)),
                 }
             }
@@ -127,7 +131,7 @@ impl Sending {
     }
 
     /// Aborts the upload and deletes its parts. Parts that cannot be deleted are left to the store's lifecycle rules.
-    async fn give_up(&mut self) {
+    async fn abort_upload(&mut self) {
         self.under_way.shutdown().await;
         if let Some(mut parts) = self.parts.take()
             && let Err(failure) = parts.abort().await
@@ -138,7 +142,7 @@ impl Sending {
 }
 
 /// Returns whether the object exists and has `length` bytes.
-async fn is_there(shared: &Shared, key: &str, length: u64) -> bool {
+async fn exists_with_length(shared: &Shared, key: &str, length: u64) -> bool {
     let Ok(path) = shared.location.path(key) else { return false };
     shared.location.client().head(&path).await.is_ok_and(|found| found.size == length)
 }

@@ -8,7 +8,7 @@ use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder, Session, restamp};
 use pyralog_log::ids::{LogId, PartitionId, SessionId, Timestamp};
 use pyralog_log::limits::BATCH_BYTES_MAX;
 use pyralog_log::partition::{
-    AppendError, AppendNow, Appended, Completions, PartitionConfig, Storage, Ticket,
+    AppendError, Appended, Completions, ImmediateAppendResult, PartitionConfig, Storage, Ticket,
 };
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::MachineConfig;
@@ -112,7 +112,7 @@ impl Shape {
                     sequence += self.records as u64;
                 }
                 let answer = partition.append(&bytes, level, Ticket::default());
-                assert!(!matches!(answer, AppendNow::Refused(_)), "{answer:?}");
+                assert!(!matches!(answer, ImmediateAppendResult::Refused(_)), "{answer:?}");
             }
             partition.flush(level).await.unwrap();
         }

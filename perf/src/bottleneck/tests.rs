@@ -1,13 +1,13 @@
 //! Tests each conclusion with the figures that lead to it.
 
 use super::sentence;
-use crate::result::{CeilingName, Run, Share, Use};
+use crate::result::{CeilingName, ResourceUsage, Run, Share};
 use crate::sample;
 
 /// Returns a run that has only the given utilization figures.
 fn run(core: Option<f64>, shares: &[(CeilingName, f64)], generator: f64, open_loop: bool) -> Run {
     let mut run = sample::file(1, 1).runs.remove(0);
-    let used = |busiest_thread| Use { busiest_thread, ..Use::default() };
+    let used = |busiest_thread| ResourceUsage { busiest_thread, ..ResourceUsage::default() };
     run.server = core.map(used);
     run.generator = used(generator);
     run.open_loop = open_loop;

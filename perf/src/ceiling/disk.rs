@@ -65,7 +65,7 @@ pub(super) fn scratch(directory: &Path) -> anyhow::Result<TempDir> {
 }
 
 /// The two test files, and the buffers that are written to them.
-pub(super) struct Ground {
+pub(super) struct DiskTestFiles {
     initialised: Rc<DirectFile>,
     fresh: Rc<DirectFile>,
     stream: Buffer,
@@ -77,7 +77,7 @@ pub(super) struct Ground {
     position: Cell<u64>,
 }
 
-impl Ground {
+impl DiskTestFiles {
     /// Creates both files in `place`, unlinks them, and fills the initialised file with `file_bytes` of data.
     pub(super) async fn prepare(place: &Path, file_bytes: u64) -> anyhow::Result<Self> {
         let free = file::free_space(place).await?;

@@ -97,20 +97,21 @@ pub(super) async fn echo(plan: &Plan, slice: Duration) -> anyhow::Result<Sample>
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         let part = if spins { slice / 2 } else { slice };
-        let blocking = Sample::of(ask(part, |bytes| (&stream).read(bytes), &stream)?)?;
+        let blocking =
+            Sample::of(measure_round_trips(part, |bytes| (&stream).read(bytes), &stream)?)?;
         if !spins {
             return Ok(blocking);
         }
         stream.set_nonblocking(true)?;
-        let asked = ask(part, |bytes| spinning(|| (&stream).read(bytes)), &stream)?;
+        let asked = measure_round_trips(part, |bytes| spinning(|| (&stream).read(bytes)), &stream)?;
         Ok(Sample { beside: Some(Sample::of(asked)?.value), ..blocking })
     });
-    answer(listener.accept().await?).await?;
+    serve_echo(listener.accept().await?).await?;
     load.await?
 }
 
 /// Echoes requests until the peer closes the connection.
-async fn answer(mut stream: Stream) -> anyhow::Result<()> {
+async fn serve_echo(mut stream: Stream) -> anyhow::Result<()> {
     let mut message = [0; ECHO_BYTES];
     loop {
         let mut filled = 0;
@@ -126,7 +127,7 @@ async fn answer(mut stream: Stream) -> anyhow::Result<()> {
 
 /// Sends one request at a time for the duration `part`, and returns the latencies. A request is so small that writing
 /// it never blocks.
-fn ask(
+fn measure_round_trips(
     part: Duration,
     mut read: impl FnMut(&mut [u8]) -> io::Result<usize>,
     mut stream: &TcpStream,

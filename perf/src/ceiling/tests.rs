@@ -53,7 +53,7 @@ fn prepared(place: &std::path::Path, file_bytes: u64) -> Result<bool, String> {
     let machine = start(&MachineConfig::default(), move |_core| {
         let (place, sender) = (place.clone(), sender.clone());
         async move {
-            let ground = Ground::prepare(&place, file_bytes).await;
+            let ground = DiskTestFiles::prepare(&place, file_bytes).await;
             let named = ground.as_ref().map(|_| place.exists()).map_err(ToString::to_string);
             sender.send(named).unwrap();
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{CeilingMoved, Comparison, Measure};
+use super::{CeilingComparison, Comparison, Measure};
 use crate::result::{Environment, ResultFile, Run};
 use crate::statistics::{PAIRS_MAX, PAIRS_MIN, level};
 use crate::words;
@@ -19,7 +19,7 @@ pub(super) fn origin(file: &ResultFile) -> String {
 
 /// Returns warnings about the files: different machines, invalid runs, and scenarios or repetitions that only one file
 /// has.
-pub(super) fn of_files(first: &ResultFile, second: &ResultFile) -> Vec<String> {
+pub(super) fn file_warnings(first: &ResultFile, second: &ResultFile) -> Vec<String> {
     let mut doubts = environments(&first.environment, &second.environment);
     for (side, file) in [("first", first), ("second", second)] {
         if file.environment.profile != "release" {
@@ -77,7 +77,7 @@ fn environments(first: &Environment, second: &Environment) -> Vec<String> {
 }
 
 /// Returns warnings about one scenario.
-pub(super) fn of_pairs(name: &str, pairs: &[(&Run, &Run)]) -> Vec<String> {
+pub(super) fn scenario_warnings(name: &str, pairs: &[(&Run, &Run)]) -> Vec<String> {
     let mut doubts = Vec::new();
     let differs = pairs.iter().find(|(first, second)| first.toml != second.toml);
     if let Some((first, second)) = differs {
@@ -100,7 +100,7 @@ pub(super) fn of_pairs(name: &str, pairs: &[(&Run, &Run)]) -> Vec<String> {
 
 /// Returns warnings about the finished comparison, such as the number of differences expected by chance, or a machine
 /// that changed more than the results.
-pub(super) fn of_outcome(comparison: &Comparison) -> Vec<String> {
+pub(super) fn outcome_warnings(comparison: &Comparison) -> Vec<String> {
     let mut doubts = Vec::new();
     if comparison.scenarios.is_empty() {
         doubts.push("no scenario has a valid repetition in both: nothing is compared".to_owned());
@@ -138,7 +138,7 @@ pub(super) fn of_outcome(comparison: &Comparison) -> Vec<String> {
 }
 
 /// Returns a warning that lists the scenarios whose results changed less than the ceiling did.
-fn drift(comparison: &Comparison, moved: &CeilingMoved, by: f64) -> Option<String> {
+fn drift(comparison: &Comparison, moved: &CeilingComparison, by: f64) -> Option<String> {
     let share = Measure::Share(moved.name);
     let less: Vec<_> = comparison
         .scenarios

@@ -9,7 +9,7 @@ use crate::quantity::{bytes, ns_human, percent, ratio};
 use crate::result::{CeilingName, Run, Unit};
 use crate::words;
 
-/// A metric of a run. Its [`Kind`] determines whether larger or smaller values are better.
+/// A metric of a run. Its [`MeasureKind`] determines whether larger or smaller values are better.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Measure {
     /// Records completed per second.
@@ -46,7 +46,7 @@ pub enum Quantile {
 
 /// The kind of a measure, which determines the better direction and the wording of the verdict.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Kind {
+pub enum MeasureKind {
     /// A throughput: larger values are faster.
     Rate,
     /// A latency: smaller values are faster.
@@ -101,25 +101,25 @@ impl Measure {
 
     /// Returns the kind of the measure, which determines the better direction.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> MeasureKind {
         let of_latency = |name: CeilingName| name.unit() == Unit::Nanoseconds;
         match self {
-            Self::Latency { .. } => Kind::Latency,
+            Self::Latency { .. } => MeasureKind::Latency,
             Self::Share(name) => {
                 if of_latency(*name) {
-                    Kind::Latency
+                    MeasureKind::Latency
                 } else {
-                    Kind::Rate
+                    MeasureKind::Rate
                 }
             }
-            Self::RecordRate | Self::ByteRate => Kind::Rate,
-            Self::ServerCpu | Self::ServerMemory => Kind::Used,
+            Self::RecordRate | Self::ByteRate => MeasureKind::Rate,
+            Self::ServerCpu | Self::ServerMemory => MeasureKind::Used,
         }
     }
 
     /// Formats a value of this measure for display.
     #[must_use]
-    pub fn words(&self, value: f64) -> String {
+    pub fn format_value(&self, value: f64) -> String {
         match self {
             Self::RecordRate => words::quantity(value, Unit::PerSecond),
             Self::ByteRate => words::quantity(value, Unit::BytesPerSecond),

@@ -9,7 +9,11 @@ use crate::result::{CeilingName, ResultFile};
 use crate::sample;
 
 /// Returns the first measure named `measure` in `scenario`.
-fn of<'a>(comparison: &'a Comparison, scenario: &str, measure: &str) -> &'a super::Compared {
+fn of<'a>(
+    comparison: &'a Comparison,
+    scenario: &str,
+    measure: &str,
+) -> &'a super::MeasureComparison {
     let scenario = comparison.scenarios.iter().find(|found| found.name == scenario).unwrap();
     scenario.measures.iter().find(|found| found.measure.to_string() == measure).unwrap()
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{CeilingMoved, Compared, Comparison, Verdict};
+use super::{CeilingComparison, Comparison, MeasureComparison, Verdict};
 use crate::quantity::{counted, percent, ratio};
 use crate::statistics::PAIRS_MIN;
 use crate::table::Table;
@@ -12,7 +12,7 @@ impl Comparison {
     /// Returns a titled table for each scenario, and one for the ceilings.
     pub(crate) fn tables(&self) -> Vec<(String, Table)> {
         let head = |spread| Table::new(&["", "first", "second", "ratio", spread, ""]);
-        let of_scenario = |scenario: &super::Scenario| {
+        let of_scenario = |scenario: &super::ScenarioComparison| {
             let pairs = scenario.measures.iter().map(|compared| compared.paired.pairs).max();
             let title =
                 format!("{} ({})", scenario.name, counted(pairs.unwrap_or(0) as u64, "pair"));
@@ -38,7 +38,7 @@ impl fmt::Display for Comparison {
     }
 }
 
-fn row(compared: &Compared) -> [String; 6] {
+fn row(compared: &MeasureComparison) -> [String; 6] {
     let paired = &compared.paired;
     let interval = if paired.pairs < PAIRS_MIN {
         String::new()
@@ -52,15 +52,15 @@ fn row(compared: &Compared) -> [String; 6] {
     };
     [
         compared.measure.to_string(),
-        compared.measure.words(compared.first),
-        compared.measure.words(compared.second),
+        compared.measure.format_value(compared.first),
+        compared.measure.format_value(compared.second),
         ratio(paired.ratio),
         interval,
         verdict,
     ]
 }
 
-fn ceiling_row(moved: &CeilingMoved) -> [String; 6] {
+fn ceiling_row(moved: &CeilingComparison) -> [String; 6] {
     let unit = moved.name.unit();
     [
         words::ceiling(moved.name).to_owned(),

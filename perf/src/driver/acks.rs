@@ -13,12 +13,12 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 
-use super::{Answer, Local, spawn};
-use crate::recorder::{Done, Kind};
+use super::{DeliveryOutcome, ThreadState, spawn};
+use crate::recorder::{CompletedOperation, LatencyKind};
 
 /// An arrival that was passed to the target.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sent {
+pub(crate) struct SentArrival {
     /// The scheduled time of the arrival.
     pub(crate) due_ns: u64,
     /// The time at which the arrival was passed to the target.
@@ -30,32 +30,32 @@ pub(crate) struct Sent {
 }
 
 /// The combined outcome of an arrival that spans several partitions.
-struct Group {
+struct MultiPartitionArrival {
     left: Cell<u32>,
-    answer: Cell<Answer>,
+    answer: Cell<DeliveryOutcome>,
 }
 
 /// A delivery in its partition's queue. The queue is bounded by the client's buffer in an open loop, and by the permits
 /// in a closed loop.
-struct Waiting<D> {
+struct PendingDelivery<D> {
     delivery: D,
-    sent: Sent,
-    group: Option<Rc<Group>>,
+    sent: SentArrival,
+    group: Option<Rc<MultiPartitionArrival>>,
 }
 
 /// The state shared by the tasks that wait for one producer's acknowledgements.
 struct Shared {
-    local: Rc<Local>,
-    latency: Kind,
+    local: Rc<ThreadState>,
+    latency: LatencyKind,
     /// The semaphore that limits the arrivals in flight in a closed loop.
     permits: Option<Rc<Semaphore>>,
     outstanding: Cell<u64>,
-    ended: Cell<Ended>,
+    ended: Cell<CompletedCounts>,
 }
 
 /// Counts of the records that have completed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Ended {
+pub(crate) struct CompletedCounts {
     /// The number of records appended to the log.
     pub(crate) appended: u64,
     /// The number of records that failed.
@@ -66,16 +66,20 @@ pub(crate) struct Ended {
 pub(crate) struct Acks<D> {
     shared: Rc<Shared>,
     /// A queue for each partition that was written to.
-    queues: Vec<Option<UnboundedSender<Waiting<D>>>>,
+    queues: Vec<Option<UnboundedSender<PendingDelivery<D>>>>,
     tasks: Vec<JoinHandle<()>>,
     /// The current arrival's last delivery in each partition. `touched` lists the partitions that have one.
     latest: Vec<Option<D>>,
     touched: Vec<u32>,
 }
 
-impl<D: Future<Output = Answer> + 'static> Acks<D> {
+impl<D: Future<Output = DeliveryOutcome> + 'static> Acks<D> {
     /// Creates an empty tracker that records response times under `latency`.
-    pub(crate) fn new(local: Rc<Local>, latency: Kind, permits: Option<Rc<Semaphore>>) -> Self {
+    pub(crate) fn new(
+        local: Rc<ThreadState>,
+        latency: LatencyKind,
+        permits: Option<Rc<Semaphore>>,
+    ) -> Self {
         let shared =
             Shared { local, latency, permits, outstanding: Cell::new(0), ended: Cell::default() };
         Self {
@@ -99,7 +103,7 @@ impl<D: Future<Output = Answer> + 'static> Acks<D> {
     }
 
     /// Marks the current arrival as sent, and starts waiting for its tracked records.
-    pub(crate) fn sent(&mut self, sent: Sent) {
+    pub(crate) fn sent(&mut self, sent: SentArrival) {
         let parts = u32::try_from(self.touched.len()).unwrap_or(u32::MAX);
         if parts == 0 {
             // The target accepted no record, and the failures are already counted.
@@ -107,19 +111,20 @@ impl<D: Future<Output = Answer> + 'static> Acks<D> {
             return;
         }
         self.shared.outstanding.set(self.shared.outstanding.get() + sent.records);
-        let group = || Rc::new(Group { left: Cell::new(parts), answer: Cell::new(Ok(0)) });
+        let group =
+            || Rc::new(MultiPartitionArrival { left: Cell::new(parts), answer: Cell::new(Ok(0)) });
         let group = (parts > 1).then(group);
         for partition in std::mem::take(&mut self.touched) {
             let delivery = self.latest[partition as usize].take();
             let delivery = delivery.expect("a touched partition has a delivery");
-            let waiting = Waiting { delivery, sent, group: group.clone() };
+            let waiting = PendingDelivery { delivery, sent, group: group.clone() };
             // The send cannot fail, because the task runs until this queue is closed.
             self.queue(partition).send(waiting).ok();
         }
     }
 
     /// Waits until all records are acknowledged or abandoned, and returns the counts.
-    pub(crate) async fn finish(mut self) -> Ended {
+    pub(crate) async fn finish(mut self) -> CompletedCounts {
         self.queues.clear();
         let local = Rc::clone(&self.shared.local);
         let mut give_up = local.clock.at(local.give_up_ns);
@@ -141,7 +146,7 @@ impl<D: Future<Output = Answer> + 'static> Acks<D> {
         self.shared.ended.get()
     }
 
-    fn queue(&mut self, partition: u32) -> &UnboundedSender<Waiting<D>> {
+    fn queue(&mut self, partition: u32) -> &UnboundedSender<PendingDelivery<D>> {
         let index = partition as usize;
         if self.queues.len() <= index {
             self.queues.resize_with(index + 1, || None);
@@ -162,11 +167,11 @@ impl Shared {
     }
 
     /// Records the outcome of an arrival.
-    fn ended(&self, sent: Sent, answer: Answer) {
+    fn ended(&self, sent: SentArrival, answer: DeliveryOutcome) {
         self.outstanding.set(self.outstanding.get() - sent.records);
         let mut ended = self.ended.get();
         let mut recorder = self.local.recorder.borrow_mut();
-        let Sent { due_ns, handed_ns, records, bytes } = sent;
+        let SentArrival { due_ns, handed_ns, records, bytes } = sent;
         match answer {
             Err(code) => {
                 ended.failed += records;
@@ -175,10 +180,14 @@ impl Shared {
             Ok(received) => {
                 ended.appended += records;
                 let end_ns = self.local.clock.now_ns();
-                let done = Done { due_ns, end_ns, records, bytes: bytes + received };
+                let done = CompletedOperation { due_ns, end_ns, records, bytes: bytes + received };
                 recorder.done(self.latency, done);
                 if recorder.window().contains(&due_ns) {
-                    recorder.latency(Kind::Service, end_ns.saturating_sub(handed_ns), records);
+                    recorder.latency(
+                        LatencyKind::Service,
+                        end_ns.saturating_sub(handed_ns),
+                        records,
+                    );
                 }
             }
         }
@@ -189,9 +198,9 @@ impl Shared {
 }
 
 /// Waits for the deliveries of one partition, in order.
-async fn wait<D>(mut queue: UnboundedReceiver<Waiting<D>>, shared: Rc<Shared>)
+async fn wait<D>(mut queue: UnboundedReceiver<PendingDelivery<D>>, shared: Rc<Shared>)
 where
-    D: Future<Output = Answer>,
+    D: Future<Output = DeliveryOutcome>,
 {
     while let Some(waiting) = queue.recv().await {
         let answer = waiting.delivery.await;

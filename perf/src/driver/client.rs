@@ -8,10 +8,10 @@ use pyralog_client::{
     Partitioner as Chooser, Producer, ProducerConfig, Record, Retention, Security,
 };
 
-use super::{Answer, Counters, NotTaken, Outgoing, Taken, Target};
+use super::{AcceptedRecord, Counters, DeliveryOutcome, Outgoing, SendRejection, Target};
 use crate::failure::Failure;
 use crate::quantity::{duration_exact, size_exact};
-use crate::recorder::Kind;
+use crate::recorder::LatencyKind;
 use crate::scenario::{Keys, Partitioner, Scenario, Workload};
 
 use super::producer::Route;
@@ -28,7 +28,7 @@ impl ClientTarget {
         index: u32,
     ) -> Result<(Self, Route), Failure> {
         let (config, route) = producer_config(scenario, index);
-        let producer = client.producer(log, config).await.map_err(|error| explain(&error))?;
+        let producer = client.producer(log, config).await.map_err(|error| to_failure(&error))?;
         Ok((Self(producer), route))
     }
 }
@@ -37,7 +37,7 @@ impl ClientTarget {
 pub(crate) struct Ack(Delivery);
 
 impl Future for Ack {
-    type Output = Answer;
+    type Output = DeliveryOutcome;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.0).poll(context).map(|outcome| match outcome {
@@ -48,11 +48,11 @@ impl Future for Ack {
 }
 
 impl Target for ClientTarget {
-    const LATENCY: Kind = Kind::Ack;
+    const LATENCY: LatencyKind = LatencyKind::Ack;
 
     type Delivery = Ack;
 
-    fn try_send(&mut self, record: Outgoing<'_>) -> Result<Taken<Ack>, NotTaken> {
+    fn try_send(&mut self, record: Outgoing<'_>) -> Result<AcceptedRecord<Ack>, SendRejection> {
         if record.tracked {
             self.0
                 .try_send(record.into())
@@ -75,7 +75,7 @@ impl Target for ClientTarget {
         }
     }
 
-    async fn send(&mut self, record: Outgoing<'_>) -> Result<Taken<Ack>, NotTaken> {
+    async fn send(&mut self, record: Outgoing<'_>) -> Result<AcceptedRecord<Ack>, SendRejection> {
         if record.tracked {
             self.0
                 .send(record.into())
@@ -106,10 +106,10 @@ fn taken(delivery: Delivery) -> (u32, Ack) {
     (delivery.partition().get(), Ack(delivery))
 }
 
-fn not_taken(error: &ClientError) -> NotTaken {
+fn not_taken(error: &ClientError) -> SendRejection {
     match error {
-        ClientError::BufferFull => NotTaken::Full,
-        error => NotTaken::Failed(code_of(error)),
+        ClientError::BufferFull => SendRejection::Full,
+        error => SendRejection::Failed(code_of(error)),
     }
 }
 
@@ -137,7 +137,7 @@ pub(crate) fn code_of(error: &ClientError) -> &'static str {
 }
 
 /// Converts a client error into the benchmark's `Failure`.
-pub(crate) fn explain(error: &ClientError) -> Failure {
+pub(crate) fn to_failure(error: &ClientError) -> Failure {
     if error.is_unavailable() {
         Failure::Unavailable(error.to_string())
     } else {
@@ -153,7 +153,7 @@ pub(crate) async fn connect(address: &str) -> Result<Client, Failure> {
 /// Connects to the server at `address` with the given security settings.
 pub(crate) async fn connect_with(address: &str, security: Security) -> Result<Client, Failure> {
     let config = ClientConfig { name: "pyralog-bench".to_owned(), ..ClientConfig::default() };
-    Client::connect_with([address], config, security).await.map_err(|error| explain(&error))
+    Client::connect_with([address], config, security).await.map_err(|error| to_failure(&error))
 }
 
 /// Deletes and recreates a scenario's log, so that every repetition starts with an empty log.
@@ -163,7 +163,7 @@ pub(crate) async fn recreate(
     scenario: &Scenario,
 ) -> Result<(), Failure> {
     remove(client, log).await?;
-    client.create_log(log, log_config(scenario)).await.map_err(|error| explain(&error))?;
+    client.create_log(log, log_config(scenario)).await.map_err(|error| to_failure(&error))?;
     Ok(())
 }
 
@@ -171,7 +171,7 @@ pub(crate) async fn recreate(
 pub(crate) async fn remove(client: &Client, log: &str) -> Result<(), Failure> {
     match client.delete_log(log).await {
         Ok(_) | Err(ClientError::UnknownLog { .. }) => Ok(()),
-        Err(error) => Err(explain(&error)),
+        Err(error) => Err(to_failure(&error)),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::limits::DRAIN_MAX;
 use crate::usage::Snapshot;
 
 /// The allowance for open files other than connections, such as libraries, segments and the process's own sockets.
-const FILES_BESIDE: u64 = 4096;
+const OTHER_OPEN_FILES: u64 = 4096;
 
 /// The initial size of the receive buffer in bytes, which fits any append response.
 const RECEIVE_BYTES: usize = 64 << 10;
@@ -140,12 +140,12 @@ impl Connection {
 }
 
 /// A set of connections that stay open and send nothing.
-pub(crate) struct Idle {
+pub(crate) struct IdleConnections {
     connections: Vec<Connection>,
     bytes_each: Option<u64>,
 }
 
-impl Idle {
+impl IdleConnections {
     /// Opens `count` idle connections.
     pub(crate) fn open(address: &str, count: u32, server: Option<u32>) -> Result<Self, Failure> {
         if count > 0 {
@@ -176,7 +176,7 @@ impl Idle {
 
 /// Raises the open file limit to allow for `connections`, in this process and in the servers that it starts.
 pub(crate) fn raise_file_limit(connections: u32) -> Result<(), Failure> {
-    let wanted = u64::from(connections) + FILES_BESIDE;
+    let wanted = u64::from(connections) + OTHER_OPEN_FILES;
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= wanted) {
         return Ok(());

@@ -6,15 +6,15 @@ use std::time::Duration;
 use pyralog_client::{Client, Consumer, ConsumerConfig, FetchedBatch, StartFrom, Stop};
 use tokio::time::timeout;
 
-use super::Local;
-use super::client::{code_of, explain};
+use super::ThreadState;
+use super::client::{code_of, to_failure};
 use crate::failure::Failure;
 use crate::payload::stamp_of;
-use crate::recorder::{Done, Kind};
+use crate::recorder::{CompletedOperation, LatencyKind};
 use crate::scenario::{Keys, Scenario, Sizes};
 
 /// The time that a tailing consumer waits for records before it checks whether it has received them all.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const TAIL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of failures after which a consumer gives up, because the run is then useless.
 const FAILURES_MAX: u32 = 10;
@@ -30,7 +30,7 @@ pub(crate) async fn at_tail(
         bytes_max: fetch_bytes(scenario),
         ..ConsumerConfig::default()
     };
-    client.consumer(log, config).await.map_err(|error| explain(&error))
+    client.consumer(log, config).await.map_err(|error| to_failure(&error))
 }
 
 fn fetch_bytes(scenario: &Scenario) -> u32 {
@@ -38,10 +38,10 @@ fn fetch_bytes(scenario: &Scenario) -> u32 {
 }
 
 /// Reads at the tail until every acknowledged record has been received.
-pub(crate) async fn tail(mut consumer: Consumer, local: Rc<Local>) {
+pub(crate) async fn tail(mut consumer: Consumer, local: Rc<ThreadState>) {
     let (mut received, mut failures) = (0, 0);
     loop {
-        match timeout(LOOK_AGAIN, consumer.next()).await {
+        match timeout(TAIL_POLL_INTERVAL, consumer.next()).await {
             Ok(Ok(Some(batch))) => {
                 received += batch.len() as u64;
                 end_to_end(&batch, &local);
@@ -73,10 +73,10 @@ pub(crate) async fn tail(mut consumer: Consumer, local: Rc<Local>) {
 
 /// Records each record's latency from its scheduled time until now. Adjacent records with the same scheduled time are
 /// recorded together.
-fn end_to_end(batch: &FetchedBatch, local: &Local) {
+fn end_to_end(batch: &FetchedBatch, local: &ThreadState) {
     let end_ns = local.clock.now_ns();
     let mut recorder = local.recorder.borrow_mut();
-    let mut run: Option<Done> = None;
+    let mut run: Option<CompletedOperation> = None;
     for record in batch.records() {
         let value = record.value.unwrap_or_default();
         // Records from other producers have no timestamp in their value.
@@ -88,15 +88,15 @@ fn end_to_end(batch: &FetchedBatch, local: &Local) {
                 run.bytes += bytes;
             }
             _ => {
-                let next = Done { due_ns, end_ns, records: 1, bytes };
+                let next = CompletedOperation { due_ns, end_ns, records: 1, bytes };
                 if let Some(done) = run.replace(next) {
-                    recorder.done(Kind::EndToEnd, done);
+                    recorder.done(LatencyKind::EndToEnd, done);
                 }
             }
         }
     }
     if let Some(done) = run {
-        recorder.done(Kind::EndToEnd, done);
+        recorder.done(LatencyKind::EndToEnd, done);
     }
 }
 
@@ -106,7 +106,7 @@ pub(crate) async fn catch_up(
     client: Client,
     log: Rc<str>,
     scenario: Rc<Scenario>,
-    local: Rc<Local>,
+    local: Rc<ThreadState>,
 ) {
     let config = ConsumerConfig {
         from: StartFrom::Earliest,
@@ -142,8 +142,8 @@ pub(crate) async fn catch_up(
             };
             let (records, bytes) = (batch.len() as u64, bytes_of(&batch, &scenario));
             let end_ns = local.clock.now_ns();
-            let done = Done { due_ns, end_ns, records, bytes };
-            local.recorder.borrow_mut().done(Kind::Fetch, done);
+            let done = CompletedOperation { due_ns, end_ns, records, bytes };
+            local.recorder.borrow_mut().done(LatencyKind::Fetch, done);
             if over() {
                 break;
             }

@@ -18,7 +18,7 @@ use super::Progress;
 use super::connection::Connection;
 use crate::clock::{Clock, pause};
 use crate::payload::Records;
-use crate::recorder::{Done, Kind, Recorder, Slice};
+use crate::recorder::{CompletedOperation, LatencyKind, Recorder, SecondSlice};
 use crate::scenario::Scenario;
 use crate::schedule::{Arrival, Schedule};
 
@@ -38,18 +38,18 @@ pub(crate) struct Frames {
 
 /// The scheduled time and the actual send time of a request in flight.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Due {
+pub(crate) struct RequestTimes {
     due_ns: u64,
     handed_ns: u64,
 }
 
 /// The state of the run that one thread needs.
-pub(crate) struct Run<'a> {
+pub(crate) struct FramesThreadContext<'a> {
     pub(crate) clock: Clock,
     pub(crate) recorder: Recorder,
     pub(crate) progress: &'a Progress,
     /// A callback that receives the statistics of completed seconds.
-    pub(crate) tell: &'a mut dyn FnMut(Vec<Slice>),
+    pub(crate) tell: &'a mut dyn FnMut(Vec<SecondSlice>),
     pub(crate) give_up_ns: u64,
     /// The bytes after which this connection stops, or 0 for no limit.
     pub(crate) bytes_max: u64,
@@ -91,7 +91,11 @@ impl Frames {
     }
 
     /// Runs a closed loop that keeps `in_flight` requests in flight until the run ends.
-    pub(crate) fn closed(mut self, in_flight: u32, mut run: Run<'_>) -> anyhow::Result<Recorder> {
+    pub(crate) fn closed(
+        mut self,
+        in_flight: u32,
+        mut run: FramesThreadContext<'_>,
+    ) -> anyhow::Result<Recorder> {
         let end_ns = run.recorder.window().end;
         let depth = (in_flight as usize).min(self.in_flight_max);
         let (mut waiting, mut measured_bytes) = (VecDeque::new(), 0);
@@ -110,7 +114,7 @@ impl Frames {
                 }
             }
             let Some(sent_ns) = waiting.pop_front() else { return Ok(run.recorder) };
-            self.receive(&mut run, Due { due_ns: sent_ns, handed_ns: sent_ns })?;
+            self.receive(&mut run, RequestTimes { due_ns: sent_ns, handed_ns: sent_ns })?;
         }
     }
 
@@ -119,8 +123,8 @@ impl Frames {
     pub(crate) fn send(
         mut self,
         schedule: Schedule,
-        waiting: &SyncSender<Due>,
-        mut run: Run<'_>,
+        waiting: &SyncSender<RequestTimes>,
+        mut run: FramesThreadContext<'_>,
     ) -> anyhow::Result<Recorder> {
         let (end_ns, mut excused, mut measured_bytes) = (run.recorder.window().end, false, 0);
         let due_before_end = |arrival: &Arrival| arrival.due_ns < end_ns;
@@ -141,7 +145,9 @@ impl Frames {
                 run.recorder.failed(due_ns, "NotSent", records);
                 continue;
             }
-            if let Err(TrySendError::Full(entry)) = waiting.try_send(Due { due_ns, handed_ns }) {
+            if let Err(TrySendError::Full(entry)) =
+                waiting.try_send(RequestTimes { due_ns, handed_ns })
+            {
                 run.recorder.waited(due_ns);
                 excused = true;
                 waiting.send(entry).ok().context("the receiving thread has stopped")?;
@@ -149,7 +155,11 @@ impl Frames {
             if measured {
                 measured_bytes += self.bytes;
                 if !excused {
-                    run.recorder.latency(Kind::Late, handed_ns.saturating_sub(due_ns), records);
+                    run.recorder.latency(
+                        LatencyKind::Late,
+                        handed_ns.saturating_sub(due_ns),
+                        records,
+                    );
                 }
             }
             self.connection.send(&self.request, &self.payload)?;
@@ -158,16 +168,25 @@ impl Frames {
     }
 
     /// Receives one response and records it for the request that `due` describes.
-    pub(crate) fn receive(&mut self, run: &mut Run<'_>, due: Due) -> anyhow::Result<()> {
-        let Due { due_ns, handed_ns } = due;
+    pub(crate) fn receive(
+        &mut self,
+        run: &mut FramesThreadContext<'_>,
+        due: RequestTimes,
+    ) -> anyhow::Result<()> {
+        let RequestTimes { due_ns, handed_ns } = due;
         let reply = self.connection.receive()?;
         let end_ns = run.clock.now_ns();
         let (records, bytes) = (self.records, self.bytes);
         match reply {
             Reply::Done(_) => {
-                run.recorder.done(Kind::Ack, Done { due_ns, end_ns, records, bytes });
+                run.recorder
+                    .done(LatencyKind::Ack, CompletedOperation { due_ns, end_ns, records, bytes });
                 if run.recorder.window().contains(&due_ns) {
-                    run.recorder.latency(Kind::Service, end_ns.saturating_sub(handed_ns), records);
+                    run.recorder.latency(
+                        LatencyKind::Service,
+                        end_ns.saturating_sub(handed_ns),
+                        records,
+                    );
                     run.recorder.client(1, 0);
                 }
             }

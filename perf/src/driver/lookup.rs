@@ -10,15 +10,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use pyralog_client::{Client, KeyReader, Partitioner, ProducerConfig, Record};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::client::{code_of, explain, producer_config};
-use super::{Answer, Counters, NotTaken, Outgoing, Taken, Target};
+use super::client::{code_of, producer_config, to_failure};
+use super::{AcceptedRecord, Counters, DeliveryOutcome, Outgoing, SendRejection, Target};
 use crate::failure::Failure;
 use crate::payload::Records;
-use crate::recorder::Kind;
+use crate::recorder::LatencyKind;
 use crate::scenario::{Scenario, Workload};
 
 /// The number of records written between two checks for an interrupt.
-const RECORDS_PER_LOOK: u64 = 1024;
+const RECORDS_PER_INTERRUPT_CHECK: u64 = 1024;
 
 /// A target that looks up keys.
 pub(crate) struct LookupTarget {
@@ -43,7 +43,7 @@ impl LookupTarget {
         let (back, free) = unbounded_channel();
         let target = Self { free, back };
         for number in 0..scenario.lookups_in_flight() {
-            let reader = client.keys(log).await.map_err(|error| explain(&error))?;
+            let reader = client.keys(log).await.map_err(|error| to_failure(&error))?;
             target.back.send(Lane { number, reader }).ok();
         }
         Ok(target)
@@ -68,15 +68,15 @@ impl LookupTarget {
 }
 
 /// A pending lookup, which starts when it is first polled.
-type Lookup = Pin<Box<dyn Future<Output = Answer>>>;
+type Lookup = Pin<Box<dyn Future<Output = DeliveryOutcome>>>;
 
 impl Target for LookupTarget {
-    const LATENCY: Kind = Kind::Lookup;
+    const LATENCY: LatencyKind = LatencyKind::Lookup;
 
     type Delivery = Lookup;
 
-    fn try_send(&mut self, record: Outgoing<'_>) -> Result<Taken<Lookup>, NotTaken> {
-        let lane = self.free.try_recv().map_err(|_none_is_free| NotTaken::Full)?;
+    fn try_send(&mut self, record: Outgoing<'_>) -> Result<AcceptedRecord<Lookup>, SendRejection> {
+        let lane = self.free.try_recv().map_err(|_none_is_free| SendRejection::Full)?;
         Ok(Some(self.look_up(lane, record)))
     }
 
@@ -85,7 +85,10 @@ impl Target for LookupTarget {
         Counters::default()
     }
 
-    async fn send(&mut self, record: Outgoing<'_>) -> Result<Taken<Lookup>, NotTaken> {
+    async fn send(
+        &mut self,
+        record: Outgoing<'_>,
+    ) -> Result<AcceptedRecord<Lookup>, SendRejection> {
         let lane = self.free.recv().await.expect("the target also holds the queue's sender");
         Ok(Some(self.look_up(lane, record)))
     }
@@ -104,11 +107,11 @@ pub(crate) async fn write_keys(
     // Always partition by key hash, because lookups search the partition that the key hashes to.
     let config =
         ProducerConfig { partitioner: Partitioner::KeyHash, ..producer_config(scenario, 0).0 };
-    let mut producer = client.producer(log, config).await.map_err(|error| explain(&error))?;
+    let mut producer = client.producer(log, config).await.map_err(|error| to_failure(&error))?;
     let mut records =
         Records::of_each_key(&Scenario { workload: Workload::Append, ..scenario.clone() });
     for number in 0..scenario.keys.count() {
-        if number.is_multiple_of(RECORDS_PER_LOOK) {
+        if number.is_multiple_of(RECORDS_PER_INTERRUPT_CHECK) {
             if interrupted.load(Ordering::Relaxed) {
                 return Err(Failure::Interrupted);
             }
@@ -116,7 +119,7 @@ pub(crate) async fn write_keys(
         }
         let made = records.next(0);
         let record = Record { key: made.key, ..Record::new(made.value) };
-        producer.send_detached(record).await.map_err(|error| explain(&error))?;
+        producer.send_detached(record).await.map_err(|error| to_failure(&error))?;
     }
-    producer.flush().await.map_err(|error| explain(&error))
+    producer.flush().await.map_err(|error| to_failure(&error))
 }

@@ -12,16 +12,16 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::acks::{Acks, Ended, Sent};
-use super::{Counters, Local, NotTaken, Outgoing, Target};
+use super::acks::{Acks, CompletedCounts, SentArrival};
+use super::{Counters, Outgoing, SendRejection, Target, ThreadState};
 use crate::clock::Pacer;
 use crate::limits::{TURN_ARRIVALS, TURN_BYTES};
 use crate::payload::Records;
-use crate::recorder::Kind;
+use crate::recorder::LatencyKind;
 use crate::schedule::{Arrival, Schedule};
 
 /// The time that a closed loop waits for an acknowledgement before it checks the clock.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The policy that determines when a producer sends.
 pub(crate) enum Plan {
@@ -50,18 +50,18 @@ pub(crate) struct Producer<T: Target, P> {
     pub(crate) route: Route,
     /// The bytes after which the producer stops, or 0 for no limit.
     pub(crate) bytes_max: u64,
-    pub(crate) local: Rc<Local>,
+    pub(crate) local: Rc<ThreadState>,
 }
 
 /// The result of passing an arrival to the target.
-struct Handed {
-    sent: Sent,
+struct SubmittedArrival {
+    sent: SentArrival,
     waited: bool,
 }
 
 /// The state of the producer loop.
 #[derive(Default)]
-struct Turn {
+struct ProducerLoopState {
     /// The bytes sent since the loop last yielded to the client's tasks.
     bytes: u64,
     arrivals: u32,
@@ -74,7 +74,7 @@ struct Turn {
 impl<T: Target, P: Pacer> Producer<T, P> {
     /// Sends all arrivals and waits for their outcomes.
     pub(crate) async fn run(mut self, plan: Plan) {
-        let mut turn = Turn::default();
+        let mut turn = ProducerLoopState::default();
         let ended = match plan {
             Plan::Open(schedule) => self.open(schedule, &mut turn).await,
             Plan::Closed { in_flight, per_arrival } => {
@@ -95,7 +95,11 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         self.local.progress.producer_ended(ended.appended);
     }
 
-    async fn open(&mut self, mut schedule: Schedule, turn: &mut Turn) -> Ended {
+    async fn open(
+        &mut self,
+        mut schedule: Schedule,
+        turn: &mut ProducerLoopState,
+    ) -> CompletedCounts {
         let local = Rc::clone(&self.local);
         let mut acks = Acks::new(Rc::clone(&local), T::LATENCY, None);
         let (end_ns, mut excused) = (local.end_ns(), false);
@@ -115,16 +119,21 @@ impl<T: Target, P: Pacer> Producer<T, P> {
                 self.not_sent(arrival, schedule);
                 break;
             }
-            let handed = self.hand(arrival, handed_ns, &mut acks).await;
+            let handed = self.submit_arrival(arrival, handed_ns, &mut acks).await;
             acks.sent(handed.sent);
             excused |= handed.waited;
             self.note(&handed, excused);
-            self.turn(turn, &handed).await;
+            self.yield_periodically(turn, &handed).await;
         }
         acks.finish().await
     }
 
-    async fn closed(&mut self, in_flight: u32, records: u32, turn: &mut Turn) -> Ended {
+    async fn closed(
+        &mut self,
+        in_flight: u32,
+        records: u32,
+        turn: &mut ProducerLoopState,
+    ) -> CompletedCounts {
         let local = Rc::clone(&self.local);
         let permits = Rc::new(Semaphore::new(in_flight as usize));
         let mut acks = Acks::new(Rc::clone(&local), T::LATENCY, Some(Rc::clone(&permits)));
@@ -135,7 +144,7 @@ impl<T: Target, P: Pacer> Producer<T, P> {
                 break;
             }
             // The wait times out if the server stalls. Then check whether the run is over, and wait again.
-            let wait = timeout(LOOK_AGAIN, permits.acquire());
+            let wait = timeout(PERMIT_POLL_INTERVAL, permits.acquire());
             let Ok(Ok(permit)) = wait.await else { continue };
             // The acknowledgement returns the permit.
             permit.forget();
@@ -145,40 +154,40 @@ impl<T: Target, P: Pacer> Producer<T, P> {
             }
             let arrival = Arrival { due_ns: now_ns, records };
             local.recorder.borrow_mut().offered(now_ns, records.into());
-            let handed = self.hand(arrival, now_ns, &mut acks).await;
+            let handed = self.submit_arrival(arrival, now_ns, &mut acks).await;
             acks.sent(handed.sent);
             if handed.waited {
                 local.recorder.borrow_mut().waited(now_ns);
             }
-            self.turn(turn, &handed).await;
+            self.yield_periodically(turn, &handed).await;
         }
         acks.finish().await
     }
 
     /// Records whether the arrival waited for room, and its lateness unless it is excused.
-    fn note(&self, handed: &Handed, excused: bool) {
-        let Sent { due_ns, handed_ns, records, .. } = handed.sent;
+    fn note(&self, handed: &SubmittedArrival, excused: bool) {
+        let SentArrival { due_ns, handed_ns, records, .. } = handed.sent;
         let mut recorder = self.local.recorder.borrow_mut();
         if handed.waited {
             recorder.waited(due_ns);
         }
         if !excused && recorder.window().contains(&due_ns) {
-            recorder.latency(Kind::Late, handed_ns.saturating_sub(due_ns), records);
+            recorder.latency(LatencyKind::Late, handed_ns.saturating_sub(due_ns), records);
         }
     }
 
-    fn ended(&self, turn: &Turn) -> bool {
+    fn ended(&self, turn: &ProducerLoopState) -> bool {
         let enough = self.bytes_max > 0 && turn.measured_bytes >= self.bytes_max;
         enough || self.local.progress.stopped()
     }
 
     /// Passes the records of an arrival to the target, waiting for room if necessary.
-    async fn hand(
+    async fn submit_arrival(
         &mut self,
         arrival: Arrival,
         handed_ns: u64,
         acks: &mut Acks<T::Delivery>,
-    ) -> Handed {
+    ) -> SubmittedArrival {
         let Arrival { due_ns, records } = arrival;
         let (partition, all_tracked) = match &mut self.route {
             Route::One => (None, false),
@@ -189,7 +198,7 @@ impl<T: Target, P: Pacer> Producer<T, P> {
                 (Some(partition), false)
             }
         };
-        let mut sent = Sent { due_ns, handed_ns, records: 0, bytes: 0 };
+        let mut sent = SentArrival { due_ns, handed_ns, records: 0, bytes: 0 };
         let mut waited = false;
         for index in 0..records {
             let made = self.records.next(due_ns);
@@ -197,7 +206,7 @@ impl<T: Target, P: Pacer> Producer<T, P> {
             let tracked = all_tracked || index + 1 == records;
             let record = Outgoing { key, value, partition, tracked };
             let mut taken = self.target.try_send(record);
-            if taken.as_ref().is_err_and(|why| *why == NotTaken::Full) {
+            if taken.as_ref().is_err_and(|why| *why == SendRejection::Full) {
                 waited = true;
                 taken = self.target.send(record).await;
             }
@@ -209,17 +218,19 @@ impl<T: Target, P: Pacer> Producer<T, P> {
                         acks.tracked(partition, delivery);
                     }
                 }
-                Err(NotTaken::Failed(code)) => {
+                Err(SendRejection::Failed(code)) => {
                     self.local.recorder.borrow_mut().failed(due_ns, code, 1);
                 }
-                Err(NotTaken::Full) => unreachable!("`send` waits for room and never returns Full"),
+                Err(SendRejection::Full) => {
+                    unreachable!("`send` waits for room and never returns Full")
+                }
             }
         }
-        Handed { sent, waited }
+        SubmittedArrival { sent, waited }
     }
 
     /// Periodically yields to the client's tasks, which could not send otherwise on a single-threaded runtime.
-    async fn turn(&self, turn: &mut Turn, handed: &Handed) {
+    async fn yield_periodically(&self, turn: &mut ProducerLoopState, handed: &SubmittedArrival) {
         if self.local.recorder.borrow().window().contains(&handed.sent.due_ns) {
             turn.before.get_or_insert_with(|| self.target.counters());
             turn.measured_bytes += handed.sent.bytes;

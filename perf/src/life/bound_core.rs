@@ -9,11 +9,11 @@ use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::Timestamp;
 use pyralog_log::limits::BATCH_BYTES_MAX;
-use pyralog_log::partition::{AppendError, AppendNow, Appended, Completions, Ticket};
+use pyralog_log::partition::{AppendError, Appended, Completions, ImmediateAppendResult, Ticket};
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::Core;
 
-use crate::bench::Grounds;
+use crate::bench::BenchHost;
 use crate::own_core::{self, SPIN};
 use crate::server::pin;
 
@@ -29,7 +29,7 @@ const BURST_BYTES: usize = 8 << 20;
 /// # Errors
 /// Fails if `work` fails or panics, or if `io_uring` is unavailable.
 pub(super) fn on_core<T: Send + 'static, F>(
-    grounds: &Grounds,
+    grounds: &BenchHost,
     work: impl FnOnce(Core) -> F + Clone + Send + 'static,
 ) -> anyhow::Result<T>
 where
@@ -43,7 +43,7 @@ where
 /// # Errors
 /// Fails in the same cases as [`on_core`].
 pub(super) fn on_core_spinning<T: Send + 'static, F>(
-    grounds: &Grounds,
+    grounds: &BenchHost,
     spin: Duration,
     work: impl FnOnce(Core) -> F + Clone + Send + 'static,
 ) -> anyhow::Result<T>
@@ -80,7 +80,7 @@ pub(super) async fn fill(
         if batch.is_empty() {
             return Ok(());
         }
-        if let AppendNow::Refused(error) =
+        if let ImmediateAppendResult::Refused(error) =
             partition.append(&batch, Durability::Synced, Ticket::default())
         {
             return Err(error.into());

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
-use pyralog_log::compaction::{CompactionStats, Policy};
+use pyralog_log::compaction::{CompactionPolicy, CompactionStats};
 use pyralog_log::ids::{LogId, PartitionId, Timestamp};
 use pyralog_log::limits::{BATCH_BYTES_MAX, COMPACTION_MEMORY_BYTES_DEFAULT};
-use pyralog_log::pace::Pace;
+use pyralog_log::pace::BackgroundRateLimiter;
 use pyralog_log::partition::{PartitionConfig, Storage};
 use pyralog_log::partition_file::Partition;
-use pyralog_log::retention::Life;
+use pyralog_log::retention::SegmentLifecycle;
 use pyralog_runtime::{spawn_blocking, time};
 
 use super::Bench;
@@ -79,7 +79,10 @@ async fn compact(place: &Path, keys: u64, memory_bytes: usize) -> anyhow::Result
     let config = PartitionConfig {
         segment_bytes: SEGMENT_BYTES,
         // A short segment age allows the last segment to be closed too.
-        life: Life { segment_age: Some(Duration::from_millis(1)), ..Life::default() },
+        life: SegmentLifecycle {
+            segment_age: Some(Duration::from_millis(1)),
+            ..SegmentLifecycle::default()
+        },
         ..PartitionConfig::new(LogId::new(1), PartitionId::new(0), storage)
     };
     let (partition, _) = Partition::open(config, ignore()).await?;
@@ -89,8 +92,8 @@ async fn compact(place: &Path, keys: u64, memory_bytes: usize) -> anyhow::Result
     let log_bytes = partition.stats().file_bytes;
     let before = resident(true).await?;
     let began = time::now();
-    let policy = Policy { memory_bytes, ..Policy::default() };
-    Box::pin(partition.compact(&policy, &Pace::new(UNPACED))).await?;
+    let policy = CompactionPolicy { memory_bytes, ..CompactionPolicy::default() };
+    Box::pin(partition.compact(&policy, &BackgroundRateLimiter::new(UNPACED))).await?;
     let taken = time::now().since(began);
     let memory = resident(false).await?.saturating_sub(before);
     let stats = partition.compaction_stats();

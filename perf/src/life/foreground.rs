@@ -11,11 +11,11 @@ use pyralog_client::{LogChanges, LogConfig, ProducerConfig, Record};
 
 use super::Bench;
 use crate::clock::pause;
-use crate::driver::client::{connect, explain, remove};
+use crate::driver::client::{connect, remove, to_failure};
 use crate::failure::Failure;
 use crate::quantity::to_f64;
 use crate::result::Run;
-use crate::run::{self, Setting, administer};
+use crate::run::{self, RunTarget, block_on_calls};
 use crate::scenario::{Arrivals, Scenario, built_in};
 use crate::usage::disk_read_bytes;
 
@@ -28,7 +28,7 @@ const VALUE_BYTES: usize = 26;
 /// The number of distinct keys. Each occurs five times.
 const KEYS: u64 = RECORDS / 5;
 /// The number of records sent between two yields to the client's tasks.
-const TURN: u64 = 1024;
+const RECORDS_PER_YIELD: u64 = 1024;
 /// The duration of each load run.
 const SLICE: Duration = Duration::from_secs(3);
 /// The delay between enabling compaction and starting the measurement.
@@ -76,7 +76,7 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
                 let side = (turn + round as usize) % 2;
                 bench.live.title(&format!("{} {round}/{}", names.rate[side], bench.rounds));
                 let scenario = scenario(bench, is_paced)?;
-                let (run, read) = beside(bench, &scenario, &setting, side == 1)?;
+                let (run, read) = run_with_second_log(bench, &scenario, &setting, side == 1)?;
                 if round == 0 {
                     continue;
                 }
@@ -90,7 +90,7 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
     server.stop()?;
     for names in [CLOSED, OPEN] {
         for [without, with] in [names.rate, names.p50, names.p99, names.cpu] {
-            bench.figures.judge(with, Some(without), None);
+            bench.figures.set_baseline_and_target(with, Some(without), None);
         }
     }
     Ok(())
@@ -108,16 +108,16 @@ fn note(bench: &mut Bench<'_>, names: &Names, side: usize, run: &Run) {
 }
 
 /// Runs one load while the second log exists, with or without compaction. Also returns the server's disk reads in MB/s.
-fn beside(
+fn run_with_second_log(
     bench: &mut Bench<'_>,
     scenario: &Scenario,
-    setting: &Setting,
+    setting: &RunTarget,
     is_compacted: bool,
 ) -> Result<(Run, f64), Failure> {
     let records = bench.amount(RECORDS);
-    administer(fill(&setting.address, records))?;
+    block_on_calls(fill(&setting.address, records))?;
     if is_compacted {
-        administer(switch_on(&setting.address))?;
+        block_on_calls(enable_compaction(&setting.address))?;
         pause(SETTLE);
     }
     let read_bytes = || setting.server_pid.map_or(0, disk_read_bytes);
@@ -125,7 +125,7 @@ fn beside(
     let run = run::scenario(scenario, 0, setting, &mut bench.live)?;
     // The load itself causes no disk reads, so these come from the compaction.
     let read = read_bytes().saturating_sub(before);
-    administer(async { remove(&connect(&setting.address).await?, LOG).await })?;
+    block_on_calls(async { remove(&connect(&setting.address).await?, LOG).await })?;
     let seconds = (scenario.warm_up + scenario.measure).as_secs_f64();
     Ok((run, to_f64(read) / 1e6 / seconds))
 }
@@ -133,7 +133,7 @@ fn beside(
 async fn fill(address: &str, records: u64) -> Result<(), Failure> {
     let client = connect(address).await?;
     remove(&client, LOG).await?;
-    let said = |error| explain(&error);
+    let said = |error| to_failure(&error);
     let config = LogConfig { segment_bytes: 32 << 20, ..LogConfig::default() };
     client.create_log(LOG, config).await.map_err(said)?;
     let mut producer = client.producer(LOG, ProducerConfig::default()).await.map_err(said)?;
@@ -141,7 +141,7 @@ async fn fill(address: &str, records: u64) -> Result<(), Failure> {
         let (key, value) = ((number % KEYS).to_be_bytes(), [7; VALUE_BYTES]);
         let record = Record { key: Some(&key), ..Record::new(&value) };
         producer.send_detached(record).await.map_err(said)?;
-        if number % TURN == 0 {
+        if number % RECORDS_PER_YIELD == 0 {
             tokio::task::yield_now().await;
         }
     }
@@ -150,8 +150,8 @@ async fn fill(address: &str, records: u64) -> Result<(), Failure> {
 }
 
 /// Enables compaction for the log.
-async fn switch_on(address: &str) -> Result<(), Failure> {
+async fn enable_compaction(address: &str) -> Result<(), Failure> {
     let changes = LogChanges { compaction: Some(true), ..LogChanges::default() };
     let altered = connect(address).await?.alter_log(LOG, changes).await;
-    altered.map(drop).map_err(|error| explain(&error))
+    altered.map(drop).map_err(|error| to_failure(&error))
 }

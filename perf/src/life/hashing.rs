@@ -14,11 +14,11 @@ use pyralog_client::PartitionId;
 
 use super::Bench;
 use crate::clock::Clock;
-use crate::driver::client::{connect, explain};
+use crate::driver::client::{connect, to_failure};
 use crate::failure::Failure;
 use crate::quantity::to_f64;
 use crate::result::Run;
-use crate::run::{self, Setting, administer};
+use crate::run::{self, RunTarget, block_on_calls};
 use crate::scenario::{Arrivals, Proofs, Scenario, built_in};
 use crate::usage::disk_read_bytes;
 
@@ -83,9 +83,9 @@ const PACED: f64 = 200_000.0;
 /// The duration of the load for each level in a round.
 const SLICE: Duration = Duration::from_secs(3);
 /// The interval at which the Merkle tree's state is polled.
-const LOOK: Duration = Duration::from_millis(2);
+const TREE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The maximum time to wait for the Merkle tree to catch up.
-const PATIENCE: Duration = Duration::from_mins(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The Merkle tree's lag at the end of the load, and the time that it needed to catch up.
 struct Lag {
@@ -113,8 +113,8 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
             let full = scenario(bench, *level)?;
             let paced = Scenario { arrivals: Arrivals::Constant { rate: PACED }, ..full.clone() };
             let setting = bench.grounds.setting(&server);
-            let (run, read, lag) = loaded(bench, &setting, &full, round)?;
-            let (quiet, _, _) = loaded(bench, &setting, &paced, round)?;
+            let (run, read, lag) = run_load_and_measure_lag(bench, &setting, &full, round)?;
+            let (quiet, _, _) = run_load_and_measure_lag(bench, &setting, &paced, round)?;
             if round == 0 {
                 continue;
             }
@@ -130,7 +130,7 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
     server.stop()?;
     let [(_, none), (_, hash), (_, signed)] = &LEVELS;
     for names in [hash, signed] {
-        bench.figures.judge(names.rate, Some(none.rate), Some("at least 0.97 x"));
+        bench.figures.set_baseline_and_target(names.rate, Some(none.rate), Some("at least 0.97 x"));
         for (name, none) in [
             (names.ack, none.ack),
             (names.core, none.core),
@@ -138,16 +138,16 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
             (names.paced_core, none.paced_core),
             (names.paced_ack, none.paced_ack),
         ] {
-            bench.figures.judge(name, Some(none), None);
+            bench.figures.set_baseline_and_target(name, Some(none), None);
         }
     }
     alone::measure(bench)
 }
 
 /// Runs one load. Also returns the bytes that the server read from disk meanwhile, and the lag of the Merkle tree.
-fn loaded(
+fn run_load_and_measure_lag(
     bench: &mut Bench<'_>,
-    setting: &Setting,
+    setting: &RunTarget,
     scenario: &Scenario,
     round: u32,
 ) -> Result<(Run, u64, Option<Lag>), Failure> {
@@ -157,7 +157,7 @@ fn loaded(
         let read = read_bytes() - before;
         match scenario.integrity {
             Proofs::None => Ok((read, None)),
-            _ => Ok((read, Some(administer(lag(&setting.address, log))?))),
+            _ => Ok((read, Some(block_on_calls(lag(&setting.address, log))?))),
         }
     };
     let (run, (read, lag)) = run::scenario_then(scenario, round, setting, &mut bench.live, look)?;
@@ -184,7 +184,7 @@ async fn lag(address: &str, log: &str) -> Result<Lag, Failure> {
     let (clock, mut caught_up, mut first) = (Clock::start(), None, None);
     loop {
         let state = client.checkpoint(log, PartitionId::new(0)).await;
-        let state = state.map_err(|error| explain(&error))?;
+        let state = state.map_err(|error| to_failure(&error))?;
         let passed = clock.elapsed();
         if let Some(fault) = state.fault {
             return Err(anyhow::anyhow!("the Merkle tree has stopped advancing: {fault}").into());
@@ -197,9 +197,9 @@ async fn lag(address: &str, log: &str) -> Result<Lag, Failure> {
                 return Ok(Lag { records, caught_up, covered: passed });
             }
         }
-        if passed > PATIENCE {
+        if passed > CATCH_UP_TIMEOUT {
             return Err(anyhow::anyhow!("the Merkle tree did not catch up within a minute").into());
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(TREE_POLL_INTERVAL).await;
     }
 }

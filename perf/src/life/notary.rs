@@ -12,10 +12,10 @@ use pyralog_wire::config::Integrity;
 
 use super::Bench;
 use crate::clock::Clock;
-use crate::driver::client::{connect, explain, remove};
+use crate::driver::client::{connect, remove, to_failure};
 use crate::failure::Failure;
 use crate::quantity::to_f64;
-use crate::run::administer;
+use crate::run::block_on_calls;
 use crate::scenario::Scenario;
 
 const LOG: &str = "pyralog-bench";
@@ -26,11 +26,11 @@ const COVERED: &str = "notarised, in a signed root";
 /// The number of commitments per round.
 const COUNT: u64 = 10_000_000;
 /// The number of commitments sent between two yields to the client's tasks.
-const TURN: u64 = 1024;
+const COMMITMENTS_PER_YIELD: u64 = 1024;
 /// The interval at which the signed checkpoint is polled.
-const LOOK: Duration = Duration::from_millis(2);
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The maximum time to wait for a signed checkpoint that covers all commitments.
-const PATIENCE: Duration = Duration::from_mins(1);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
     let server = bench.grounds.serve_on_all(&Scenario::default())?;
@@ -38,8 +38,8 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
     for round in 0..=bench.rounds {
         bench.live.title(&format!("notary {round}/{}", bench.rounds));
         bench.grounds.check()?;
-        let made = made(count);
-        let (acknowledged, covered) = administer(notarise(server.address(), count))?;
+        let made = time_commitment_creation(count);
+        let (acknowledged, covered) = block_on_calls(notarise(server.address(), count))?;
         if round > 0 {
             let rate = |taken: Duration| to_f64(count) / taken.as_secs_f64();
             bench.figures.add(MADE, "1/s", rate(made));
@@ -48,7 +48,7 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
         }
     }
     server.stop()?;
-    bench.figures.judge(COVERED, None, Some("at least 1 M/s"));
+    bench.figures.set_baseline_and_target(COVERED, None, Some("at least 1 M/s"));
     Ok(())
 }
 
@@ -61,7 +61,7 @@ fn commitment(rng: &mut fastrand::Rng, number: u64) -> Vec<u8> {
     Committed { salt, hash, length: number, name, note }.value()
 }
 
-fn made(count: u64) -> Duration {
+fn time_commitment_creation(count: u64) -> Duration {
     let (mut rng, clock) = (fastrand::Rng::with_seed(1), Clock::start());
     for number in 0..count {
         black_box(commitment(&mut rng, number));
@@ -75,7 +75,7 @@ async fn notarise(address: &str, count: u64) -> Result<(Duration, Duration), Fai
     let client = connect(address).await?;
     remove(&client, LOG).await?;
     let config = LogConfig { integrity: Integrity::Signed, ..LogConfig::default() };
-    let said = |error| explain(&error);
+    let said = |error| to_failure(&error);
     client.create_log(LOG, config).await.map_err(said)?;
     let mut producer = client.producer(LOG, ProducerConfig::default()).await.map_err(said)?;
     let mut rng = fastrand::Rng::with_seed(count);
@@ -83,7 +83,7 @@ async fn notarise(address: &str, count: u64) -> Result<(Duration, Duration), Fai
     for number in 0..count {
         let value = commitment(&mut rng, number);
         producer.send_detached(Record::new(&value)).await.map_err(said)?;
-        if number % TURN == 0 {
+        if number % COMMITMENTS_PER_YIELD == 0 {
             tokio::task::yield_now().await;
         }
     }
@@ -100,17 +100,17 @@ async fn until_signed(client: &Client, count: u64, clock: Clock) -> Result<(), F
     let began = clock.elapsed();
     loop {
         let state = client.checkpoint(LOG, PartitionId::new(0)).await;
-        let state = state.map_err(|error| explain(&error))?;
+        let state = state.map_err(|error| to_failure(&error))?;
         // The client verified the signature when it read the checkpoint.
         if state.signed.is_some_and(|signed| signed.checkpoint().end_offset.get() >= count) {
             return Ok(());
         }
-        if clock.elapsed().saturating_sub(began) > PATIENCE {
+        if clock.elapsed().saturating_sub(began) > CHECKPOINT_TIMEOUT {
             return Err(anyhow::anyhow!(
                 "no signed checkpoint covered {count} records within a minute"
             )
             .into());
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECKPOINT_POLL_INTERVAL).await;
     }
 }

@@ -19,7 +19,7 @@ use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_log::limits::{
     FETCH_READ_BYTES_MAX, REMOTE_AHEAD_BLOCKS, REMOTE_BLOCK_BYTES, TIER_CACHE_BYTES_DEFAULT,
 };
-use pyralog_log::pace::Pace;
+use pyralog_log::pace::BackgroundRateLimiter;
 use pyralog_log::partition::{PartitionConfig, Storage, Tiering};
 use pyralog_log::partition_file::Partition;
 use pyralog_log::remote::RemoteStore;
@@ -76,7 +76,7 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
         bench.figures.add(name, "GB/s", rate / 1e9);
     }
     for [direct, log] in [COLD, WARM] {
-        bench.figures.judge(log, Some(direct), Some("at least 0.8 x"));
+        bench.figures.set_baseline_and_target(log, Some(direct), Some("at least 0.8 x"));
     }
     Ok(())
 }
@@ -123,7 +123,7 @@ impl Log {
             Ok(())
         })
         .await?;
-        let unbound = Pace::new(UNPACED);
+        let unbound = BackgroundRateLimiter::new(UNPACED);
         while partition.tier(&unbound).await? {}
         // One more pass deletes the local copy of the last uploaded segment.
         partition.tier(&unbound).await?;

@@ -54,7 +54,7 @@ impl Axis {
     }
 
     /// Returns the position of `value` on the axis, from 0 to 1.
-    fn place(self, value: f64) -> f64 {
+    fn relative_position(self, value: f64) -> f64 {
         let place = match self {
             Self::Seconds(most) | Self::Rate(most) => value / most,
             Self::Latency(low, high) => (value / low).ln() / (high / low).ln(),
@@ -92,7 +92,7 @@ impl Axis {
 pub(super) fn figure(title: &str, x: Axis, y: Axis, lines: &[Line]) -> String {
     let mut svg = String::new();
     for (value, label) in y.ticks() {
-        let at = (1.0 - y.place(value)) * HEIGHT;
+        let at = (1.0 - y.relative_position(value)) * HEIGHT;
         write!(
             svg,
             "<path d=\"M0 {at:.1}H{WIDTH}\"/><text x=\"-6\" y=\"{:.1}\" text-anchor=\"end\">{label}</text>",
@@ -101,7 +101,7 @@ pub(super) fn figure(title: &str, x: Axis, y: Axis, lines: &[Line]) -> String {
         .expect("writing to a String cannot fail");
     }
     for (value, label) in x.ticks() {
-        let at = x.place(value) * WIDTH;
+        let at = x.relative_position(value) * WIDTH;
         write!(
             svg,
             "<path d=\"M{at:.1} 0V{HEIGHT}\"/><text x=\"{at:.1}\" y=\"{}\" text-anchor=\"middle\">{label}</text>",
@@ -113,7 +113,11 @@ pub(super) fn figure(title: &str, x: Axis, y: Axis, lines: &[Line]) -> String {
     for line in lines {
         let class = format!("h{}{}", line.hue % HUES, if line.is_dashed { " dashed" } else { "" });
         let places = line.points.iter().map(|(at, height)| {
-            format!("{:.1} {:.1}", x.place(*at) * WIDTH, (1.0 - y.place(*height)) * HEIGHT)
+            format!(
+                "{:.1} {:.1}",
+                x.relative_position(*at) * WIDTH,
+                (1.0 - y.relative_position(*height)) * HEIGHT
+            )
         });
         let mut places: Vec<_> = places.collect();
         if let [one] = &places[..] {

@@ -11,16 +11,16 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::outcome::Outcome;
-use super::{Setting, frames_load, worker};
+use super::{RunTarget, frames_load, worker};
 use crate::clock::Clock;
 use crate::driver::Progress;
-use crate::driver::connection::Idle;
+use crate::driver::connection::IdleConnections;
 use crate::failure::Failure;
 use crate::limits::RAMP_STEPS;
-use crate::live::Live;
+use crate::live::ProgressDisplay;
 use crate::quantity::{nanoseconds, to_f64};
-use crate::recorder::{Kind, Recorded, Recorder, Slice, merged};
-use crate::result::{Latency, Second, Use};
+use crate::recorder::{LatencyKind, Recorded, Recorder, SecondSlice, merged};
+use crate::result::{Latency, ResourceUsage, Second};
 use crate::scenario::{Arrivals, Driver, Scenario, Workload};
 use crate::server::pin;
 use crate::usage::{Snapshot, Ticks};
@@ -29,13 +29,13 @@ use crate::usage::{Snapshot, Ticks};
 const START_DELAY: Duration = Duration::from_millis(20);
 
 /// The polling interval of the monitoring thread.
-const LOOK_AROUND: Duration = Duration::from_millis(100);
+const MONITOR_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The parameters of one pass of a scenario.
 #[derive(Clone, Debug)]
 pub(super) struct Job {
     pub(super) scenario: Scenario,
-    pub(super) setting: Setting,
+    pub(super) setting: RunTarget,
     pub(super) log: String,
     /// The time allowed after the end for outstanding records.
     pub(super) drain: Duration,
@@ -46,7 +46,7 @@ pub(super) enum Event {
     /// The thread is connected and waits for the start signal.
     Ready,
     /// The statistics of the seconds that the thread has completed.
-    Slices(Vec<Slice>),
+    Slices(Vec<SecondSlice>),
     /// The thread has finished.
     Done(Box<Recorded>),
     /// The thread has failed and cannot continue.
@@ -65,7 +65,7 @@ pub(super) struct Load {
 
 impl Load {
     /// Sends an event to the monitoring thread. Errors are ignored, because the run is over if that thread is gone.
-    pub(super) fn tell(&self, event: Event) {
+    pub(super) fn send_event(&self, event: Event) {
         self.events.send(event).ok();
     }
 
@@ -91,26 +91,29 @@ impl Load {
         let start_ns = nanoseconds(scenario.warm_up);
         let window = start_ns..start_ns + nanoseconds(scenario.measure);
         let ramp = scenario.sends() && matches!(scenario.arrivals, Arrivals::Ramp { .. });
-        Recorder::new(window, shown(scenario), if ramp { RAMP_STEPS } else { 0 })
+        Recorder::new(window, primary_latency(scenario), if ramp { RAMP_STEPS } else { 0 })
     }
 }
 
 /// Returns the primary latency of the scenario's workload.
-pub(super) fn shown(scenario: &Scenario) -> Kind {
+pub(super) fn primary_latency(scenario: &Scenario) -> LatencyKind {
     match scenario.workload {
-        Workload::Append | Workload::Mixed | Workload::Idle => Kind::Ack,
-        Workload::Tail => Kind::EndToEnd,
-        Workload::CatchUp => Kind::Fetch,
-        Workload::Lookup => Kind::Lookup,
+        Workload::Append | Workload::Mixed | Workload::Idle => LatencyKind::Ack,
+        Workload::Tail => LatencyKind::EndToEnd,
+        Workload::CatchUp => LatencyKind::Fetch,
+        Workload::Lookup => LatencyKind::Lookup,
     }
 }
 
 /// Executes `job` and returns its measurements.
-pub(super) fn drive(job: &Job, live: &mut Live) -> Result<Outcome, Failure> {
+pub(super) fn drive(job: &Job, live: &mut ProgressDisplay) -> Result<Outcome, Failure> {
     // Keep the monitoring thread, and the threads that it spawns, off the server's CPUs.
     pin(&job.setting.load_cpus)?;
-    let idle =
-        Idle::open(&job.setting.address, job.scenario.idle_connections, job.setting.server_pid)?;
+    let idle = IdleConnections::open(
+        &job.setting.address,
+        job.scenario.idle_connections,
+        job.setting.server_pid,
+    )?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (events, received) = unbounded_channel();
     let (start, started) = watch::channel(None);
@@ -125,7 +128,7 @@ pub(super) fn drive(job: &Job, live: &mut Live) -> Result<Outcome, Failure> {
     drop(load);
     let units = threads.len();
     let mut watching =
-        Watching { job, live, progress, received, left: units, seen: Seen::default() };
+        RunMonitor { job, live, progress, received, left: units, seen: RunObservations::default() };
     let outcome = runtime.block_on(watching.run(start));
     let seen = watching.seen;
     // The start channel is closed now, so every thread exits.
@@ -144,12 +147,12 @@ fn join(threads: Vec<JoinHandle<()>>) -> Result<(), Failure> {
 
 /// The observations collected during a run.
 #[derive(Default)]
-struct Seen {
+struct RunObservations {
     recorded: Recorded,
     seconds: BTreeMap<usize, (Second, Latency)>,
-    generator: Used,
-    server: Used,
-    machine: Ends<Ticks>,
+    generator: UsageSamples,
+    server: UsageSamples,
+    machine: WindowSamples<Ticks>,
     /// True if the server's process exited.
     server_ended: bool,
     /// True if all threads finished before the end of the measurement window.
@@ -165,20 +168,20 @@ enum Phase {
 }
 
 /// Samples of a value at the start and at the end of the measurement window.
-struct Ends<T> {
+struct WindowSamples<T> {
     before: Option<T>,
     after: Option<T>,
 }
 
-impl<T> Default for Ends<T> {
+impl<T> Default for WindowSamples<T> {
     fn default() -> Self {
         Self { before: None, after: None }
     }
 }
 
-impl<T> Ends<T> {
+impl<T> WindowSamples<T> {
     /// Stores `now` if it is the first sample after the start, or the first after the end.
-    fn see(&mut self, now: T, phase: Phase) {
+    fn record_sample(&mut self, now: T, phase: Phase) {
         match phase {
             Phase::Measured | Phase::Over if self.before.is_none() => self.before = Some(now),
             Phase::Over if self.after.is_none() => self.after = Some(now),
@@ -193,38 +196,38 @@ impl<T> Ends<T> {
 
 /// The resource usage of a process: timestamped snapshots and the peak resident set size.
 #[derive(Default)]
-struct Used {
-    ends: Ends<(u64, Snapshot)>,
+struct UsageSamples {
+    ends: WindowSamples<(u64, Snapshot)>,
     rss_bytes_max: u64,
 }
 
-impl Used {
+impl UsageSamples {
     fn sample(&mut self, pid: u32, now_ns: u64, phase: Phase) {
         let Some(snapshot) = Snapshot::of(pid) else { return };
         self.rss_bytes_max = self.rss_bytes_max.max(snapshot.rss_bytes());
-        self.ends.see((now_ns, snapshot), phase);
+        self.ends.record_sample((now_ns, snapshot), phase);
     }
 
-    fn total(&self) -> Option<Use> {
+    fn total(&self) -> Option<ResourceUsage> {
         let ((from_ns, before), (to_ns, after)) = self.ends.both()?;
         let seconds = to_f64(to_ns.saturating_sub(*from_ns)) / 1e9;
         let used = before.until(after, seconds);
-        Some(Use { rss_bytes_max: self.rss_bytes_max.max(used.rss_bytes_max), ..used })
+        Some(ResourceUsage { rss_bytes_max: self.rss_bytes_max.max(used.rss_bytes_max), ..used })
     }
 }
 
 /// The state of the monitoring thread.
-struct Watching<'a> {
+struct RunMonitor<'a> {
     job: &'a Job,
-    live: &'a mut Live,
+    live: &'a mut ProgressDisplay,
     progress: Arc<Progress>,
     received: UnboundedReceiver<Event>,
     /// The number of load threads that are still running.
     left: usize,
-    seen: Seen,
+    seen: RunObservations,
 }
 
-impl Watching<'_> {
+impl RunMonitor<'_> {
     async fn run(&mut self, start: watch::Sender<Option<Clock>>) -> Result<(), Failure> {
         self.ready().await?;
         let clock = Clock::start().later(START_DELAY);
@@ -248,7 +251,7 @@ impl Watching<'_> {
                 Ok(Some(Event::Ready)) | Err(_) => {}
                 Ok(None) => break,
             }
-            self.look_around(clock);
+            self.poll_status(clock);
         }
         self.seen.early = clock.now_ns() < end_ns;
         self.sample(clock, true);
@@ -283,11 +286,11 @@ impl Watching<'_> {
         let start_ns = nanoseconds(self.job.scenario.warm_up);
         let end_ns = start_ns + nanoseconds(self.job.scenario.measure);
         let next_ns = [start_ns, end_ns].into_iter().filter(|at| *at > now_ns).min();
-        let until = next_ns.map_or(LOOK_AROUND, |at| Duration::from_nanos(at - now_ns));
-        until.min(LOOK_AROUND)
+        let until = next_ns.map_or(MONITOR_INTERVAL, |at| Duration::from_nanos(at - now_ns));
+        until.min(MONITOR_INTERVAL)
     }
 
-    fn look_around(&mut self, clock: Clock) {
+    fn poll_status(&mut self, clock: Clock) {
         if self.job.setting.interrupted.load(Ordering::Relaxed) {
             self.progress.stop();
         }
@@ -314,13 +317,13 @@ impl Watching<'_> {
             self.seen.server.sample(pid, now_ns, phase);
         }
         if let Some(ticks) = Ticks::now() {
-            self.seen.machine.see(ticks, phase);
+            self.seen.machine.record_sample(ticks, phase);
         }
     }
 }
 
-impl Seen {
-    fn slices(&mut self, slices: Vec<Slice>) {
+impl RunObservations {
+    fn slices(&mut self, slices: Vec<SecondSlice>) {
         for slice in slices {
             let (counts, latency) = self.seconds.entry(slice.second).or_default();
             counts.records += slice.counts.records;
@@ -337,7 +340,7 @@ impl Seen {
         let ended_itself = self.early && until_last > 0.0;
         let measured_seconds = if ended_itself { until_last } else { whole };
         Outcome {
-            shown: shown(&job.scenario),
+            shown: primary_latency(&job.scenario),
             measured_seconds,
             series: series(&mut self.seconds, &self.recorded.offered, measured_seconds),
             generator: self.generator.total().unwrap_or_default(),

@@ -3,7 +3,7 @@
 use super::outcome::Outcome;
 use crate::driver::client::client_facts;
 use crate::quantity::{bytes, bytes_human, counted, duration_exact, size_exact, to_f64};
-use crate::scenario::{Driver, Level, Proofs, Scenario, Storage, Workload};
+use crate::scenario::{Driver, DurabilityLevel, Proofs, Scenario, Storage, Workload};
 
 /// Returns the descriptions as pairs of a name and a text.
 pub(super) fn facts(scenario: &Scenario, outcome: &Outcome) -> Vec<(String, String)> {
@@ -65,9 +65,9 @@ fn arrivals(scenario: &Scenario) -> String {
 
 fn log(scenario: &Scenario) -> String {
     let level = match scenario.durability {
-        Level::Memory => "acknowledged from memory",
-        Level::Written => "acknowledged when written",
-        Level::Synced => "acknowledged when synced",
+        DurabilityLevel::Memory => "acknowledged from memory",
+        DurabilityLevel::Written => "acknowledged when written",
+        DurabilityLevel::Synced => "acknowledged when synced",
     };
     let place = match scenario.storage {
         Storage::Durable => {

@@ -8,13 +8,13 @@
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::{Builder, JoinHandle, scope};
 
-use super::administer;
+use super::block_on_calls;
 use super::drive::{Event, Load};
 use crate::clock::Clock;
-use crate::driver::frames::{Due, Frames, Run};
+use crate::driver::frames::{Frames, FramesThreadContext, RequestTimes};
 use crate::failure::Failure;
 use crate::quantity::nanoseconds;
-use crate::recorder::{Recorded, Slice};
+use crate::recorder::{Recorded, SecondSlice};
 use crate::scenario::Arrivals;
 use crate::schedule::{Part, Schedule};
 use crate::server::pin;
@@ -27,12 +27,12 @@ pub(super) fn spawn(load: &Load) -> Result<Vec<JoinHandle<()>>, Failure> {
         let body = move || {
             let outcome = pin(&[cpu]).map_err(Failure::from).and_then(|()| work(&load, index));
             match outcome {
-                Ok(recorded) => load.tell(Event::Done(Box::new(recorded))),
-                Err(failure) => load.tell(Event::Failed(failure)),
+                Ok(recorded) => load.send_event(Event::Done(Box::new(recorded))),
+                Err(failure) => load.send_event(Event::Failed(failure)),
             }
             load.progress.producer_ended(0);
             // If no runtime can be created to wait on, the thread exits immediately.
-            administer(load.released()).ok();
+            block_on_calls(load.released()).ok();
         };
         Builder::new().name(format!("frames-{index}")).spawn(body)
     };
@@ -43,9 +43,9 @@ fn work(load: &Load, index: u32) -> Result<Recorded, Failure> {
     let scenario = &load.job.scenario;
     let frames = Frames::open(&load.job.setting.address, &load.job.log, scenario, index)
         .map_err(|error| Failure::Unavailable(format!("{error:#}")))?;
-    load.tell(Event::Ready);
-    let clock = administer(load.start())?;
-    let mut tell = |slices: Vec<Slice>| load.tell(Event::Slices(slices));
+    load.send_event(Event::Ready);
+    let clock = block_on_calls(load.start())?;
+    let mut tell = |slices: Vec<SecondSlice>| load.send_event(Event::Slices(slices));
     let run = run_of(load, clock, &mut tell);
     if let Arrivals::Closed { in_flight } = scenario.arrivals {
         return Ok(frames.closed(in_flight, run)?.finish());
@@ -69,12 +69,16 @@ fn work(load: &Load, index: u32) -> Result<Recorded, Failure> {
     })
 }
 
-fn run_of<'a>(load: &'a Load, clock: Clock, tell: &'a mut dyn FnMut(Vec<Slice>)) -> Run<'a> {
+fn run_of<'a>(
+    load: &'a Load,
+    clock: Clock,
+    tell: &'a mut dyn FnMut(Vec<SecondSlice>),
+) -> FramesThreadContext<'a> {
     let recorder = load.recorder();
     let give_up_ns = recorder.window().end + nanoseconds(load.job.drain);
     let scenario = &load.job.scenario;
     let bytes_max = scenario.measure_bytes.div_ceil(scenario.producers.into());
-    Run { clock, recorder, progress: &load.progress, tell, give_up_ns, bytes_max }
+    FramesThreadContext { clock, recorder, progress: &load.progress, tell, give_up_ns, bytes_max }
 }
 
 /// Receives the response to every request that was sent.
@@ -82,9 +86,9 @@ fn receive(
     load: &Load,
     mut frames: Frames,
     clock: Clock,
-    due: &Receiver<Due>,
+    due: &Receiver<RequestTimes>,
 ) -> anyhow::Result<Recorded> {
-    let mut tell = |slices: Vec<Slice>| load.tell(Event::Slices(slices));
+    let mut tell = |slices: Vec<SecondSlice>| load.send_event(Event::Slices(slices));
     let mut run = run_of(load, clock, &mut tell);
     while let Ok(entry) = due.recv() {
         frames.receive(&mut run, entry)?;

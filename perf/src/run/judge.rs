@@ -6,7 +6,7 @@ use crate::result::{Latency, Totals};
 
 /// The kind of load that a run puts on the server.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Asked {
+pub(super) enum LoadKind {
     /// No load: the run observes an idle server.
     Nothing,
     /// A closed loop, in which each request waits for an earlier one.
@@ -19,8 +19,8 @@ pub(super) enum Asked {
 }
 
 /// The measurements that determine whether a run is valid.
-pub(super) struct Facts<'a> {
-    pub(super) asked: Asked,
+pub(super) struct ValidityInputs<'a> {
+    pub(super) asked: LoadKind,
     /// The lateness that the load generator itself caused.
     pub(super) late: Latency,
     /// The workload's primary latency.
@@ -37,22 +37,22 @@ pub(super) enum Verdict {
     Invalid(String),
 }
 
-const MORE: &str = "use more CPUs for the load (--load-cpus), larger arrivals (--per-arrival), a lower rate, or \
+const GENERATOR_REMEDY: &str = "use more CPUs for the load (--load-cpus), larger arrivals (--per-arrival), a lower rate, or \
      --driver frames";
 
 /// Checks whether a run is valid. If it is not, returns the first reason that applies.
-pub(super) fn judge(facts: &Facts) -> Verdict {
+pub(super) fn check_validity(facts: &ValidityInputs) -> Verdict {
     let invalid = |why: String| Verdict::Invalid(why);
     if facts.server_ended {
         return invalid("the server ended during the run: see its log".to_owned());
     }
-    if facts.asked != Asked::Nothing && facts.totals.records == 0 {
+    if facts.asked != LoadKind::Nothing && facts.totals.records == 0 {
         let names: Vec<&str> = facts.totals.errors.keys().map(String::as_str).collect();
         let why =
             if names.is_empty() { "no response was received".to_owned() } else { names.join(", ") };
         return invalid(format!("not one record completed: {why}"));
     }
-    if facts.asked != Asked::Scheduled {
+    if facts.asked != LoadKind::Scheduled {
         return Verdict::Valid;
     }
     let saturated = facts.busiest_thread > THREAD_BUSY_MAX;
@@ -61,7 +61,7 @@ pub(super) fn judge(facts: &Facts) -> Verdict {
     if saturated && done < offered * KEPT_UP_MIN {
         return invalid(format!(
             "the generator fell behind its schedule ({:.0} % completed) with a thread at {:.0} % \
-             CPU, so the result may reflect the generator and not the server: {MORE}",
+             CPU, so the result may reflect the generator and not the server: {GENERATOR_REMEDY}",
             100.0 * done / offered,
             100.0 * facts.busiest_thread
         ));
@@ -71,7 +71,7 @@ pub(super) fn judge(facts: &Facts) -> Verdict {
     if late_ns > allowed_ns {
         return invalid(format!(
             "the generator itself sent late (p99 {}, allowed {}), so the result may reflect the \
-             generator and not the server: {MORE}",
+             generator and not the server: {GENERATOR_REMEDY}",
             ns_human(to_f64(late_ns)),
             ns_human(to_f64(allowed_ns))
         ));
@@ -87,9 +87,9 @@ mod tests {
         Latency { count: 1, min: ns, max: ns, mean: 0.0, buckets: vec![(ns, 1)] }
     }
 
-    fn sound(totals: &Totals) -> Facts<'_> {
-        Facts {
-            asked: Asked::Scheduled,
+    fn sound(totals: &Totals) -> ValidityInputs<'_> {
+        ValidityInputs {
+            asked: LoadKind::Scheduled,
             late: latency(100_000),
             latency: latency(1_000_000),
             totals,
@@ -102,8 +102,8 @@ mod tests {
         Totals { offered_records, records, ..Totals::default() }
     }
 
-    fn refused(facts: &Facts) -> String {
-        match judge(facts) {
+    fn refused(facts: &ValidityInputs) -> String {
+        match check_validity(facts) {
             Verdict::Valid => String::new(),
             Verdict::Invalid(why) => why,
         }
@@ -112,39 +112,40 @@ mod tests {
     #[test]
     fn a_generator_that_kept_its_schedule_is_believed() {
         let totals = totals(1000, 1000);
-        assert_eq!(judge(&sound(&totals)), Verdict::Valid);
+        assert_eq!(check_validity(&sound(&totals)), Verdict::Valid);
         // A delay that the server caused does not count as lateness of the generator.
         let slow = super::tests::totals(1000, 100);
-        assert_eq!(judge(&sound(&slow)), Verdict::Valid);
+        assert_eq!(check_validity(&sound(&slow)), Verdict::Valid);
     }
 
     #[test]
     fn a_generator_that_was_late_by_its_own_fault_is_not() {
         let totals = totals(1000, 1000);
-        let late = Facts { late: latency(2_000_000), ..sound(&totals) };
+        let late = ValidityInputs { late: latency(2_000_000), ..sound(&totals) };
         assert!(refused(&late).contains("--load-cpus"), "{}", refused(&late));
-        let closed = Facts { asked: Asked::Closed, late: latency(2_000_000), ..sound(&totals) };
-        assert_eq!(judge(&closed), Verdict::Valid);
-        let slow_anyway = Facts { latency: latency(100_000_000), ..late };
-        assert_eq!(judge(&slow_anyway), Verdict::Valid);
+        let closed =
+            ValidityInputs { asked: LoadKind::Closed, late: latency(2_000_000), ..sound(&totals) };
+        assert_eq!(check_validity(&closed), Verdict::Valid);
+        let slow_anyway = ValidityInputs { latency: latency(100_000_000), ..late };
+        assert_eq!(check_validity(&slow_anyway), Verdict::Valid);
     }
 
     #[test]
     fn a_saturated_generator_that_fell_behind_is_not() {
         let totals = totals(1000, 900);
-        let saturated = Facts { busiest_thread: 0.99, ..sound(&totals) };
+        let saturated = ValidityInputs { busiest_thread: 0.99, ..sound(&totals) };
         assert!(refused(&saturated).contains("fell behind"), "{}", refused(&saturated));
-        let searched = Facts { asked: Asked::Searched, ..saturated };
-        assert_eq!(judge(&searched), Verdict::Valid);
+        let searched = ValidityInputs { asked: LoadKind::Searched, ..saturated };
+        assert_eq!(check_validity(&searched), Verdict::Valid);
     }
 
     #[test]
     fn a_server_that_ended_or_did_nothing_is_no_result() {
         let (none, some) = (totals(10, 0), totals(10, 10));
         assert!(refused(&sound(&none)).contains("not one record"));
-        let ended = Facts { server_ended: true, ..sound(&some) };
+        let ended = ValidityInputs { server_ended: true, ..sound(&some) };
         assert!(refused(&ended).contains("ended during the run"));
-        let idle = Facts { asked: Asked::Nothing, ..sound(&none) };
-        assert_eq!(judge(&idle), Verdict::Valid);
+        let idle = ValidityInputs { asked: LoadKind::Nothing, ..sound(&none) };
+        assert_eq!(check_validity(&idle), Verdict::Valid);
     }
 }

@@ -1,22 +1,22 @@
 //! The measurements of a run, and their conversion into a result.
 
-use super::judge::{self, Asked, Facts};
+use super::judge::{self, LoadKind, ValidityInputs};
 use super::{facts, judge::Verdict};
 use crate::limits::KEPT_UP_MIN;
 use crate::quantity::to_f64;
-use crate::recorder::{Kind, Recorded, latency_of};
-use crate::result::{Run, Second, Step, Use};
+use crate::recorder::{LatencyKind, Recorded, latency_of};
+use crate::result::{ResourceUsage, Run, Second, Step};
 use crate::scenario::{Arrivals, Scenario};
 
 /// The measurements of a run.
 pub(super) struct Outcome {
-    pub(super) shown: Kind,
+    pub(super) shown: LatencyKind,
     pub(super) recorded: Recorded,
     pub(super) measured_seconds: f64,
     pub(super) series: Vec<Second>,
     pub(super) steps: Vec<Step>,
-    pub(super) generator: Use,
-    pub(super) server: Option<Use>,
+    pub(super) generator: ResourceUsage,
+    pub(super) server: Option<ResourceUsage>,
     /// The fraction of all CPU time that the hypervisor withheld (steal).
     pub(super) steal: Option<f64>,
     pub(super) server_ended: bool,
@@ -43,9 +43,9 @@ impl Outcome {
 
     /// Adds the next step of a search. The run's result is the sum of its steps.
     pub(super) fn add(&mut self, next: Self) {
-        let weight = |used: &Use, seconds: f64| used.busiest_thread * seconds;
+        let weight = |used: &ResourceUsage, seconds: f64| used.busiest_thread * seconds;
         let seconds = self.measured_seconds + next.measured_seconds;
-        let sum = |one: &Use, other: &Use| Use {
+        let sum = |one: &ResourceUsage, other: &ResourceUsage| ResourceUsage {
             cpu_seconds: one.cpu_seconds + other.cpu_seconds,
             busiest_thread: (weight(one, self.measured_seconds)
                 + weight(other, next.measured_seconds))
@@ -69,16 +69,16 @@ impl Outcome {
     }
 
     /// Decides whether the run is valid.
-    pub(super) fn judge(&mut self, scenario: &Scenario) {
-        let facts = Facts {
-            asked: asked(scenario),
-            late: self.recorded.latency(Kind::Late),
+    pub(super) fn decide_validity(&mut self, scenario: &Scenario) {
+        let facts = ValidityInputs {
+            asked: load_kind(scenario),
+            late: self.recorded.latency(LatencyKind::Late),
             latency: self.recorded.latency(self.shown),
             totals: &self.recorded.totals,
             busiest_thread: self.generator.busiest_thread,
             server_ended: self.server_ended,
         };
-        self.invalid = match judge::judge(&facts) {
+        self.invalid = match judge::check_validity(&facts) {
             Verdict::Valid => None,
             Verdict::Invalid(why) => Some(why),
         };
@@ -127,11 +127,11 @@ impl Outcome {
     }
 }
 
-fn asked(scenario: &Scenario) -> Asked {
+fn load_kind(scenario: &Scenario) -> LoadKind {
     match scenario.arrivals {
-        _ if !scenario.sends() && scenario.readers() == 0 => Asked::Nothing,
-        _ if !scenario.open_loop() => Asked::Closed,
-        Arrivals::Search { .. } => Asked::Searched,
-        _ => Asked::Scheduled,
+        _ if !scenario.sends() && scenario.readers() == 0 => LoadKind::Nothing,
+        _ if !scenario.open_loop() => LoadKind::Closed,
+        Arrivals::Search { .. } => LoadKind::Searched,
+        _ => LoadKind::Scheduled,
     }
 }

@@ -15,7 +15,7 @@ use crate::driver::client::ClientTarget;
 use crate::driver::consumer::{at_tail, catch_up, tail};
 use crate::driver::lookup::LookupTarget;
 use crate::driver::producer::{Plan, Producer, Route};
-use crate::driver::{Local, Target, spawn as start};
+use crate::driver::{Target, ThreadState, spawn as start};
 use crate::failure::Failure;
 use crate::limits::DRAIN_MAX;
 use crate::payload::Records;
@@ -35,7 +35,7 @@ pub(super) fn spawn(load: &Load) -> Result<Vec<thread::JoinHandle<()>>, Failure>
             let outcome =
                 pin(&[cpu]).map_err(Failure::from).and_then(|()| work(&load, Part { index, of }));
             if let Err(failure) = outcome {
-                load.tell(Event::Failed(failure));
+                load.send_event(Event::Failed(failure));
             }
         };
         Builder::new().name(format!("load-{index}")).spawn(body)
@@ -46,16 +46,16 @@ pub(super) fn spawn(load: &Load) -> Result<Vec<thread::JoinHandle<()>>, Failure>
 fn work(load: &Load, part: Part) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, async {
-        let share = Share::connect(load, part).await?;
-        load.tell(Event::Ready);
+        let share = WorkerTasks::connect(load, part).await?;
+        load.send_event(Event::Ready);
         let recorded = share.run(load, part).await?;
-        load.tell(Event::Done(Box::new(recorded)));
+        load.send_event(Event::Done(Box::new(recorded)));
         load.released().await
     })
 }
 
 /// The producers and consumers that one thread runs.
-struct Share {
+struct WorkerTasks {
     producers: Vec<(u32, ClientTarget, Route)>,
     callers: Vec<(u32, LookupTarget)>,
     tailers: Vec<Consumer>,
@@ -64,7 +64,7 @@ struct Share {
     _clients: Vec<Client>,
 }
 
-impl Share {
+impl WorkerTasks {
     /// Opens this thread's connections. Connection c belongs to thread c modulo the thread count, and producer i uses
     /// connection i modulo the connection count. Consumers are assigned from the last thread backwards, and each has
     /// its own connection.
@@ -106,7 +106,7 @@ impl Share {
         let clock = load.start().await?;
         let progress = Arc::clone(&load.progress);
         let drain_ns = nanoseconds(load.job.drain.min(DRAIN_MAX));
-        let local = Local::new(load.recorder(), clock, progress, drain_ns);
+        let local = ThreadState::new(load.recorder(), clock, progress, drain_ns);
         let mut tasks = Vec::new();
         for (index, target, route) in self.producers {
             tasks.push(produce(target, route, &scenario, index, &local)?);
@@ -122,7 +122,7 @@ impl Share {
             tasks.push(start(catch_up(client, log, scenario, Rc::clone(&local))));
         }
         if tasks.is_empty() && part.index == 0 {
-            tasks.push(start(nothing(Rc::clone(&local))));
+            tasks.push(start(wait_until_end(Rc::clone(&local))));
         }
         let ticker = start(tick(Rc::clone(&local), load.clone()));
         for task in tasks {
@@ -141,7 +141,7 @@ fn produce<T: Target + 'static>(
     route: Route,
     scenario: &Scenario,
     index: u32,
-    local: &Rc<Local>,
+    local: &Rc<ThreadState>,
 ) -> Result<JoinHandle<()>, Failure> {
     let producer = Producer {
         target,
@@ -169,14 +169,14 @@ fn plan(scenario: &Scenario, index: u32) -> Plan {
 }
 
 /// Waits until the end of the run, so that an idle server is observed for the full duration.
-async fn nothing(local: Rc<Local>) {
+async fn wait_until_end(local: Rc<ThreadState>) {
     while local.clock.now_ns() < local.end_ns() && !local.progress.stopped() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Sends the statistics of each second to the monitoring thread when that second ends.
-async fn tick(local: Rc<Local>, load: Load) {
+async fn tick(local: Rc<ThreadState>, load: Load) {
     let start_ns = local.recorder.borrow().window().start;
     for second in 1.. {
         tokio::time::sleep_until(local.clock.at(start_ns + second * 1_000_000_000)).await;
@@ -185,6 +185,6 @@ async fn tick(local: Rc<Local>, load: Load) {
             recorder.roll(local.clock.now_ns());
             recorder.take_slices()
         };
-        load.tell(Event::Slices(slices));
+        load.send_event(Event::Slices(slices));
     }
 }

@@ -111,7 +111,7 @@ pub enum Payload {
 }
 
 /// Splits a value into its keyword and its arguments.
-fn words(text: &str) -> (&str, Vec<&str>) {
+fn split_keyword(text: &str) -> (&str, Vec<&str>) {
     let (word, rest) = text.trim().split_once(':').unwrap_or((text.trim(), ""));
     let arguments = rest.split(',').map(str::trim).filter(|part| !part.is_empty());
     (word.trim(), arguments.collect())
@@ -134,7 +134,7 @@ impl FromStr for Arrivals {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (word, arguments) = words(text);
+        let (word, arguments) = split_keyword(text);
         match (word, arguments.as_slice()) {
             ("closed", [in_flight]) => {
                 let in_flight = u32::try_from(whole(in_flight)?).unwrap_or(u32::MAX);
@@ -186,7 +186,7 @@ impl FromStr for Sizes {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (word, arguments) = words(text);
+        let (word, arguments) = split_keyword(text);
         match (word, arguments.as_slice()) {
             ("uniform", [sizes]) => {
                 let (min, max) = range(sizes)?;
@@ -255,7 +255,7 @@ impl FromStr for Keys {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (word, arguments) = words(text);
+        let (word, arguments) = split_keyword(text);
         match (word, arguments.as_slice()) {
             ("none", []) => Ok(Self::None),
             ("uniform", [count]) => Ok(Self::Uniform { count: whole(count)? }),
@@ -282,7 +282,7 @@ impl FromStr for Payload {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (word, arguments) = words(text);
+        let (word, arguments) = split_keyword(text);
         match (word, arguments.as_slice()) {
             ("incompressible", []) => Ok(Self::Incompressible),
             ("compressible", [ratio]) => Ok(Self::Compressible { ratio: parse_count(ratio)? }),

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use pyralog_wire::limits as wire;
 
-use super::{Arrivals, Driver, Keys, Level, Payload, Scenario, Storage, Workload};
+use super::{Arrivals, Driver, DurabilityLevel, Keys, Payload, Scenario, Storage, Workload};
 use crate::limits::{
     ARRIVALS_IN_FLIGHT_MAX, CONNECTIONS_MAX, CONSUMERS_MAX, IDLE_CONNECTIONS_MAX, KEYS_MAX,
     MEASURE_MAX, PER_ARRIVAL_MAX, PRODUCERS_MAX, RATE_MAX, RATE_MIN, RECORD_BYTES_MAX,
@@ -146,7 +146,7 @@ impl Scenario {
     }
 
     fn check_agreement(&self) -> Result<(), String> {
-        if self.storage == Storage::Memory && self.durability != Level::Memory {
+        if self.storage == Storage::Memory && self.durability != DurabilityLevel::Memory {
             return Err("storage = \"memory\" requires durability = \"memory\"".to_owned());
         }
         if self.storage == Storage::Memory && self.retention_bytes > 0 {

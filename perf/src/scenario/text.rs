@@ -5,17 +5,17 @@ use serde::{Deserialize, Deserializer};
 /// A TOML value that is a string or a number.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Written {
+enum TextOrNumber {
     Whole(u64),
     Broken(f64),
     Text(String),
 }
 
 fn written<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    Ok(match Written::deserialize(deserializer)? {
-        Written::Whole(number) => number.to_string(),
-        Written::Broken(number) => number.to_string(),
-        Written::Text(text) => text,
+    Ok(match TextOrNumber::deserialize(deserializer)? {
+        TextOrNumber::Whole(number) => number.to_string(),
+        TextOrNumber::Broken(number) => number.to_string(),
+        TextOrNumber::Text(text) => text,
     })
 }
 

@@ -36,7 +36,7 @@ pub enum Driver {
 /// The durability required to acknowledge an append.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum Level {
+pub enum DurabilityLevel {
     /// The records are in the server's memory.
     Memory,
     /// The records are written to the file.
@@ -101,12 +101,12 @@ impl From<Proofs> for Integrity {
     }
 }
 
-impl From<Level> for Durability {
-    fn from(level: Level) -> Self {
+impl From<DurabilityLevel> for Durability {
+    fn from(level: DurabilityLevel) -> Self {
         match level {
-            Level::Memory => Self::Memory,
-            Level::Written => Self::Written,
-            Level::Synced => Self::Synced,
+            DurabilityLevel::Memory => Self::Memory,
+            DurabilityLevel::Written => Self::Written,
+            DurabilityLevel::Synced => Self::Synced,
         }
     }
 }

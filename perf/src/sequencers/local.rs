@@ -33,7 +33,7 @@ pub(super) const FILE: &str = "file of a million blocks";
 pub(super) const RECOVERY: &str = "opening 10,000 counters";
 
 /// The number of values issued between two clock reads.
-const DEALT: u32 = 1_000_000;
+const ISSUED_PER_SAMPLE: u32 = 1_000_000;
 /// The sampling time of each durable figure in a round.
 const SLICE: Duration = Duration::from_millis(500);
 /// The number of concurrent callers in the `group` mode measurement.
@@ -73,7 +73,7 @@ pub(super) fn measure(
 
 async fn round(place: &Path) -> anyhow::Result<Samples> {
     let mut samples = Samples::new();
-    dealing(place, &mut samples).await?;
+    measure_in_memory(place, &mut samples).await?;
     durable(place, &mut samples).await?;
     let (file, _) = ObeliskFile::open(place, "long", Options::default()).await?;
     file.close().await?;
@@ -87,39 +87,39 @@ async fn round(place: &Path) -> anyhow::Result<Samples> {
 }
 
 /// Converts a core-local error into a message that can be sent to another thread.
-fn said(error: impl Display) -> anyhow::Error {
+fn to_anyhow(error: impl Display) -> anyhow::Error {
     anyhow::anyhow!("{error}")
 }
 
 /// Measures issuing numbers and ids from memory, in nanoseconds per operation.
-async fn dealing(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
+async fn measure_in_memory(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
     let options = Options { mode: Mode::reserve(BLOCK_MAX), ..Options::default() };
     let counter = Counter::open(place, "reserve", options).await?;
-    counter.take(NonZeroU64::MIN).await.map_err(said)?;
+    counter.take(NonZeroU64::MIN).await.map_err(to_anyhow)?;
     let each = |began: time::Monotonic, count: u32| {
         time::now().since(began).as_secs_f64() * 1e9 / f64::from(count)
     };
     let began = time::now();
-    for _ in 0..DEALT {
+    for _ in 0..ISSUED_PER_SAMPLE {
         black_box(counter.try_take(black_box(NonZeroU64::MIN)).context("the reserve is used up")?);
     }
-    samples.push((NUMBER, "ns", each(began, DEALT)));
+    samples.push((NUMBER, "ns", each(began, ISSUED_PER_SAMPLE)));
     counter.close().await?;
 
     let slots = SlotSet::ALL;
     let options = MintOptions { slots, trust: Trust::default(), not_before_unix_ms: 0 };
     let mint = Mint::in_memory(&options)?;
-    let mut block = mint.deal(DEALT).await.map_err(said)?;
+    let mut block = mint.allocate_block(ISSUED_PER_SAMPLE).await.map_err(to_anyhow)?;
     let began = time::now();
     while let Some(id) = block.next() {
         black_box(id);
     }
-    samples.push((MINTED, "ns", each(began, DEALT)));
+    samples.push((MINTED, "ns", each(began, ISSUED_PER_SAMPLE)));
     for (name, count) in [(ID, 1), (THOUSAND, 1000)] {
-        let runs = DEALT / 10;
+        let runs = ISSUED_PER_SAMPLE / 10;
         let began = time::now();
         for _ in 0..runs {
-            mint.ready(u64::from(black_box(count))).map_err(said)?;
+            mint.ready(u64::from(black_box(count))).map_err(to_anyhow)?;
             black_box(mint.take(count));
         }
         samples.push((name, "ns", each(began, runs)));
@@ -151,7 +151,7 @@ async fn durable(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
     let (began, mut count) = (time::now(), 0_u32);
     while time::now().since(began) < SLICE {
         count += 1;
-        counter.take(NonZeroU64::MIN).await.map_err(said)?;
+        counter.take(NonZeroU64::MIN).await.map_err(to_anyhow)?;
     }
     let seconds = time::now().since(began).as_secs_f64();
     samples.push((ALWAYS, "us", seconds * 1e6 / f64::from(count)));
@@ -167,7 +167,7 @@ async fn durable(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
             spawn(async move {
                 let mut count = 0_u32;
                 while time::now().since(began) < SLICE {
-                    counter.take(NonZeroU64::MIN).await.map_err(said)?;
+                    counter.take(NonZeroU64::MIN).await.map_err(to_anyhow)?;
                     count += 1;
                 }
                 anyhow::Ok(count)

@@ -2,7 +2,9 @@
 
 use quickcheck::{Arbitrary, Gen, TestResult, quickcheck};
 
-use super::{PAIRS_MAX, PAIRS_MIN, Paired, Shown, level, median, quartiles, signed_rank, spread};
+use super::{
+    PAIRS_MAX, PAIRS_MIN, Paired, PairedConclusion, level, median, quartiles, signed_rank, spread,
+};
 
 fn near(a: f64, b: f64) -> bool {
     (a - b).abs() <= 1e-9 * a.abs().max(b.abs()).max(1.0)
@@ -74,20 +76,23 @@ fn signed_rank_p_is_that_of_the_published_tables() {
 #[test]
 fn four_pairs_claim_nothing_however_far_apart() {
     let compared = Paired::of(&[(1.0, 100.0); PAIRS_MIN - 1]).unwrap();
-    assert_eq!(compared.shows(), Shown::TooFew);
+    assert_eq!(compared.paired_conclusion(), PairedConclusion::TooFew);
 }
 
 #[test]
 fn five_pairs_that_all_agree_show_a_difference_and_one_that_does_not_prevents_it() {
     let faster = [(1.0, 1.1), (1.0, 1.2), (1.0, 1.3), (1.0, 1.15), (1.0, 1.25)];
     let compared = Paired::of(&faster).unwrap();
-    assert_eq!(compared.shows(), Shown::Larger);
+    assert_eq!(compared.paired_conclusion(), PairedConclusion::Larger);
     assert!(near(compared.ratio, 1.2) && near(compared.low, 1.1) && near(compared.high, 1.3));
 
     let mut mixed = faster;
     mixed[0].1 = 0.99;
-    assert_eq!(Paired::of(&mixed).unwrap().shows(), Shown::Nothing);
-    assert_eq!(Paired::of(&faster.map(|(a, b)| (b, a))).unwrap().shows(), Shown::Smaller);
+    assert_eq!(Paired::of(&mixed).unwrap().paired_conclusion(), PairedConclusion::Nothing);
+    assert_eq!(
+        Paired::of(&faster.map(|(a, b)| (b, a))).unwrap().paired_conclusion(),
+        PairedConclusion::Smaller
+    );
 }
 
 /// The rank test is significant here, but nearly half of the pairs did not change, so the interval ends at 1.
@@ -97,9 +102,9 @@ fn an_interval_that_reaches_one_prevents_a_claim() {
     pairs.extend([(1.0, 1.5); 7]);
     let compared = Paired::of(&pairs).unwrap();
     assert!(compared.p < level(pairs.len()) && compared.ratio > 1.4, "{compared:?}");
-    assert_eq!(compared.shows(), Shown::Nothing);
+    assert_eq!(compared.paired_conclusion(), PairedConclusion::Nothing);
     let exchanged: Vec<_> = pairs.iter().map(|&(a, b)| (b, a)).collect();
-    assert_eq!(Paired::of(&exchanged).unwrap().shows(), Shown::Nothing);
+    assert_eq!(Paired::of(&exchanged).unwrap().paired_conclusion(), PairedConclusion::Nothing);
 }
 
 /// Seven pairs are slightly faster and one is a hundred times slower. The interval excludes 1, but the rank test is not
@@ -110,7 +115,7 @@ fn ranks_that_may_be_chance_prevent_a_claim() {
     pairs.push((100.0, 1.0));
     let compared = Paired::of(&pairs).unwrap();
     assert!(compared.low > 1.0 && compared.p > level(pairs.len()), "{compared:?}");
-    assert_eq!(compared.shows(), Shown::Nothing);
+    assert_eq!(compared.paired_conclusion(), PairedConclusion::Nothing);
 }
 
 #[test]
@@ -135,7 +140,7 @@ fn no_difference_is_claimed_about_as_rarely_as_promised() {
     let claims = (0..100)
         .filter(|_| {
             let pairs: Vec<_> = (0..8).map(|_| (noisy(), noisy())).collect();
-            !matches!(Paired::of(&pairs).unwrap().shows(), Shown::Nothing)
+            !matches!(Paired::of(&pairs).unwrap().paired_conclusion(), PairedConclusion::Nothing)
         })
         .count();
     assert!((0..=12).contains(&claims), "{claims} of 100");
@@ -163,7 +168,7 @@ quickcheck! {
         let same: Vec<_> = pairs.0.iter().map(|&(a, _)| (a, a)).collect();
         let compared = Paired::of(&same).unwrap();
         (compared.ratio, compared.low, compared.high, compared.p) == (1.0, 1.0, 1.0, 1.0)
-            && matches!(compared.shows(), Shown::Nothing | Shown::TooFew)
+            && matches!(compared.paired_conclusion(), PairedConclusion::Nothing | PairedConclusion::TooFew)
     }
 
     fn multiplying_the_second_side_multiplies_the_ratio(pairs: Pairs, factor: u8) -> TestResult {

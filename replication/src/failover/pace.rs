@@ -6,12 +6,12 @@ use pyralog_runtime::time::Monotonic;
 
 /// Backoff state that determines when the next attempt may start.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct ElectionBackoff {
     pub(super) next: Monotonic,
     pub(super) attempts: u32,
 }
 
-impl Pace {
+impl ElectionBackoff {
     /// Returns whether an attempt may start now, and if so delays the next one. The backoff doubles each time, and
     /// resets once a further backoff period passes without an attempt.
     pub(super) fn attempt(&mut self, now: Monotonic, [first, longest]: [Duration; 2]) -> bool {

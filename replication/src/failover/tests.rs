@@ -12,7 +12,7 @@ const ALIVE: Health = Health::Alive { life: 1 };
 struct Group {
     failover: Failover,
     epochs: Epochs,
-    wanted: BTreeMap<PartitionKey, Wanted>,
+    wanted: BTreeMap<PartitionKey, DesiredReplication>,
     health: BTreeMap<NodeId, Health>,
     draining: BTreeSet<NodeId>,
     removed: BTreeSet<NodeId>,
@@ -39,7 +39,10 @@ impl Group {
         let wanted = (0..partitions).map(|partition| {
             let mut order = vec![node(1), node(2), node(3)];
             order.rotate_left(partition as usize % 3);
-            (key(partition), Wanted { quorum: quorum(&[1, 2, 3], 2), order, origin: None })
+            (
+                key(partition),
+                DesiredReplication { quorum: quorum(&[1, 2, 3], 2), order, origin: None },
+            )
         });
         let mut group = Self {
             failover: Failover::default(),
@@ -52,7 +55,7 @@ impl Group {
             ends: BTreeMap::new(),
         };
         assert_eq!(group.settle(), 1, "new partitions have nothing to seal");
-        group.wait(2 * CALM);
+        group.wait(2 * STABLE_AFTER);
         group
     }
 
@@ -61,7 +64,7 @@ impl Group {
     }
 
     fn plan_with(&mut self, is_deleted: &dyn Fn(LogId) -> bool) -> Vec<Command> {
-        let view = View {
+        let view = CoordinatorView {
             epochs: &self.epochs,
             wanted: &self.wanted,
             health: &self.health,
@@ -145,13 +148,13 @@ fn partitions_return_to_a_node_slowly_once_it_is_well() {
     group.health.insert(node(1), Health::Alive { life: 2 });
     group.ends = [(node(2), 9), (node(3), 9)].into();
     assert_eq!(group.settle(), 0, "it may leave again");
-    group.wait(CALM);
+    group.wait(STABLE_AFTER);
     group.settle();
     assert_eq!(group.leads()[0], 0, "it lacks records");
     group.wait(BALANCE_PAUSE);
     assert_eq!(group.settle(), 0, "it is given some time for them");
     group.ends.clear();
-    group.wait(CALM);
+    group.wait(STABLE_AFTER);
     group.settle();
     assert_eq!(group.leads()[0], BALANCED_AT_ONCE);
     group.wait(BALANCE_PAUSE);
@@ -273,9 +276,9 @@ fn a_new_replica_that_never_catches_up_can_be_replaced() {
     let mut group = Group::new(1);
     let mut newest_with = |replicas: [u64; 2], removed: &[u64]| {
         let (quorum, order) = (quorum(&replicas, 2), replicas.map(node).to_vec());
-        group.wanted.insert(key(0), Wanted { quorum, order, origin: None });
+        group.wanted.insert(key(0), DesiredReplication { quorum, order, origin: None });
         group.removed = removed.iter().copied().map(node).collect();
-        group.wait(CALM);
+        group.wait(STABLE_AFTER);
         group.settle();
         group.epochs.get(key(0)).unwrap().quorums.last().cloned()
     };

@@ -14,7 +14,7 @@ use super::{FollowError, Leader};
 
 /// The state of the confirmation rounds, which run one at a time.
 #[derive(Debug, Default)]
-pub(super) struct Rounds {
+pub(super) struct ConfirmationRounds {
     turns: Turns,
     begun: Cell<u64>,
     /// The number of the last completed round, and whether a quorum confirmed the epoch in it.
@@ -24,19 +24,19 @@ pub(super) struct Rounds {
 impl Leader {
     /// See [`Leading::confirm`](super::Leading::confirm).
     pub(super) async fn confirm(&self) -> bool {
-        let Rounds { turns, begun, last } = &self.rounds;
+        let ConfirmationRounds { turns, begun, last } = &self.rounds;
         let before = begun.get();
         let _turn = turns.take().await;
         // Only a round that started after this call can confirm leadership for it.
         if last.get().0 <= before {
             begun.set(begun.get() + 1);
             let round = begun.get();
-            last.set((round, self.ask_followers().await));
+            last.set((round, self.confirm_with_followers().await));
         }
         last.get().1 && self.partition.leads(self.leadership.epoch)
     }
 
-    async fn ask_followers(&self) -> bool {
+    async fn confirm_with_followers(&self) -> bool {
         let (epoch, committed) = (self.leadership.epoch, self.partition.committed());
         // A follower rejects the commit point of a leader whose epoch it has sealed.
         let ask = |at: usize| async move {

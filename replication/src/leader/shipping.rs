@@ -11,7 +11,7 @@ use pyralog_log::batch::{Item, Items};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Epoch, Offset};
 use pyralog_log::limits::{APPEND_BYTES_MAX, GATHER_LARGE_BYTES};
-use pyralog_log::partition::{Read, ReadError};
+use pyralog_log::partition::{PartitionReadResult, ReadError};
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::time::{self, Monotonic};
 
@@ -22,16 +22,16 @@ use super::{FollowError, Leader, Peer, Position};
 const MESSAGE_BYTES_MAX: usize = GATHER_LARGE_BYTES;
 /// No further batches are sent while this many bytes are in flight to a follower. A disk that writes 2 GB/s needs 4 ms
 /// for these 8 MiB.
-const UNANSWERED_BYTES_MAX: usize = 8 << 20;
+const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 /// Idle time after which the commit point is sent in a separate message. No client waits for that message.
 const COMMIT_AFTER: Duration = Duration::from_millis(50);
 /// Backoff after the first failed call. It doubles with each further failure.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(1);
 /// Maximum backoff. [`call_again`](super::Leading::call_again) ends a backoff early.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Number of consecutive failures that are tolerated before a warning is logged. A restart or an election causes one or
 /// two.
-const FAILURES_QUIET: u32 = 3;
+const FAILURES_BEFORE_WARNING: u32 = 3;
 
 /// Time that a follower may lag before appends with `acks=all` stop waiting for it, in multiples of
 /// `Leadership::silence`. A follower with a stalled disk still responds to the leader, so nothing else would end that
@@ -41,7 +41,7 @@ const LAG_SILENCES: u32 = 3;
 /// An event that the replication task waits for, in addition to changes of the log.
 enum Event {
     /// A read of the next records to send has completed.
-    Read(Result<Read, ReadError>),
+    Read(Result<PartitionReadResult, ReadError>),
     /// The follower responded to a message that held `bytes` bytes of batches.
     Taken { bytes: usize, level: Durability, answer: Result<Position, FollowError> },
     /// No record has arrived for `COMMIT_AFTER`.
@@ -51,7 +51,7 @@ enum Event {
 }
 
 /// The state of replication to one follower.
-struct Shipping<'a> {
+struct ReplicationStream<'a> {
     leader: &'a Leader,
     peer: &'a Peer,
     events: FuturesUnordered<LocalBoxFuture<'a, Event>>,
@@ -74,20 +74,20 @@ struct Shipping<'a> {
 
 impl Leader {
     /// Makes a replica follow this leader, and replicates the log to it until the epoch ends.
-    pub(super) async fn attend(self: Rc<Self>, at: usize) {
+    pub(super) async fn replicate_to_follower(self: Rc<Self>, at: usize) {
         let (peer, epoch) = (&self.peers[at], self.leadership.epoch);
         loop {
             let result = if peer.is_following.get() {
-                Shipping::new(&self, peer).run().await.map(|never| match never {})
+                ReplicationStream::new(&self, peer).run().await.map(|never| match never {})
             } else {
-                self.have_follow(peer).await
+                self.send_follow_request(peer).await
             };
             let Err(error) = result else { continue };
             peer.keeps_up.set(false);
             if peer.is_in_sync.replace(false) {
                 self.advance();
             }
-            self.hear(peer, error != FollowError::Unreachable);
+            self.update_responsiveness(peer, error != FollowError::Unreachable);
             match &error {
                 FollowError::WrongEpoch { current } if *current >= epoch => {
                     return self.resign("a replica reported a later epoch").await;
@@ -99,39 +99,39 @@ impl Leader {
                 FollowError::OutOfTurn { expected } => peer.end.set(*expected),
                 FollowError::Unreachable => {}
             }
-            if !self.can_go_on() {
+            if !self.has_usable_quorum() {
                 let is_damaged = self.peers.iter().any(|peer| peer.lacks_damaged.get());
                 let damaged = "too many replicas need records that are corrupt on the leader";
                 let reason = if is_damaged { damaged } else { "too few replicas respond" };
                 return self.resign(reason).await;
             }
             let failures = peer.failures.replace(peer.failures.get().saturating_add(1));
-            if failures == FAILURES_QUIET {
+            if failures == FAILURES_BEFORE_WARNING {
                 tracing::warn!(partition = ?self.partition, node = %peer.node, %error, "replication to a follower failed; will retry");
             }
-            let pause = PAUSE_MIN.saturating_mul(1 << failures.min(16)).min(PAUSE_MAX);
+            let pause = BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX);
             // Retry whether the backoff has elapsed or was ended early.
             time::timeout(pause, self.call_again.listen()).await.ok();
         }
     }
 
-    async fn have_follow(&self, peer: &Peer) -> Result<(), FollowError> {
-        peer.calls();
+    async fn send_follow_request(&self, peer: &Peer) -> Result<(), FollowError> {
+        peer.record_call_start();
         let leader = self.partition.history_for_followers().await;
         let position = peer.follower.follow(self.leadership.epoch, leader).await?;
-        self.hear(peer, true);
+        self.update_responsiveness(peer, true);
         peer.is_following.set(true);
         // The follower may have lost state that it reported earlier.
         peer.reached.take();
         peer.told.take();
         peer.low.take();
-        peer.note(position, Durability::Synced);
+        peer.record_position(position, Durability::Synced);
         self.advance();
         Ok(())
     }
 }
 
-impl<'a> Shipping<'a> {
+impl<'a> ReplicationStream<'a> {
     fn new(leader: &'a Leader, peer: &'a Peer) -> Self {
         Self {
             leader,
@@ -156,7 +156,7 @@ impl<'a> Shipping<'a> {
             if !self.peer.is_following.get() {
                 return Err(FollowError::WrongEpoch { current: Epoch::ZERO });
             }
-            self.begin();
+            self.start_next_step();
             if self.events.is_empty() {
                 moved.await;
                 continue;
@@ -172,7 +172,7 @@ impl<'a> Shipping<'a> {
     }
 
     /// Starts the next read, message or timer, if one is due.
-    fn begin(&mut self) {
+    fn start_next_step(&mut self) {
         let (log, peer) = (self.leader.log.get(), self.peer);
         peer.keeps_up.set(self.next >= log.departed);
         let has_caught_up = peer.position(log.level).reached >= log.committed;
@@ -184,13 +184,13 @@ impl<'a> Shipping<'a> {
         let began = self.leader.commit_point.borrow().began();
         let can_remove = peer.position(log.level).reached >= log.removing && log.committed >= began;
         if peer.low.get() < log.removing && can_remove && !self.is_telling {
-            self.tell(log.removing);
+            self.send_commit_point(log.removing);
         }
         if self.is_reading {
             return;
         }
         if self.next < log.departed {
-            if self.unanswered_bytes < UNANSWERED_BYTES_MAX {
+            if self.unanswered_bytes < IN_FLIGHT_BYTES_MAX {
                 self.is_reading = true;
                 // The first batch may start below the low watermark.
                 let from = self.read.max(log.low);
@@ -227,19 +227,19 @@ impl<'a> Shipping<'a> {
                         "the records that the follower needs were removed".to_owned(),
                     ));
                 }
-                let is_damaged = read.as_ref().is_err_and(ReadError::is_of_the_disk);
+                let is_damaged = read.as_ref().is_err_and(ReadError::is_local_disk_error);
                 self.peer.lacks_damaged.set(is_damaged);
-                let Read { slices, next_offset, .. } =
+                let PartitionReadResult { slices, next_offset, .. } =
                     read.map_err(|error| FollowError::Refused(error.to_string()))?;
                 self.is_reading = false;
                 self.begun.extend(slices);
                 self.read = next_offset;
-                if let Some(append) = self.leader.partition.append_around(next_offset) {
+                if let Some(append) = self.leader.partition.append_containing(next_offset) {
                     if append.start <= self.next {
                         return Ok(()); // The next read returns the rest of the append.
                     }
                     self.read = append.start;
-                    cut(&mut self.begun, append.start);
+                    truncate_batches(&mut self.begun, append.start);
                 }
                 self.next = self.read;
                 let batches = std::mem::take(&mut self.begun);
@@ -248,8 +248,8 @@ impl<'a> Shipping<'a> {
             Event::Taken { bytes, level, answer } => {
                 let position = answer?;
                 self.unanswered_bytes -= bytes;
-                self.answered();
-                self.peer.note(position, level);
+                self.record_response();
+                self.peer.record_position(position, level);
                 self.note_lag(position.reached);
                 self.leader.advance();
                 if self.unanswered == 0 && position.end < self.next && !self.is_reading {
@@ -260,12 +260,12 @@ impl<'a> Shipping<'a> {
                 self.waits_for_quiet = false;
                 let is_behind = self.peer.told.get() != self.leader.log.get().committed;
                 if self.unanswered == 0 && is_behind {
-                    self.tell(self.peer.low.get());
+                    self.send_commit_point(self.peer.low.get());
                 }
             }
             Event::Told { committed, low, answer } => {
                 answer?;
-                self.answered();
+                self.record_response();
                 self.is_telling = false;
                 self.peer.told.set(committed);
                 self.peer.low.set(low);
@@ -299,7 +299,7 @@ impl<'a> Shipping<'a> {
     }
 
     /// Sends the commit point, and asks the follower to remove the records before `low`.
-    fn tell(&mut self, low: Offset) {
+    fn send_commit_point(&mut self, low: Offset) {
         let (committed, epoch) = (self.leader.log.get().committed, self.leader.leadership.epoch);
         self.is_telling = true;
         let call = self.peer.follower.commit(epoch, committed, low);
@@ -312,23 +312,23 @@ impl<'a> Shipping<'a> {
         call: LocalBoxFuture<'static, Result<T, FollowError>>,
         event: impl FnOnce(Result<T, FollowError>) -> Event + 'static,
     ) {
-        self.peer.calls();
+        self.peer.record_call_start();
         self.unanswered += 1;
         self.events.push(Box::pin(async move { event(call.await) }));
     }
 
-    fn answered(&mut self) {
+    fn record_response(&mut self) {
         self.unanswered -= 1;
         self.peer.failures.set(0);
-        self.leader.hear(self.peer, true);
+        self.leader.update_responsiveness(self.peer, true);
         if self.unanswered > 0 {
-            self.peer.calls();
+            self.peer.record_call_start();
         }
     }
 }
 
 /// Drops the batches that start at or after `end`.
-fn cut(batches: &mut Vec<Slice>, end: Offset) {
+fn truncate_batches(batches: &mut Vec<Slice>, end: Offset) {
     for slice in batches.iter_mut() {
         let mut items = Items::new(slice);
         let mut place = 0;

@@ -10,8 +10,8 @@ use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_log::durability::Acks;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::partition::{
-    AppendError, AppendNow, Appended, Completions, NoIds, PartitionConfig, Storage, Ticket, Wanted,
-    WriteSample,
+    AppendError, Appended, Completions, ImmediateAppendResult, NoIds, PartitionAppendRequest,
+    PartitionConfig, Storage, Ticket, WriteSample,
 };
 use pyralog_log::segment::segment_name;
 use pyralog_runtime::MachineConfig;
@@ -126,9 +126,9 @@ impl Follower for Local {
             replica.messages.set(replica.messages.get() + 1);
             replica.bytes.set(replica.bytes.get() + batches.len());
             let partition = replica.partition();
-            let end = follower::take(&partition, epoch, committed, level, &batches)?;
+            let end = follower::append_from_leader(&partition, epoch, committed, level, &batches)?;
             replica.ends.borrow_mut().push(end);
-            follower::reach(&partition, end, level).await
+            follower::wait_for_durability(&partition, end, level).await
         })
     }
 
@@ -151,7 +151,7 @@ impl Follower for Local {
 /// Three replicas, of which the first leads epoch 2.
 struct Bench {
     replicas: Vec<Rc<Replica>>,
-    leading: Leading,
+    leading: LeaderHandle,
 }
 
 impl Bench {
@@ -160,7 +160,7 @@ impl Bench {
         for name in ["leader", "one", "two"] {
             replicas.push(Replica::open(name).await);
         }
-        let leading = have_lead(&replicas, 0, Epoch::new(2));
+        let leading = start_leader(&replicas, 0, Epoch::new(2));
         let bench = Self { replicas, leading };
         bench.until(EpochState::Established).await;
         time::sleep(SILENCE).await;
@@ -192,8 +192,8 @@ impl Bench {
             builder.push(&Record { value: Some(&[7; 100]), ..Record::default() }).unwrap();
             let batches = &builder.finish(None).unwrap();
             let (level, ticket) = (Durability::Synced, Ticket(number, 0));
-            let wanted = Wanted { batches, is_sound: false, level, acks, ticket };
-            assert_eq!(leader.append_with_ids(wanted, &mut NoIds), AppendNow::Pending);
+            let wanted = PartitionAppendRequest { batches, is_sound: false, level, acks, ticket };
+            assert_eq!(leader.append_with_ids(wanted, &mut NoIds), ImmediateAppendResult::Pending);
         }
         loop {
             let answered = sink.answered.listen();
@@ -206,7 +206,7 @@ impl Bench {
 }
 
 /// Makes one of the three replicas the leader of `epoch`.
-fn have_lead(replicas: &[Rc<Replica>], leader: usize, epoch: Epoch) -> Leading {
+fn start_leader(replicas: &[Rc<Replica>], leader: usize, epoch: Epoch) -> LeaderHandle {
     let nodes = (0..3).map(NodeId::new);
     let leadership = Leadership {
         epoch,
@@ -283,7 +283,8 @@ fn an_answer_is_about_what_came_with_the_question() {
         assert!(bench.append(3).await.iter().all(Result::is_ok));
         time::sleep(Duration::from_millis(20)).await;
         let (replica, first) = (bench.replicas[1].partition(), Offset::new(1));
-        let position = follower::reach(&replica, first, Durability::Synced).await.unwrap();
+        let position =
+            follower::wait_for_durability(&replica, first, Durability::Synced).await.unwrap();
         assert_eq!(position, Position { end: Offset::new(3), reached: first });
     });
 }
@@ -307,7 +308,7 @@ fn a_replica_that_comes_back_gets_what_it_lacks() {
         assert!(bench.append(5).await.iter().all(Result::is_ok));
         time::sleep(Duration::from_mins(1)).await;
         bench.replicas[1].fails.take();
-        bench.leading.call_again();
+        bench.leading.retry_followers();
         time::sleep(Duration::from_millis(100)).await;
         let (leader, back) = (bench.replicas[0].partition(), bench.replicas[1].partition());
         assert_eq!(back.watermarks(), leader.watermarks());
@@ -331,11 +332,11 @@ fn a_leader_gives_up_if_its_records_are_damaged_that_a_quorum_lacks_and_cuts_the
             drop(replica.fails.take());
         }
 
-        let first = have_lead(&bench.replicas, 0, Epoch::new(3));
+        let first = start_leader(&bench.replicas, 0, Epoch::new(3));
         while first.state() != EpochState::Over {
             first.changed().await;
         }
-        let _next = have_lead(&bench.replicas, 1, Epoch::new(4));
+        let _next = start_leader(&bench.replicas, 1, Epoch::new(4));
         time::sleep(SILENCE).await;
         let ends = bench.replicas.iter().map(|replica| replica.partition().watermarks().end);
         assert_eq!(ends.collect::<Vec<_>>(), [Offset::ZERO; 3]);
@@ -359,12 +360,12 @@ fn no_replica_ever_ends_within_an_append() {
         for number in 0..5 {
             assert_eq!(
                 leader.append(&batches, Durability::Synced, Ticket(number, 0)),
-                AppendNow::Pending
+                ImmediateAppendResult::Pending
             );
         }
-        leader.reach(leader.watermarks().end, Durability::Synced).await.unwrap();
+        leader.wait_for_durability(leader.watermarks().end, Durability::Synced).await.unwrap();
         bench.replicas[1].fails.take();
-        bench.leading.call_again();
+        bench.leading.retry_followers();
         while sink.answers.borrow().len() < 5 {
             sink.answered.listen().await;
         }
@@ -382,7 +383,10 @@ async fn append_batch(bench: &Bench, records: u64) {
     }
     let batch = builder.finish(None).unwrap();
     let answered = sink.answered.listen();
-    assert_eq!(leader.append(&batch, Durability::Synced, Ticket(0, 0)), AppendNow::Pending);
+    assert_eq!(
+        leader.append(&batch, Durability::Synced, Ticket(0, 0)),
+        ImmediateAppendResult::Pending
+    );
     answered.await;
     assert!(sink.answers.take().into_values().all(|answer| answer.is_ok()));
 }
@@ -396,7 +400,7 @@ fn a_replica_can_begin_where_the_log_was_truncated_within_a_batch() {
         let low = Offset::new(15);
         bench.replicas[0].partition().truncate_before(low).await.unwrap();
         bench.replicas[1].fails.take();
-        bench.leading.call_again();
+        bench.leading.retry_followers();
         time::sleep(SILENCE).await;
         let (leader, back) = (bench.replicas[0].partition(), bench.replicas[1].partition());
         assert_eq!(back.watermarks(), leader.watermarks());
@@ -419,7 +423,7 @@ fn a_truncation_is_over_when_another_replica_has_made_it_and_a_later_leader_repe
         for other in others {
             drop(other.fails.take());
         }
-        bench.leading.call_again();
+        bench.leading.retry_followers();
         assert!(bench.leading.has_removed(low).await);
         let others = bench.replicas[1..].iter().map(|replica| replica.partition().watermarks().low);
         assert!(others.max() == Some(low), "not only the leader");
@@ -452,7 +456,7 @@ fn a_leader_serves_once_a_quorum_is_without_the_records_that_it_lacks() {
         for replica in &bench.replicas {
             replica.partition().seal(Epoch::new(2)).await.unwrap();
         }
-        let leading = have_lead(&bench.replicas, 1, Epoch::new(3));
+        let leading = start_leader(&bench.replicas, 1, Epoch::new(3));
         while !leading.is_serving() {
             leading.changed().await;
         }

@@ -25,6 +25,6 @@ impl Members {
             }
         }
         self.first = Some(survivor);
-        self.follow_releases();
+        self.update_level_and_limits();
     }
 }

@@ -24,13 +24,13 @@ fn apply(members: &mut Members, command: &Command) {
 /// Creates a log.
 fn create(members: &mut Members, log: u64, partitions: u32, replicas: u32) {
     let place = members
-        .find_place(None, partitions, (replicas, replicas / 2 + 1), &BTreeSet::new())
+        .compute_placement(None, partitions, (replicas, replicas / 2 + 1), &BTreeSet::new())
         .unwrap();
     apply(members, &Command::Place { log: LogId::new(log), place });
 }
 
 fn orders(members: &Members) -> Vec<Vec<NodeId>> {
-    let partitions = members.places().flat_map(|place| &place.partitions);
+    let partitions = members.placements().flat_map(|place| &place.partitions);
     partitions.map(|partition| partition.order.clone()).collect()
 }
 
@@ -50,7 +50,7 @@ quickcheck! {
         let (nodes, replicas) = (usize::from(nodes % 20) + 1, u32::from(replicas % 3) + 1);
         let mut members = cluster(&vec![""; nodes]);
         if nodes < replicas as usize {
-            return members.find_place(None, 1, (replicas, 1), &BTreeSet::new()) == Err(nodes);
+            return members.compute_placement(None, 1, (replicas, 1), &BTreeSet::new()) == Err(nodes);
         }
         create(&mut members, 1, u32::from(partitions) + 1, replicas);
         let orders = orders(&members);
@@ -110,7 +110,8 @@ fn every_node_of_a_large_cluster_is_in_a_copyset() {
 #[test]
 fn a_log_that_gets_replicas_keeps_the_node_that_has_its_records() {
     let members = cluster(&["", "", "", ""]);
-    let place = members.find_place(Some(LogId::new(1)), 8, (3, 2), &BTreeSet::new()).unwrap();
+    let place =
+        members.compute_placement(Some(LogId::new(1)), 8, (3, 2), &BTreeSet::new()).unwrap();
     assert_eq!(place.origin, Some(NodeId::new(1)));
     let orders: Vec<_> = place.partitions.iter().map(|it| it.order.clone()).collect();
     assert!(orders.iter().all(|order| order.contains(&NodeId::new(1))));
@@ -122,7 +123,8 @@ fn more_replicas_and_partitions_leave_those_that_are_there() {
     let mut members = cluster(&["", "", "", "", ""]);
     create(&mut members, 1, 5, 2);
     let before = orders(&members);
-    let place = members.find_place(Some(LogId::new(1)), 10, (3, 2), &BTreeSet::new()).unwrap();
+    let place =
+        members.compute_placement(Some(LogId::new(1)), 10, (3, 2), &BTreeSet::new()).unwrap();
     apply(&mut members, &Command::Place { log: LogId::new(1), place });
     let after = orders(&members);
     assert!(before.iter().zip(&after).all(|(before, after)| after.starts_with(before)));
@@ -150,11 +152,13 @@ fn other_nodes_take_over_from_one_that_is_removed() {
 fn only_partitions_that_a_node_had_alone_wait_for_it() {
     let (mut members, log) = (cluster(&["", "", "", ""]), LogId::new(1));
     for partitions in [1, 8] {
-        let place = members.find_place(Some(log), partitions, (3, 2), &BTreeSet::new()).unwrap();
+        let place =
+            members.compute_placement(Some(log), partitions, (3, 2), &BTreeSet::new()).unwrap();
         apply(&mut members, &Command::Place { log, place });
     }
     let groups: Vec<_> = members.copysets().map(|(group, _)| group).collect();
-    let wanted = groups.into_iter().flat_map(|group| members.wanted(group).into_values());
+    let wanted =
+        groups.into_iter().flat_map(|group| members.desired_replication(group).into_values());
     let mut origins = wanted.map(|it| (it.origin, it.order));
     assert!(origins.all(|(origin, order)| origin.is_none_or(|origin| order.contains(&origin))));
 }
@@ -164,11 +168,11 @@ fn a_log_keeps_partitions_that_came_while_a_place_was_looked_for() {
     let (mut members, log) = (cluster(&["", "", ""]), LogId::new(1));
     create(&mut members, 1, 2, 1);
     let [early, late] = [2, 4].map(|partitions| {
-        members.find_place(Some(log), partitions, (3, 2), &BTreeSet::new()).unwrap()
+        members.compute_placement(Some(log), partitions, (3, 2), &BTreeSet::new()).unwrap()
     });
     apply(&mut members, &Command::Place { log, place: late.clone() });
     apply(&mut members, &Command::Place { log, place: early });
-    assert_eq!(members.place(log), Some(&late));
+    assert_eq!(members.placement_of(log), Some(&late));
 }
 
 #[test]
@@ -178,12 +182,12 @@ fn a_copyset_keeps_its_founder_when_an_older_node_helps_out() {
     let (group, nodes) = found.map(|(group, nodes)| (group, nodes.clone())).unwrap();
     let founders = |members: &Members| {
         let nodes = members.by_slot().into_iter().map(|(node, _)| node);
-        nodes.filter(|node| members.founds(*node, group)).collect::<Vec<_>>()
+        nodes.filter(|node| members.is_founder(*node, group)).collect::<Vec<_>>()
     };
     let before = founders(&members);
     assert!(before.len() == 1 && nodes.contains(&before[0]));
-    let partitions = vec![PartitionPlace { group, order: vec![first] }];
-    let place = Place { writes: 1, origin: None, partitions };
+    let partitions = vec![PartitionPlacement { group, order: vec![first] }];
+    let place = LogPlacement { writes: 1, origin: None, partitions };
     apply(&mut members, &Command::Place { log: LogId::new(1), place });
     assert!(members.copysets().any(|(it, nodes)| it == group && nodes.contains(&first)));
     assert_eq!(founders(&members), before);
@@ -296,7 +300,8 @@ fn nodes_heed_the_smallest_limits_and_take_no_node_with_smaller_ones_later() {
 fn drained_and_unavailable_nodes_get_replicas_only_if_the_others_are_too_few() {
     let mut members = cluster(&["", "", "", ""]);
     apply(&mut members, &Command::Drain { node: NodeId::new(2), is_drained: true });
-    let place = |replicas| members.find_place(None, 6, (replicas, 1), &[NodeId::new(1)].into());
+    let place =
+        |replicas| members.compute_placement(None, 6, (replicas, 1), &[NodeId::new(1)].into());
     for (replicas, nodes) in [(2, vec![3, 4]), (3, vec![2, 3, 4]), (4, vec![1, 2, 3, 4])] {
         for partition in place(replicas).unwrap().partitions {
             assert!(partition.order[0].get() > 2, "{partition:?}");

@@ -2,7 +2,7 @@
 //!
 //! A leader reports itself as such once its state machine has applied everything that earlier leaders committed. Reads
 //! rely on confirmation by a quorum ([`Group::confirm`]), never on openraft's leader lease. A member can therefore
-//! start an election as soon as the leader's process is known to be dead ([`Group::bury`]), without waiting for the
+//! start an election as soon as the leader's process is known to be dead ([`Group::report_dead_node`]), without waiting for the
 //! lease to expire.
 
 use std::cell::RefCell;
@@ -27,7 +27,7 @@ use pyralog_runtime::{spawn, time};
 use super::encoding::{Encoded, decode, encode};
 use super::error::{GroupError, ProposeError};
 use super::machine::{Applier, StateMachine};
-use super::messages::{Consent, Piece, Request};
+use super::messages::{LeaderTransfer, Request, SnapshotChunk};
 use super::network::{Network, Transport};
 use super::store::RaftStore;
 use super::type_config::{Command, Types};
@@ -39,11 +39,11 @@ use crate::limits::{COMMAND_BYTES_MAX, SNAPSHOT_BYTES_MAX};
 const PROPOSAL_SILENCES: u32 = 5;
 
 /// Time allowed for a member to store a snapshot chunk and, after the last chunk, to restore its state machine.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(10);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay between the candidacies of two members after their leader died. It covers two fsyncs on a slow disk, so that
 /// one member is elected before the next one tries.
-const BURIAL_STEP: Duration = Duration::from_millis(50);
+const ELECTION_STAGGER: Duration = Duration::from_millis(50);
 
 /// The backoff with which openraft retries an unreachable member.
 const BACKOFF: &str = "20ms 40ms 80ms ...500ms";
@@ -92,7 +92,7 @@ impl Timing {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
             max_in_snapshot_log_to_keep: self.snapshot_entries,
             replication_lag_threshold: 2 * self.snapshot_entries,
-            install_snapshot_timeout: millis(SNAPSHOT_PATIENCE),
+            install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
             backoff: BACKOFF.to_owned(),
             ..Config::default()
         };
@@ -115,7 +115,7 @@ pub struct Host {
 
 /// A leader lease: the minimum time for which a node leads a Raft group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lead {
+pub struct LeaderLease {
     /// The Raft term, which increases with every election.
     pub term: u64,
     /// No other node becomes the leader before this time.
@@ -174,7 +174,7 @@ struct Member<S: StateMachine> {
     /// The time for which voters reject other candidates after a message from their leader.
     lease: Duration,
     /// The part of a snapshot that has been received from the leader so far.
-    incoming: RefCell<Option<Piece>>,
+    incoming: RefCell<Option<SnapshotChunk>>,
     changed: Event,
 }
 
@@ -243,7 +243,7 @@ impl<S: StateMachine> Group<S> {
     ///
     /// # Errors
     /// Fails if this node is not one of the voters, or if the group has stopped.
-    pub async fn found(&self, voters: BTreeSet<NodeId>) -> Result<(), GroupError> {
+    pub async fn initialize_with_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), GroupError> {
         match self.0.raft.initialize(voters).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
@@ -263,7 +263,7 @@ impl<S: StateMachine> Group<S> {
         if bytes > COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLong { bytes });
         }
-        self.written(self.0.raft.client_write(Command(command))).await.map(outcome)
+        self.await_write(self.0.raft.client_write(Command(command))).await.map(outcome)
     }
 
     /// Like [`propose`](Self::propose), but forwards the command to the leader if necessary. Each member learns the
@@ -278,14 +278,14 @@ impl<S: StateMachine> Group<S> {
             }
             proposed => return proposed.map(drop),
         };
-        match self.0.others.peer(leader).ask::<bool>(Request::Propose { command }).await {
+        match self.0.others.peer(leader).send_request::<bool>(Request::Propose { command }).await {
             Ok(true) => Ok(()),
             Ok(false) | Err(_) => Err(ProposeError::Unknown),
         }
     }
 
     /// Waits for an openraft write, up to the proposal timeout.
-    async fn written(
+    async fn await_write(
         &self,
         write: impl Future<Output = WriteResult>,
     ) -> Result<Written, ProposeError> {
@@ -335,12 +335,12 @@ impl<S: StateMachine> Group<S> {
     ///
     /// # Errors
     /// Fails in the same cases as [`confirm`](Self::confirm).
-    pub async fn lead(&self) -> Result<Lead, ProposeError> {
+    pub async fn confirm_lease(&self) -> Result<LeaderLease, ProposeError> {
         let (asked, before) = (time::now(), self.status());
         self.confirm().await?;
         let GroupStatus { is_leader, leader, term, .. } = self.status();
         if is_leader && before.is_leader && term == before.term {
-            Ok(Lead { term, until: asked + self.0.lease })
+            Ok(LeaderLease { term, until: asked + self.0.lease })
         } else {
             Err(ProposeError::NotLeader { leader })
         }
@@ -363,7 +363,7 @@ impl<S: StateMachine> Group<S> {
     /// See [`ProposeError`]. After [`ProposeError::Unknown`], the node may have been added although it is unreachable.
     pub async fn add(&self, node: NodeId) -> Result<(), ProposeError> {
         let adding = self.0.raft.add_learner(node, EmptyNode {}, true);
-        self.written(adding).await.map(drop)
+        self.await_write(adding).await.map(drop)
     }
 
     /// Replaces the set of voters. Nodes that are not members yet are added, and catch up when they are reachable.
@@ -377,11 +377,11 @@ impl<S: StateMachine> Group<S> {
         for node in &voters {
             if !status.voters.contains(node) && !status.learners.contains(node) {
                 let adding = self.0.raft.add_learner(*node, EmptyNode {}, false);
-                self.written(adding).await?;
+                self.await_write(adding).await?;
             }
         }
         let change = ChangeMembers::ReplaceAllVoters(voters);
-        self.written(self.0.raft.change_membership(change, true)).await.map(drop)
+        self.await_write(self.0.raft.change_membership(change, true)).await.map(drop)
     }
 
     /// Removes a learner from the Raft group. Must be called on the leader.
@@ -390,12 +390,12 @@ impl<S: StateMachine> Group<S> {
     /// See [`ProposeError`]. Also returns [`ProposeError::Busy`] if the member is a voter.
     pub async fn remove(&self, node: NodeId) -> Result<(), ProposeError> {
         let change = ChangeMembers::RemoveNodes([node].into());
-        self.written(self.0.raft.change_membership(change, true)).await.map(drop)
+        self.await_write(self.0.raft.change_membership(change, true)).await.map(drop)
     }
 
     /// Reports that the process of `node` is certainly dead. If it was the leader, another member starts an election
     /// immediately instead of waiting for the election timeout. Call this on all members.
-    pub fn bury(&self, node: NodeId) {
+    pub fn report_dead_node(&self, node: NodeId) {
         let (leader, vote, voters) = {
             let metrics = self.0.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -405,19 +405,19 @@ impl<S: StateMachine> Group<S> {
         if leader != Some(node) || !voters.contains(&self.0.node) {
             return;
         }
-        let steps = |count: usize| BURIAL_STEP * u32::try_from(count).unwrap_or(1); // There are only a few voters.
+        let steps = |count: usize| ELECTION_STAGGER * u32::try_from(count).unwrap_or(1); // There are only a few voters.
         let living = voters.iter().filter(|voter| **voter != node).count();
         let before = voters.range(self.0.node..).filter(|voter| **voter != node).count() - 1;
         let group = self.clone();
         let electing = async move {
             // The highest node id goes first, because the higher of two candidates in the same term wins.
             time::sleep(steps(before)).await;
-            group.stand(Consent::new(vote, group.0.node, None)).await;
+            group.start_election(LeaderTransfer::new(vote, group.0.node, None)).await;
             // That candidate loses if it lacks entries, and its vote then blocks the others for that term. All members
             // therefore try again, starting with the lowest id.
             time::sleep(steps(2 * (living - before) - 1)).await;
             if group.status().leader.is_none_or(|leader| leader == node) {
-                group.stand(group.consent(group.0.node)).await;
+                group.start_election(group.transfer_request(group.0.node)).await;
             }
         };
         spawn(electing).detach(); // The task ends after a few steps.
@@ -425,7 +425,7 @@ impl<S: StateMachine> Group<S> {
 
     /// Starts an election by leadership transfer, if `consent` comes from the current leader. Returns whether the
     /// election started.
-    async fn stand(&self, consent: Consent) -> bool {
+    async fn start_election(&self, consent: LeaderTransfer) -> bool {
         matches!(self.0.raft.handle_transfer_leader(consent).await, Ok(Ok(())))
     }
 
@@ -452,8 +452,8 @@ impl<S: StateMachine> Group<S> {
                         return Err(ProposeError::NotVoter { node: to });
                     }
                     // This repeats if the target lost the election because this node appended an entry in the meantime.
-                    let consent = self.consent(to);
-                    let stands = peer.ask::<bool>(Request::HandOver { consent }).await;
+                    let consent = self.transfer_request(to);
+                    let stands = peer.send_request::<bool>(Request::HandOver { consent }).await;
                     has_consent = matches!(stands, Ok(true));
                     if !has_consent {
                         return Err(ProposeError::Unknown);
@@ -469,10 +469,10 @@ impl<S: StateMachine> Group<S> {
     }
 
     /// Builds a leadership transfer request that lets `to` start an election once it has all entries.
-    fn consent(&self, to: NodeId) -> Consent {
+    fn transfer_request(&self, to: NodeId) -> LeaderTransfer {
         let vote = self.0.raft.metrics().borrow_watched().vote;
         let last = self.0.raft.data_metrics().borrow_watched().last_log;
-        Consent::new(vote, to, last)
+        LeaderTransfer::new(vote, to, last)
     }
 
     /// Handles a message that another member sent through a [`Transport`], and returns the response.
@@ -487,23 +487,23 @@ impl<S: StateMachine> Group<S> {
             }
         };
         match request {
-            Request::Append { append } => answer(raft.append_entries(append).await),
-            Request::Vote { ask } => answer(raft.vote(ask).await),
-            Request::PreVote { ask } => answer(raft.pre_vote(ask).await),
-            Request::Snapshot { piece } => encode(&self.take_piece(piece).await),
-            Request::HandOver { consent } => encode(&Some(self.stand(consent).await)),
+            Request::Append { append } => encode_response(raft.append_entries(append).await),
+            Request::Vote { ask } => encode_response(raft.vote(ask).await),
+            Request::PreVote { ask } => encode_response(raft.pre_vote(ask).await),
+            Request::Snapshot { piece } => encode(&self.receive_snapshot_chunk(piece).await),
+            Request::HandOver { consent } => encode(&Some(self.start_election(consent).await)),
             Request::Propose { command } => encode(&Some(self.propose(command).await.is_ok())),
         }
     }
 
     /// Accepts a snapshot chunk, and installs the snapshot after the last chunk. Returns `None` if earlier chunks are
     /// missing.
-    async fn take_piece(&self, piece: Piece) -> Option<Option<VoteOf<Types>>> {
+    async fn receive_snapshot_chunk(&self, piece: SnapshotChunk) -> Option<Option<VoteOf<Types>>> {
         let so_far = self.0.incoming.take();
         let whole = if piece.offset == 0 {
             piece
         } else {
-            let continues = |whole: &Piece| {
+            let continues = |whole: &SnapshotChunk| {
                 (whole.vote, &whole.meta) == (piece.vote, &piece.meta)
                     && whole.bytes.len() as u64 == piece.offset
                     && whole.bytes.len() + piece.bytes.len() <= SNAPSHOT_BYTES_MAX
@@ -540,6 +540,6 @@ fn outcome<T: 'static>(written: Written) -> T {
 }
 
 /// Encodes openraft's response, or `None` if openraft has stopped.
-fn answer<A: Encoded, E>(result: Result<A, E>) -> Vec<u8> {
+fn encode_response<A: Encoded, E>(result: Result<A, E>) -> Vec<u8> {
     encode(&result.ok())
 }

@@ -15,37 +15,37 @@ use super::type_config::Types;
 pub(super) type Append = AppendEntriesRequest<Types>;
 
 /// The response to an append request.
-pub(super) type AppendAnswer = AppendEntriesResponse<Types>;
+pub(super) type RaftAppendResponse = AppendEntriesResponse<Types>;
 
 /// A candidate's request for a vote.
-pub(super) type Ask = VoteRequest<Types>;
+pub(super) type RaftVoteRequest = VoteRequest<Types>;
 
 /// The response to a vote request.
-pub(super) type VoteAnswer = VoteResponse<Types>;
+pub(super) type RaftVoteResponse = VoteResponse<Types>;
 
 /// A leadership transfer request, by which the leader allows another member to start an election.
-pub(super) type Consent = TransferLeaderRequest<Types>;
+pub(super) type LeaderTransfer = TransferLeaderRequest<Types>;
 
 /// A request from one member to another.
 #[derive(Debug)]
 pub(super) enum Request {
-    /// Appends entries to the member's log. Response: [`AppendAnswer`].
+    /// Appends entries to the member's log. Response: [`RaftAppendResponse`].
     Append { append: Append },
-    /// Requests a vote. Response: [`VoteAnswer`].
-    Vote { ask: Ask },
-    /// Asks whether the member would grant a vote. Response: [`VoteAnswer`].
-    PreVote { ask: Ask },
+    /// Requests a vote. Response: [`RaftVoteResponse`].
+    Vote { ask: RaftVoteRequest },
+    /// Asks whether the member would grant a vote. Response: [`RaftVoteResponse`].
+    PreVote { ask: RaftVoteRequest },
     /// Transfers a snapshot chunk. Response: the member's vote once it has the whole snapshot, and `None` before that.
-    Snapshot { piece: Piece },
+    Snapshot { piece: SnapshotChunk },
     /// Requests that the member start an election immediately. Response: `true` if it did.
-    HandOver { consent: Consent },
+    HandOver { consent: LeaderTransfer },
     /// Forwards a proposal to the leader. Response: `true` if the command was committed.
     Propose { command: Vec<u8> },
 }
 
 /// A chunk of a snapshot.
 #[derive(Debug, PartialEq)]
-pub(super) struct Piece {
+pub(super) struct SnapshotChunk {
     /// The vote of the leader that sends the snapshot.
     pub(super) vote: VoteOf<Types>,
     /// The metadata of the whole snapshot.
@@ -67,11 +67,11 @@ encode_variants!(Request {
     5 => Propose { command }
 });
 encode_fields!(Append { vote, prev_log_id, entries, leader_commit });
-encode_fields!(Ask { vote, last_log_id, leadership_transfer });
-encode_fields!(VoteAnswer { vote, vote_granted, last_log_id });
-encode_fields!(Piece { vote, meta, offset, is_last, bytes });
+encode_fields!(RaftVoteRequest { vote, last_log_id, leadership_transfer });
+encode_fields!(RaftVoteResponse { vote, vote_granted, last_log_id });
+encode_fields!(SnapshotChunk { vote, meta, offset, is_last, bytes });
 
-impl Encoded for AppendAnswer {
+impl Encoded for RaftAppendResponse {
     fn put(&self, bytes: &mut Vec<u8>) {
         match self {
             Self::Success => bytes.push(0),
@@ -98,7 +98,7 @@ impl Encoded for AppendAnswer {
     }
 }
 
-impl Encoded for Consent {
+impl Encoded for LeaderTransfer {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.from_leader().put(bytes);
         self.to_node_id().put(bytes);
@@ -156,10 +156,10 @@ mod tests {
         };
         let hex = format!("00 {VOTE} 00 01000000 {LOG_ID} 00 01 {LOG_ID}");
         check(&Request::Append { append }, &hex);
-        let ask = Ask { vote: vote(), last_log_id: None, leadership_transfer: true };
+        let ask = RaftVoteRequest { vote: vote(), last_log_id: None, leadership_transfer: true };
         check(&Request::Vote { ask: ask.clone() }, &format!("01 {VOTE} 00 01"));
         check(&Request::PreVote { ask }, &format!("02 {VOTE} 00 01"));
-        let piece = Piece {
+        let piece = SnapshotChunk {
             vote: vote(),
             meta: SnapshotMetaOf::<Types>::default(),
             offset: 9,
@@ -169,18 +169,18 @@ mod tests {
         let meta = "00 00 00000000 00000000";
         let hex = format!("03 {VOTE} {meta} 0900000000000000 01 01000000 aa");
         check(&Request::Snapshot { piece }, &hex);
-        let consent = Consent::new(vote(), NodeId::new(5), Some(log_id()));
+        let consent = LeaderTransfer::new(vote(), NodeId::new(5), Some(log_id()));
         check(&Request::HandOver { consent }, &format!("04 {VOTE} 0500000000000000 01 {LOG_ID}"));
         check(&Request::Propose { command: vec![0xaa] }, "05 01000000 aa");
     }
 
     #[test]
     fn what_members_answer_keeps_its_bytes() {
-        check(&AppendAnswer::Success, "00");
-        check(&AppendAnswer::PartialSuccess(Some(log_id())), &format!("01 01 {LOG_ID}"));
-        check(&AppendAnswer::Conflict, "02");
-        check(&AppendAnswer::HigherVote(vote()), &format!("03 {VOTE}"));
-        let answer = VoteAnswer { vote: vote(), vote_granted: true, last_log_id: None };
+        check(&RaftAppendResponse::Success, "00");
+        check(&RaftAppendResponse::PartialSuccess(Some(log_id())), &format!("01 01 {LOG_ID}"));
+        check(&RaftAppendResponse::Conflict, "02");
+        check(&RaftAppendResponse::HigherVote(vote()), &format!("03 {VOTE}"));
+        let answer = RaftVoteResponse { vote: vote(), vote_granted: true, last_log_id: None };
         check(&answer, &format!("{VOTE} 01 00"));
     }
 }

@@ -15,7 +15,10 @@ use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
 use pyralog_runtime::time;
 
 use super::encoding::{Encoded, decode, encode};
-use super::messages::{Append, AppendAnswer, Ask, Consent, Piece, Request, VoteAnswer};
+use super::messages::{
+    Append, LeaderTransfer, RaftAppendResponse, RaftVoteRequest, RaftVoteResponse, Request,
+    SnapshotChunk,
+};
 use super::type_config::Types;
 use crate::ids::{GroupId, NodeId};
 use crate::limits::SNAPSHOT_PIECE_BYTES;
@@ -77,11 +80,14 @@ impl RaftNetworkFactory<Types> for Network {
 
 impl Peer {
     /// Sends a request to the member and waits for the response. `A` must be the response type of `request`.
-    pub(super) async fn ask<A: Encoded>(&self, request: Request) -> Result<A, RPCError<Types>> {
-        self.ask_for(self.network.patience, request).await
+    pub(super) async fn send_request<A: Encoded>(
+        &self,
+        request: Request,
+    ) -> Result<A, RPCError<Types>> {
+        self.send_request_with_timeout(self.network.patience, request).await
     }
 
-    async fn ask_for<A: Encoded>(
+    async fn send_request_with_timeout<A: Encoded>(
         &self,
         patience: Duration,
         request: Request,
@@ -117,14 +123,14 @@ impl Peer {
         loop {
             let end = state.len().min(offset + SNAPSHOT_PIECE_BYTES);
             let is_last = end == state.len();
-            let piece = Piece {
+            let piece = SnapshotChunk {
                 vote,
                 meta: snapshot.meta.clone(),
                 offset: offset as u64,
                 is_last,
                 bytes: state[offset..end].to_vec(),
             };
-            match self.ask_for(patience, Request::Snapshot { piece }).await? {
+            match self.send_request_with_timeout(patience, Request::Snapshot { piece }).await? {
                 Some(vote) => return Ok(vote),
                 None if is_last => {
                     let error = "the snapshot is incomplete after its last chunk";
@@ -143,20 +149,24 @@ impl RaftNetworkV2<Types> for Peer {
         &mut self,
         append: Append,
         _option: RPCOption,
-    ) -> Result<AppendAnswer, RPCError<Types>> {
-        self.ask(Request::Append { append }).await // The store limits the entries to one message.
+    ) -> Result<RaftAppendResponse, RPCError<Types>> {
+        self.send_request(Request::Append { append }).await // The store limits the entries to one message.
     }
 
-    async fn vote(&mut self, ask: Ask, _option: RPCOption) -> Result<VoteAnswer, RPCError<Types>> {
-        self.ask(Request::Vote { ask }).await
+    async fn vote(
+        &mut self,
+        ask: RaftVoteRequest,
+        _option: RPCOption,
+    ) -> Result<RaftVoteResponse, RPCError<Types>> {
+        self.send_request(Request::Vote { ask }).await
     }
 
     async fn pre_vote(
         &mut self,
-        ask: Ask,
+        ask: RaftVoteRequest,
         _option: RPCOption,
-    ) -> Result<VoteAnswer, RPCError<Types>> {
-        self.ask(Request::PreVote { ask }).await
+    ) -> Result<RaftVoteResponse, RPCError<Types>> {
+        self.send_request(Request::PreVote { ask }).await
     }
 
     async fn full_snapshot(
@@ -175,10 +185,10 @@ impl RaftNetworkV2<Types> for Peer {
 
     async fn transfer_leader(
         &mut self,
-        consent: Consent,
+        consent: LeaderTransfer,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         // openraft ignores the response.
-        self.ask::<bool>(Request::HandOver { consent }).await.map(|_| Ok(()))
+        self.send_request::<bool>(Request::HandOver { consent }).await.map(|_| Ok(()))
     }
 }

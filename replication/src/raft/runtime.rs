@@ -46,7 +46,7 @@ impl AsyncRuntime for CoreRuntime {
     }
 
     fn sleep_until(deadline: CoreInstant) -> Sleep {
-        time::sleep_until(deadline.look())
+        time::sleep_until(deadline.round_up_to_tick())
     }
 
     fn timeout<R, F: Future<Output = R>>(duration: Duration, future: F) -> Timeout<F> {
@@ -54,7 +54,7 @@ impl AsyncRuntime for CoreRuntime {
     }
 
     fn timeout_at<R, F: Future<Output = R>>(deadline: CoreInstant, future: F) -> Timeout<F> {
-        Self::timeout(deadline.left(), future)
+        Self::timeout(deadline.remaining(), future)
     }
 
     fn is_panic(error: &Panicked) -> bool {

@@ -73,7 +73,7 @@ impl RaftStore {
             }
         }
         for (group, state) in store.log.groups().iter() {
-            if !state.is_whole() {
+            if !state.is_contiguous() {
                 return Err(StoreError::damaged(
                     dir,
                     &format!("log entries of group {group} are missing"),
@@ -165,7 +165,7 @@ impl RaftStore {
 }
 
 impl GroupLog {
-    fn look<T>(&self, look: impl FnOnce(&GroupState) -> T) -> Option<T> {
+    fn with_state<T>(&self, look: impl FnOnce(&GroupState) -> T) -> Option<T> {
         self.log.groups().get(&self.group).map(look)
     }
 }
@@ -175,13 +175,14 @@ impl RaftLogReader<Types> for GroupLog {
         &mut self,
         range: R,
     ) -> io::Result<Vec<EntryOf<Types>>> {
-        let entries =
-            self.look(|state| state.entries.range(range).map(|(_, entry)| entry.clone()).collect());
+        let entries = self.with_state(|state| {
+            state.entries.range(range).map(|(_, entry)| entry.clone()).collect()
+        });
         Ok(entries.unwrap_or_default())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
-        Ok(self.look(|state| state.vote).flatten())
+        Ok(self.with_state(|state| state.vote).flatten())
     }
 
     /// Returns as many entries as fit in one message, and at least one.
@@ -198,7 +199,7 @@ impl RaftLogReader<Types> for GroupLog {
             }
             room
         };
-        let entries = self.look(|state| {
+        let entries = self.with_state(|state| {
             let entries = state.entries.range(start..end).map(|(_, entry)| entry);
             entries.take_while(|entry| has_room(entry)).cloned().collect()
         });
@@ -210,8 +211,10 @@ impl RaftLogStorage<Types> for GroupLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let state = self
-            .look(|state| LogState { last_purged_log_id: state.purged, last_log_id: state.last() });
+        let state = self.with_state(|state| LogState {
+            last_purged_log_id: state.purged,
+            last_log_id: state.last(),
+        });
         Ok(state.unwrap_or_default())
     }
 
@@ -231,7 +234,7 @@ impl RaftLogStorage<Types> for GroupLog {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<Types>>> {
-        Ok(self.look(|state| state.committed).flatten())
+        Ok(self.with_state(|state| state.committed).flatten())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>

@@ -74,7 +74,7 @@ async fn live(dir: PathBuf) {
     }
     let voters: BTreeSet<_> = three.members.keys().copied().collect();
     for member in three.members.values() {
-        member.group.found(voters.clone()).await.unwrap();
+        member.group.initialize_with_voters(voters.clone()).await.unwrap();
     }
     three.propose(20).await;
 
@@ -92,7 +92,7 @@ async fn live(dir: PathBuf) {
     assert_eq!(three.leader().await, away);
     three.members.remove(&away).unwrap().stop().await;
     for member in three.members.values() {
-        member.group.bury(away);
+        member.group.report_dead_node(away);
     }
     three.propose(20).await;
     three.start(away.get()).await;

@@ -21,7 +21,7 @@ const CLIENTS: usize = 2;
 
 /// State that the simulation shares with its members to control them.
 #[derive(Default)]
-struct Orders {
+struct SimulationControl {
     cluster: Rc<Cluster>,
     proposed: Cell<u64>,
     /// The members whose process has died, in order.
@@ -37,11 +37,11 @@ fn millis(rng: &mut Rng, most: u64) -> Duration {
 }
 
 /// Returns a random set of voters, most often three.
-fn some(rng: &mut Rng) -> BTreeSet<NodeId> {
+fn random_voters(rng: &mut Rng) -> BTreeSet<NodeId> {
     (0..5).map(|_| NodeId::new(1 + rng.below(NODES))).collect()
 }
 
-async fn client(member: Rc<Member>, orders: Rc<Orders>, number: usize) {
+async fn client(member: Rc<Member>, orders: Rc<SimulationControl>, number: usize) {
     let cluster = &orders.cluster;
     let mut rng = rng::stream(&format!("client {number}"));
     let mut buried = orders.dead.borrow().len();
@@ -50,7 +50,7 @@ async fn client(member: Rc<Member>, orders: Rc<Orders>, number: usize) {
         let dead = orders.dead.borrow()[buried..].to_vec();
         buried += dead.len();
         for node in dead {
-            member.group.bury(node);
+            member.group.report_dead_node(node);
         }
         let status = member.group.status();
         if status.is_leader {
@@ -63,7 +63,7 @@ async fn client(member: Rc<Member>, orders: Rc<Orders>, number: usize) {
                 member.group.hand_over(NodeId::new(1 + rng.below(NODES))).await.ok();
             }
             2..4 if !orders.is_quiet.get() => {
-                member.group.set_voters(some(&mut rng)).await.ok();
+                member.group.set_voters(random_voters(&mut rng)).await.ok();
             }
             0..4 if status.is_leader && status.voters != all => {
                 member.group.set_voters(all).await.ok();
@@ -77,12 +77,12 @@ async fn client(member: Rc<Member>, orders: Rc<Orders>, number: usize) {
     }
 }
 
-async fn live(node: NodeId, address: IpAddr, orders: Rc<Orders>) {
+async fn live(node: NodeId, address: IpAddr, orders: Rc<SimulationControl>) {
     let address = SocketAddr::new(address, 7500);
     let member = Member::start(&orders.cluster, node, Path::new("/raft"), address).await;
     let founders: BTreeSet<_> = (1..NODES).map(NodeId::new).collect();
     if founders.contains(&node) {
-        member.group.found(founders).await.unwrap();
+        member.group.initialize_with_voters(founders).await.unwrap();
     }
     let member = Rc::new(member);
     let clients =
@@ -97,16 +97,16 @@ fn id(node: sim::NodeId) -> NodeId {
     NodeId::new(1 + node.0 as u64)
 }
 
-fn boot(world: &Simulation, node: sim::NodeId, orders: &Rc<Orders>) {
+fn boot(world: &Simulation, node: sim::NodeId, orders: &Rc<SimulationControl>) {
     let (address, orders) = (world.address(node), Rc::clone(orders));
     let main = move |_core| live(id(node), address, Rc::clone(&orders));
     world.boot(node, &MachineConfig::default(), main);
 }
 
 /// Runs the simulation for one seed, from the group's creation until all members agree again after the last fault.
-fn live_through(seed: u64) {
+fn run_simulation(seed: u64) {
     let world = Simulation::new(seed);
-    let orders = Rc::new(Orders::default());
+    let orders = Rc::new(SimulationControl::default());
     let nodes: Vec<_> = (1..=NODES).map(|node| world.add_node(&node.to_string())).collect();
     let boot = |node| boot(&world, node, &orders);
     nodes.iter().copied().for_each(boot);
@@ -157,13 +157,14 @@ fn heal(world: &Simulation, nodes: &[sim::NodeId]) {
 
 #[test]
 fn members_agree_whatever_fails() {
-    [0, 1, 4].into_iter().for_each(live_through);
+    [0, 1, 4].into_iter().for_each(run_simulation);
 }
 
 #[test]
 fn a_buried_leader_is_replaced_before_its_time_is_over() {
     let world = Simulation::new(1);
-    let orders = Rc::new(Orders { is_quiet: Cell::new(true), ..Orders::default() });
+    let orders =
+        Rc::new(SimulationControl { is_quiet: Cell::new(true), ..SimulationControl::default() });
     let nodes: Vec<_> = (1..=NODES).map(|node| world.add_node(&node.to_string())).collect();
     for node in &nodes {
         boot(&world, *node, &orders);
@@ -193,7 +194,11 @@ fn stop_a_proposal(after: Duration) -> (Option<Result<usize, ProposeError>>, boo
             let (cluster, told) = (Rc::clone(&cluster), Rc::clone(&told));
             async move {
                 let member = Member::start(&cluster, id(node), Path::new("/raft"), address).await;
-                member.group.found((1..NODES).map(NodeId::new).collect()).await.unwrap();
+                member
+                    .group
+                    .initialize_with_voters((1..NODES).map(NodeId::new).collect())
+                    .await
+                    .unwrap();
                 while !member.group.status().is_leader {
                     member.group.changed().await;
                 }

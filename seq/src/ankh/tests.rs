@@ -27,7 +27,7 @@ fn keys_belong_to_the_same_members_in_every_release() {
     let ring = AnkhRing::new(&members).unwrap();
     let located = |key: &str| ring.locate(key.as_bytes(), 5);
     let last = u64::MAX;
-    assert_eq!(place_of_point(1, 0), 10_992_643_300_146_378_438);
+    assert_eq!(point_position(1, 0), 10_992_643_300_146_378_438);
     assert_eq!(located(""), [1, last, 3, 4, 2]);
     assert_eq!(located("orders"), [4, last, 1, 3, 2]);
     assert_eq!(located("payments"), [last, 2, 4, 3, 1]);

@@ -13,12 +13,12 @@ fn monotonic(ms: u64) -> Monotonic {
 }
 
 /// Returns a clock that reads [`START_MS`] at monotonic time zero.
-fn started() -> Discipline {
-    Discipline::start(0, Trust::Vouched, EPOCH_UNIX_MS + START_MS, monotonic(0)).unwrap()
+fn started() -> DisciplinedClock {
+    DisciplinedClock::start(0, Trust::Vouched, EPOCH_UNIX_MS + START_MS, monotonic(0)).unwrap()
 }
 
 /// Reads the clock at monotonic time `passed_ms`, with the wall clock at `wall_ms` since the Scarab epoch.
-fn read(clock: &mut Discipline, wall_ms: u64, passed_ms: u64) -> Reading {
+fn read(clock: &mut DisciplinedClock, wall_ms: u64, passed_ms: u64) -> Reading {
     clock.observe(EPOCH_UNIX_MS + wall_ms, monotonic(passed_ms))
 }
 
@@ -121,7 +121,8 @@ fn a_leap_that_turns_into_a_step_back_goes_on_from_where_it_was() {
 fn a_start_compares_the_clock_with_the_floor() {
     let start = |wall_ms: u64, floor_ms, trust| {
         let mut clock =
-            Discipline::start(floor_ms, trust, EPOCH_UNIX_MS + wall_ms, monotonic(0)).unwrap();
+            DisciplinedClock::start(floor_ms, trust, EPOCH_UNIX_MS + wall_ms, monotonic(0))
+                .unwrap();
         read(&mut clock, wall_ms, 0)
     };
     let floor = START_MS;
@@ -141,7 +142,7 @@ fn a_start_compares_the_clock_with_the_floor() {
 
 #[test]
 fn a_clock_that_was_never_set_is_refused() {
-    let start = |wall| Discipline::start(0, Trust::Vouched, wall, monotonic(0)).err();
+    let start = |wall| DisciplinedClock::start(0, Trust::Vouched, wall, monotonic(0)).err();
     for wall_unix_ms in [0, EPOCH_UNIX_MS - 1, EXHAUSTED_UNIX_MS, u64::MAX] {
         assert_eq!(start(wall_unix_ms), Some(ClockUnset { wall_unix_ms }));
     }
@@ -164,7 +165,7 @@ quickcheck! {
         let mut wall_ms = START_MS;
         let start = EPOCH_UNIX_MS + wall_ms;
         let mut clock =
-            Discipline::start(floor_ms, Trust::Bounded, start, monotonic(0)).unwrap();
+            DisciplinedClock::start(floor_ms, Trust::Bounded, start, monotonic(0)).unwrap();
         let mut passed_ms = 0;
         let mut last = Reading { time_ms: floor_ms, state: State::Steady };
         steps.iter().all(|(pass, step)| {

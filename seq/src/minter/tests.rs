@@ -27,8 +27,8 @@ fn first(slot: u16, time_ms: u64, sequence: u64) -> ScarabId {
 }
 
 /// Allocates a block of `count` ids, checks its size, and returns its first id.
-fn deal(minter: &mut Minter, count: u32, now_ms: u64) -> Result<ScarabId, NotReady> {
-    let block = minter.deal(count, now_ms)?;
+fn allocate_first_id(minter: &mut Minter, count: u32, now_ms: u64) -> Result<ScarabId, NotReady> {
+    let block = minter.allocate_block(count, now_ms)?;
     assert_eq!(block.count(), count);
     Ok(ScarabId::new(block.slot(), block.first()))
 }
@@ -48,31 +48,50 @@ fn ten_million_ids_of_a_slot_rise() {
         assert!(last < Some(id) && id.slot().get() == 5, "{id} after {last:?}");
         last = Some(id);
     }
-    assert_eq!(minter.dealt(), 10_000_000);
+    assert_eq!(minter.issued_count(), 10_000_000);
 }
 
 #[test]
 fn the_sequence_carries_into_the_time() {
     let mut minter = opened("1");
     for n in 0..8192 {
-        assert_eq!(deal(&mut minter, 1, START_MS), Ok(first(1, START_MS, n)));
+        assert_eq!(allocate_first_id(&mut minter, 1, START_MS), Ok(first(1, START_MS, n)));
     }
-    assert_eq!(deal(&mut minter, 1, START_MS), Ok(first(1, START_MS + 1, 0)));
-    assert_eq!(deal(&mut minter, 8192, START_MS), Ok(first(1, START_MS + 1, 1)));
-    assert_eq!(deal(&mut minter, 1, START_MS + 2), Ok(first(1, START_MS + 2, 1)));
-    assert_eq!(deal(&mut minter, 1, START_MS + 9), Ok(first(1, START_MS + 9, 0)));
-    assert_eq!(deal(&mut minter, 1, START_MS - 9), Ok(first(1, START_MS + 9, 1)), "clock back");
+    assert_eq!(allocate_first_id(&mut minter, 1, START_MS), Ok(first(1, START_MS + 1, 0)));
+    assert_eq!(allocate_first_id(&mut minter, 8192, START_MS), Ok(first(1, START_MS + 1, 1)));
+    assert_eq!(allocate_first_id(&mut minter, 1, START_MS + 2), Ok(first(1, START_MS + 2, 1)));
+    assert_eq!(allocate_first_id(&mut minter, 1, START_MS + 9), Ok(first(1, START_MS + 9, 0)));
+    assert_eq!(
+        allocate_first_id(&mut minter, 1, START_MS - 9),
+        Ok(first(1, START_MS + 9, 1)),
+        "clock back"
+    );
 }
 
 #[test]
 fn a_slot_that_runs_ahead_gives_way_to_the_next() {
     let mut minter = opened("3,4");
     let twelve_ms = 12 * 8192;
-    assert_eq!(deal(&mut minter, twelve_ms, START_MS), Ok(first(3, START_MS, 0)));
-    assert_eq!(deal(&mut minter, 1, START_MS + 1), Ok(first(4, START_MS + 1, 0)), "11 ms ahead");
-    assert_eq!(deal(&mut minter, twelve_ms, START_MS + 1), Ok(first(4, START_MS + 1, 1)));
-    assert_eq!(deal(&mut minter, 1, START_MS + 2), Ok(first(3, START_MS + 12, 0)), "in turn");
-    assert_eq!(deal(&mut minter, 1, START_MS + 2), Ok(first(3, START_MS + 12, 1)), "10 ms ahead");
+    assert_eq!(allocate_first_id(&mut minter, twelve_ms, START_MS), Ok(first(3, START_MS, 0)));
+    assert_eq!(
+        allocate_first_id(&mut minter, 1, START_MS + 1),
+        Ok(first(4, START_MS + 1, 0)),
+        "11 ms ahead"
+    );
+    assert_eq!(
+        allocate_first_id(&mut minter, twelve_ms, START_MS + 1),
+        Ok(first(4, START_MS + 1, 1))
+    );
+    assert_eq!(
+        allocate_first_id(&mut minter, 1, START_MS + 2),
+        Ok(first(3, START_MS + 12, 0)),
+        "in turn"
+    );
+    assert_eq!(
+        allocate_first_id(&mut minter, 1, START_MS + 2),
+        Ok(first(3, START_MS + 12, 1)),
+        "10 ms ahead"
+    );
 }
 
 #[test]
@@ -81,19 +100,25 @@ fn one_slot_runs_ahead_for_so_long_and_then_has_callers_wait() {
     let second = 8192 * 100;
     for tenth in 0..50 {
         let expected = first(9, START_MS + tenth * 100, 0);
-        assert_eq!(deal(&mut minter, second, START_MS), Ok(expected));
+        assert_eq!(allocate_first_id(&mut minter, second, START_MS), Ok(expected));
     }
     assert_eq!(minter.ahead_ms(START_MS), AHEAD_MS_MAX);
-    assert_eq!(deal(&mut minter, second, START_MS), Ok(first(9, START_MS + 5_000, 0)));
-    assert_eq!(deal(&mut minter, 1, START_MS), Err(NotReady::Ahead { wait_ms: 100 }));
-    assert_eq!(deal(&mut minter, 1, START_MS + 99), Err(NotReady::Ahead { wait_ms: 1 }));
-    assert_eq!(deal(&mut minter, 1, START_MS + 100), Ok(first(9, START_MS + 5_100, 0)));
+    assert_eq!(allocate_first_id(&mut minter, second, START_MS), Ok(first(9, START_MS + 5_000, 0)));
+    assert_eq!(allocate_first_id(&mut minter, 1, START_MS), Err(NotReady::Ahead { wait_ms: 100 }));
+    assert_eq!(
+        allocate_first_id(&mut minter, 1, START_MS + 99),
+        Err(NotReady::Ahead { wait_ms: 1 })
+    );
+    assert_eq!(
+        allocate_first_id(&mut minter, 1, START_MS + 100),
+        Ok(first(9, START_MS + 5_100, 0))
+    );
 }
 
 #[test]
 fn the_runs_of_one_append_follow_each_other_in_one_slot() {
     let mut minter = opened("1,2");
-    deal(&mut minter, 11 * 8192, START_MS).unwrap();
+    allocate_first_id(&mut minter, 11 * 8192, START_MS).unwrap();
     minter.ready(READY_COUNT_MAX, START_MS).unwrap();
     let one = minter.take(1000);
     let other = minter.take(2 * DEAL_COUNT_MAX - 1000);
@@ -141,7 +166,11 @@ fn nothing_is_dealt_before_the_mark_of_this_life_is_durable() {
     );
     assert_eq!(minter.ready(1, START_MS), Err(NotReady::NotDurable));
     minter.extended();
-    assert_eq!(deal(&mut minter, 1, START_MS - 100), Ok(first(1, START_MS, 0)), "from the floor");
+    assert_eq!(
+        allocate_first_id(&mut minter, 1, START_MS - 100),
+        Ok(first(1, START_MS, 0)),
+        "from the floor"
+    );
 }
 
 #[test]
@@ -149,9 +178,9 @@ fn the_last_id_below_the_mark_is_dealt_and_the_next_is_not() {
     let mut minter = opened("1");
     let mark_ms = START_MS + RESERVE_MS;
     assert_eq!(minter.high_water_ms(), mark_ms);
-    assert_eq!(deal(&mut minter, 8193, mark_ms - 1), Err(NotReady::NotDurable));
-    assert_eq!(deal(&mut minter, 8192, mark_ms - 1), Ok(first(1, mark_ms - 1, 0)));
-    assert_eq!(deal(&mut minter, 1, mark_ms - 1), Err(NotReady::NotDurable));
+    assert_eq!(allocate_first_id(&mut minter, 8193, mark_ms - 1), Err(NotReady::NotDurable));
+    assert_eq!(allocate_first_id(&mut minter, 8192, mark_ms - 1), Ok(first(1, mark_ms - 1, 0)));
+    assert_eq!(allocate_first_id(&mut minter, 1, mark_ms - 1), Err(NotReady::NotDurable));
 }
 
 #[test]
@@ -172,7 +201,7 @@ fn the_mark_moves_when_half_of_it_is_used_and_one_write_at_a_time() {
 #[test]
 fn ids_ahead_of_the_clock_move_the_mark() {
     let mut minter = opened("1");
-    deal(&mut minter, DEAL_COUNT_MAX, START_MS + 900).unwrap();
+    allocate_first_id(&mut minter, DEAL_COUNT_MAX, START_MS + 900).unwrap();
     assert_eq!(minter.poll_extend(START_MS + 900), Some(START_MS + 900 + 128 + RESERVE_MS));
 }
 
@@ -202,7 +231,7 @@ fn a_server_that_is_started_again_and_again_does_not_run_away_from_its_clock() {
             if minter.poll_extend(now_ms).is_some() {
                 minter.extended();
             }
-            minter.deal(5, now_ms).unwrap();
+            minter.allocate_block(5, now_ms).unwrap();
         }
         floor_ms = minter.high_water_ms();
         wall_ms += lived_ms + RESERVE_MS_MIN;
@@ -219,10 +248,13 @@ fn time_ends_with_an_answer() {
     minter.extended();
     assert_eq!((minter.extend_in_ms(end - 3), minter.poll_extend(end)), (None, None));
     let last = first(1, end - 1, 8191);
-    assert_eq!(deal(&mut minter, 8193, end - 1), Err(NotReady::Exhausted));
-    assert_eq!(deal(&mut minter, 8192, end - 1).map(|id| id.nth(8191)), Ok(Some(last)));
+    assert_eq!(allocate_first_id(&mut minter, 8193, end - 1), Err(NotReady::Exhausted));
+    assert_eq!(
+        allocate_first_id(&mut minter, 8192, end - 1).map(|id| id.nth(8191)),
+        Ok(Some(last))
+    );
     for now_ms in [0, end - 1, end, u64::MAX] {
-        let refused = deal(&mut minter, 1, now_ms);
+        let refused = allocate_first_id(&mut minter, 1, now_ms);
         assert!(matches!(refused, Err(NotReady::Exhausted | NotReady::Ahead { .. })), "{now_ms}");
     }
 }
@@ -264,7 +296,7 @@ impl Arbitrary for Step {
 const SHARDS: usize = 3;
 
 /// The minters of one host, their disks, and all ids that they have ever issued.
-struct World {
+struct MinterModel {
     minters: Vec<Minter>,
     /// For each shard, the mark on disk and the mark being written, if any.
     marks: Vec<(u64, Option<u64>)>,
@@ -273,7 +305,7 @@ struct World {
     dealt: BTreeMap<Slot, BTreeMap<u64, u64>>,
 }
 
-impl World {
+impl MinterModel {
     fn new() -> Self {
         let mut world = Self {
             minters: Vec::new(),
@@ -309,13 +341,13 @@ impl World {
                     let runs = [taken.div_ceil(2), taken / 2].into_iter().filter(|run| *run > 0);
                     let runs: Vec<_> = runs.map(|run| (minter.take(run), run)).collect();
                     for (first, run) in runs {
-                        self.saw(shard, first, run);
+                        self.check_run(shard, first, run);
                     }
                 }
             }
             Step::Deal { shard, count } => {
-                if let Ok(block) = self.minters[shard].deal(count, self.now_ms) {
-                    self.saw(shard, ScarabId::new(block.slot(), block.first()), count);
+                if let Ok(block) = self.minters[shard].allocate_block(count, self.now_ms) {
+                    self.check_run(shard, ScarabId::new(block.slot(), block.first()), count);
                 }
             }
             Step::Clock(by_ms) => {
@@ -347,7 +379,7 @@ impl World {
     }
 
     /// Records a run of ids, and checks that it is unique, the newest of its slot, and below the mark on disk.
-    fn saw(&mut self, shard: usize, first: ScarabId, count: u32) {
+    fn check_run(&mut self, shard: usize, first: ScarabId, count: u32) {
         let start = first.tick().get();
         let end = start + u64::from(count);
         let runs = self.dealt.entry(first.slot()).or_default();
@@ -361,12 +393,12 @@ impl World {
 
 quickcheck! {
     fn no_id_is_ever_dealt_twice(steps: Vec<Step>) -> bool {
-        World::after(&steps);
+        MinterModel::after(&steps);
         true
     }
 
     fn ids_are_dealt_again_once_the_clock_and_the_disk_are_well(steps: Vec<Step>) -> bool {
-        let mut world = World::after(&steps);
+        let mut world = MinterModel::after(&steps);
         for shard in 0..SHARDS {
             world.step(&Step::Extended { shard, ok: true });
             // Like a disciplined clock, never lag behind the issued ids by more than a slot may run ahead.

@@ -34,7 +34,7 @@ struct Oracle {
 
 impl Oracle {
     /// Checks that a run of ids is newer than all earlier ids of its slot, which is stronger than uniqueness.
-    fn saw(&mut self, first: ScarabId, count: u32) {
+    fn check_run(&mut self, first: ScarabId, count: u32) {
         let start = first.tick().get();
         let next = self.next.entry(first.slot()).or_default();
         assert!(*next <= start, "{first} after tick {next}");
@@ -58,7 +58,7 @@ impl Host {
     }
 
     /// Runs the process with one core until the future from `life` completes.
-    fn live<F>(&self, life: impl Fn(Rc<Simulation>, NodeId, Rc<RefCell<Oracle>>) -> F)
+    fn run_process<F>(&self, life: impl Fn(Rc<Simulation>, NodeId, Rc<RefCell<Oracle>>) -> F)
     where
         F: Future<Output = ()> + 'static,
     {
@@ -77,7 +77,7 @@ impl Host {
         self.sim.boot(self.node, &config, |core| {
             let parts = options("0-7").slots.split(shards).unwrap();
             let slots = parts[(core.shard + turn) % shards];
-            deal_for_ever(core, slots, busy, Rc::clone(oracle))
+            issue_ids_forever(core, slots, busy, Rc::clone(oracle))
         });
     }
 }
@@ -92,7 +92,7 @@ enum Busy {
 }
 
 /// Issues ids for records and for the id service until the process dies.
-async fn deal_for_ever(core: Core, slots: SlotSet, busy: Busy, oracle: Rc<RefCell<Oracle>>) {
+async fn issue_ids_forever(core: Core, slots: SlotSet, busy: Busy, oracle: Rc<RefCell<Oracle>>) {
     let mut rng = pyralog_runtime::rng::stream("ids");
     let options = MintOptions { slots, ..options("0") };
     let opened = Mint::open(Path::new(ROOT), core.shard, &options).await;
@@ -101,14 +101,14 @@ async fn deal_for_ever(core: Core, slots: SlotSet, busy: Busy, oracle: Rc<RefCel
     loop {
         if rng.below(2) == 0 {
             let count = draw_count(&mut rng).min(DEAL_COUNT_MAX);
-            if let Ok(block) = mint.deal(count).await {
-                oracle.borrow_mut().saw(ScarabId::new(block.slot(), block.first()), count);
+            if let Ok(block) = mint.allocate_block(count).await {
+                oracle.borrow_mut().check_run(ScarabId::new(block.slot(), block.first()), count);
             }
         } else {
             let count = draw_count(&mut rng);
             if mint.ready(u64::from(count) * 2).is_ok() {
                 for _ in 0..2 {
-                    oracle.borrow_mut().saw(mint.take(count), count);
+                    oracle.borrow_mut().check_run(mint.take(count), count);
                 }
             }
         }
@@ -181,13 +181,13 @@ fn no_id_comes_twice_when_syncs_fail_and_files_may_not_grow() {
 
 #[test]
 fn ids_are_dealt_without_waiting_while_they_are_asked_for() {
-    Host::new(1).live(|_, _, oracle| async move {
+    Host::new(1).run_process(|_, _, oracle| async move {
         let mint = open("0").await.unwrap();
         // After this sleep the minter uses the full reserve.
         time::sleep(Duration::from_millis(2 * RESERVE_MS)).await;
         for _ in 0..100 {
             mint.ready(READY_COUNT_MAX).expect("the keeper writes ahead");
-            oracle.borrow_mut().saw(mint.take(1), 1);
+            oracle.borrow_mut().check_run(mint.take(1), 1);
             time::sleep(Duration::from_millis(KEEP_MS - 1)).await;
         }
         mint.close().await.unwrap();
@@ -196,7 +196,7 @@ fn ids_are_dealt_without_waiting_while_they_are_asked_for() {
 
 #[test]
 fn after_a_pause_the_first_caller_waits_for_the_mark() {
-    Host::new(1).live(|_, _, _| async move {
+    Host::new(1).run_process(|_, _, _| async move {
         let mint = open("0").await.unwrap();
         time::sleep(Duration::from_millis(KEEP_MS + RESERVE_MS + 1)).await;
         let before = mint.stat().high_water_ms;
@@ -204,10 +204,10 @@ fn after_a_pause_the_first_caller_waits_for_the_mark() {
         assert_eq!(mint.stat().high_water_ms, before, "nobody asks");
         let refused = mint.ready(1);
         assert!(matches!(refused, Err(MintError::NotReady(NotReady::NotDurable))), "{refused:?}");
-        mint.settled().await;
+        mint.wait_for_mark().await;
         mint.ready(1).unwrap();
-        mint.settled().await;
-        assert_eq!(mint.deal(5).await.unwrap().count(), 5);
+        mint.wait_for_mark().await;
+        assert_eq!(mint.allocate_block(5).await.unwrap().count(), 5);
         assert!(mint.stat().high_water_ms > Some(mint.stat().clock.time_ms));
         mint.close().await.unwrap();
     });
@@ -229,14 +229,14 @@ fn shards_open_at_once_and_take_over_what_other_shards_have_dealt() {
 
 #[test]
 fn a_clock_that_goes_back_stops_neither_records_nor_the_service() {
-    Host::new(1).live(|sim, node, oracle| async move {
+    Host::new(1).run_process(|sim, node, oracle| async move {
         let mint = open("0,1").await.unwrap();
-        oracle.borrow_mut().saw(mint.take_ready(10), 10);
+        oracle.borrow_mut().check_run(mint.take_ready(10), 10);
         sim.jump_clock(node, -HOUR_US);
         for _ in 0..100 {
-            let block = mint.deal(10).await.unwrap();
-            oracle.borrow_mut().saw(ScarabId::new(block.slot(), block.first()), 10);
-            oracle.borrow_mut().saw(mint.take_ready(1000), 1000);
+            let block = mint.allocate_block(10).await.unwrap();
+            oracle.borrow_mut().check_run(ScarabId::new(block.slot(), block.first()), 10);
+            oracle.borrow_mut().check_run(mint.take_ready(1000), 1000);
             time::sleep(Duration::from_secs(1)).await;
         }
         assert!(matches!(mint.stat().clock.state, State::Regressed { .. }));
@@ -250,18 +250,22 @@ fn a_clock_that_goes_back_stops_neither_records_nor_the_service() {
 #[test]
 fn a_clock_that_leaps_is_not_followed_until_somebody_vouches_for_it() {
     let host = Host::new(1);
-    host.live(|sim, node, oracle| async move {
+    host.run_process(|sim, node, oracle| async move {
         let mint = open("0").await.unwrap();
         sim.jump_clock(node, 365 * 24 * HOUR_US);
-        assert_eq!(mint.deal(1).await.unwrap().count(), 1, "the id service keeps working");
+        assert_eq!(
+            mint.allocate_block(1).await.unwrap().count(),
+            1,
+            "the id service keeps working"
+        );
         assert!(matches!(mint.stat().clock.state, State::Leapt { .. }));
         let before = mint.stat().clock.time_ms;
-        oracle.borrow_mut().saw(mint.take_ready(10), 10);
+        oracle.borrow_mut().check_run(mint.take_ready(10), 10);
         time::sleep(Duration::from_secs(10)).await;
         assert_eq!(mint.stat().clock.time_ms, before + 10_000, "no year was burnt");
         mint.close().await.unwrap();
     });
-    host.live(|_, _, _| async move {
+    host.run_process(|_, _, _| async move {
         let mint = open("0").await.unwrap();
         assert!(matches!(mint.stat().clock.state, State::Leapt { .. }));
         mint.close().await.unwrap();
@@ -274,16 +278,16 @@ fn a_clock_that_leaps_is_not_followed_until_somebody_vouches_for_it() {
 
 #[test]
 fn a_first_start_believes_its_clock_and_not_before_is_a_floor() {
-    Host::new(1).live(|_, _, _| async move {
+    Host::new(1).run_process(|_, _, _| async move {
         let now_ms = wall_unix_ms();
         let late = MintOptions { not_before_unix_ms: now_ms + 3_000, ..options("0") };
         let mint = Mint::open(Path::new(ROOT), 0, &late).await.unwrap();
-        let block = mint.deal(1).await.unwrap();
+        let block = mint.allocate_block(1).await.unwrap();
         assert_eq!(block.first().time_ms() + EPOCH_UNIX_MS, now_ms + 3_000);
         let memory = Mint::in_memory(&late).unwrap();
-        assert!(memory.deal(1).await.unwrap().first() >= block.first());
+        assert!(memory.allocate_block(1).await.unwrap().first() >= block.first());
         assert_eq!(memory.stat().high_water_ms, None);
-        memory.settled().await;
+        memory.wait_for_mark().await;
         memory.close().await.unwrap();
         mint.close().await.unwrap();
     });
@@ -292,11 +296,11 @@ fn a_first_start_believes_its_clock_and_not_before_is_a_floor() {
 #[test]
 fn a_file_that_may_not_grow_is_told_and_overcome() {
     let host = Host::new(1);
-    host.live(|sim, node, oracle| async move {
+    host.run_process(|sim, node, oracle| async move {
         let mint = open("0").await.unwrap();
         sim.set_file_size_limit(node, Some(1));
         time::sleep(Duration::from_secs(3)).await;
-        for refused in [mint.ready(1).err(), mint.deal(1).await.err()] {
+        for refused in [mint.ready(1).err(), mint.allocate_block(1).await.err()] {
             let Some(MintError::Mark(error)) = refused else { panic!("{refused:?}") };
             assert!(error.is_retryable(), "{error}");
         }
@@ -304,7 +308,7 @@ fn a_file_that_may_not_grow_is_told_and_overcome() {
         sim.set_file_size_limit(node, None);
         time::sleep(RETRY * 2).await;
         assert!(mint.failure().is_none());
-        oracle.borrow_mut().saw(mint.take_ready(1), 1);
+        oracle.borrow_mut().check_run(mint.take_ready(1), 1);
         mint.close().await.unwrap();
     });
 }
@@ -312,27 +316,27 @@ fn a_file_that_may_not_grow_is_told_and_overcome() {
 #[test]
 fn a_failed_sync_ends_ids_until_the_next_start() {
     let host = Host::new(1);
-    host.live(|sim, node, oracle| async move {
+    host.run_process(|sim, node, oracle| async move {
         let mint = open("0").await.unwrap();
-        oracle.borrow_mut().saw(mint.take_ready(1), 1);
+        oracle.borrow_mut().check_run(mint.take_ready(1), 1);
         time::sleep(Duration::from_millis(2 * RESERVE_MS)).await;
         sim.set_disk_faults(node, DiskFaults { sync_error: 1_000_000, ..DiskFaults::default() });
         time::sleep(Duration::from_millis(900)).await;
-        oracle.borrow_mut().saw(mint.take_ready(1), 1);
+        oracle.borrow_mut().check_run(mint.take_ready(1), 1);
         time::sleep(Duration::from_millis(1_200)).await;
         sim.set_disk_faults(node, DiskFaults::default());
-        let refused = mint.deal(1).await;
+        let refused = mint.allocate_block(1).await;
         let Err(MintError::Mark(error)) = &refused else { panic!("{refused:?}") };
         assert!(!error.is_retryable(), "{error}");
-        mint.settled().await;
+        mint.wait_for_mark().await;
         let text = refused.unwrap_err().to_string();
         assert!(text.contains("until the server is started again"), "{text}");
         drop(mint);
     });
     host.sim.crash(host.node, Crash::Power);
-    host.live(|_, _, oracle| async move {
+    host.run_process(|_, _, oracle| async move {
         let mint = open("0").await.unwrap();
-        oracle.borrow_mut().saw(mint.take_ready(1), 1);
+        oracle.borrow_mut().check_run(mint.take_ready(1), 1);
         mint.close().await.unwrap();
     });
 }
@@ -341,11 +345,11 @@ fn a_failed_sync_ends_ids_until_the_next_start() {
 fn a_mark_that_came_back_shorter_is_refused_whosever_it_is() {
     for shard in 0..2 {
         let host = Host::new(1);
-        host.live(move |_, _, _| async move {
+        host.run_process(move |_, _, _| async move {
             let root = Path::new(ROOT);
             for shard in 0..2 {
                 let mint = Mint::open(root, shard, &options("0")).await.unwrap();
-                mint.deal(1).await.unwrap();
+                mint.allocate_block(1).await.unwrap();
                 mint.close().await.unwrap();
             }
             let mark: PathBuf = root.join(format!("shard-{shard}")).join("00000000.obelisk");
@@ -365,11 +369,12 @@ fn a_mark_that_came_back_shorter_is_refused_whosever_it_is() {
 
 #[test]
 fn a_closed_mint_refuses_and_lets_waiting_callers_go() {
-    Host::new(1).live(|_, _, _| async move {
+    Host::new(1).run_process(|_, _, _| async move {
         let mint = Rc::new(open("0").await.unwrap());
         time::sleep(Duration::from_mins(1)).await;
         let waiting = Rc::clone(&mint);
-        let waiter = spawn(async move { waiting.deal(1).await.map(|block| block.count()) });
+        let waiter =
+            spawn(async move { waiting.allocate_block(1).await.map(|block| block.count()) });
         pyralog_runtime::yield_now().await;
         mint.close().await.unwrap();
         let answer = waiter.await.unwrap();
@@ -382,7 +387,7 @@ fn a_closed_mint_refuses_and_lets_waiting_callers_go() {
 
 #[test]
 fn a_clock_that_was_never_set_keeps_the_mint_shut() {
-    Host::new(1).live(|sim, node, _| async move {
+    Host::new(1).run_process(|sim, node, _| async move {
         sim.jump_clock(node, -1_700_000_000_000_000);
         assert!(matches!(open("0").await, Err(OpenError::Clock(_))));
         assert!(matches!(Mint::in_memory(&options("0")), Err(OpenError::Clock(_))));

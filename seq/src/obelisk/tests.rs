@@ -23,7 +23,7 @@ fn reserved(block: u64, low_water: u64, value: u64) -> Obelisk<u32> {
     obelisk.wait(count(1), 0).unwrap();
     assert_eq!(obelisk.poll_extend(NOW), Some(value + 1 + block));
     obelisk.extended(value + 1 + block);
-    assert_eq!(obelisk.pop_dealt(), Some((0, value..value + 1)));
+    assert_eq!(obelisk.pop_issued(), Some((0, value..value + 1)));
     obelisk
 }
 
@@ -45,13 +45,13 @@ fn always_extends_for_one_request_at_a_time() {
     }
     assert_eq!(obelisk.poll_extend(NOW), Some(9));
     assert_eq!(obelisk.poll_extend(NOW), None, "one is in flight");
-    assert_eq!(obelisk.pop_dealt(), None);
+    assert_eq!(obelisk.pop_issued(), None);
     obelisk.extended(9);
-    assert_eq!(obelisk.pop_dealt(), Some((0, 7..9)));
-    assert_eq!(obelisk.pop_dealt(), None);
+    assert_eq!(obelisk.pop_issued(), Some((0, 7..9)));
+    assert_eq!(obelisk.pop_issued(), None);
     assert_eq!(obelisk.poll_extend(NOW), Some(12));
     obelisk.extended(12);
-    assert_eq!(obelisk.pop_dealt(), Some((1, 9..12)));
+    assert_eq!(obelisk.pop_issued(), Some((1, 9..12)));
     assert_eq!((obelisk.poll_extend(NOW), obelisk.next()), (None, 12));
 }
 
@@ -64,12 +64,12 @@ fn group_extends_once_for_all_that_wait() {
         obelisk.wait(count(10), waiter).unwrap();
     }
     obelisk.extended(1);
-    assert_eq!(obelisk.pop_dealt(), Some(('a', 0..1)));
-    assert_eq!(obelisk.pop_dealt(), None);
+    assert_eq!(obelisk.pop_issued(), Some(('a', 0..1)));
+    assert_eq!(obelisk.pop_issued(), None);
     assert_eq!(obelisk.poll_extend(NOW), Some(31));
     obelisk.extended(31);
     for (waiter, start) in [('b', 1), ('c', 11), ('d', 21)] {
-        assert_eq!(obelisk.pop_dealt(), Some((waiter, start..start + 10)));
+        assert_eq!(obelisk.pop_issued(), Some((waiter, start..start + 10)));
     }
 }
 
@@ -77,12 +77,12 @@ fn group_extends_once_for_all_that_wait() {
 fn reserve_deals_without_waiting_and_fills_up_when_it_runs_low() {
     let mut obelisk = reserved(100, 40, 0);
     assert_eq!(obelisk.try_take(count(60)), Some(1..61));
-    assert!(!obelisk.is_stirred(), "40 are left");
+    assert!(!obelisk.needs_poll(), "40 are left");
     assert_eq!(obelisk.poll_extend(NOW), None);
     assert_eq!(obelisk.try_take(count(1)), Some(61..62));
-    assert!(obelisk.is_stirred());
+    assert!(obelisk.needs_poll());
     assert_eq!(obelisk.poll_extend(NOW), Some(162), "a block from where it stands");
-    assert!(!obelisk.is_stirred(), "one is in flight");
+    assert!(!obelisk.needs_poll(), "one is in flight");
     assert_eq!(
         obelisk.try_take(count(39)),
         Some(62..101),
@@ -90,7 +90,7 @@ fn reserve_deals_without_waiting_and_fills_up_when_it_runs_low() {
     );
     assert_eq!(obelisk.try_take(count(1)), None);
     obelisk.extended(162);
-    assert!(obelisk.is_stirred() || obelisk.poll_extend(NOW).is_none());
+    assert!(obelisk.needs_poll() || obelisk.poll_extend(NOW).is_none());
     assert_eq!(obelisk.try_take(count(1)), Some(101..102));
 }
 
@@ -105,7 +105,7 @@ fn a_request_greater_than_the_block_is_served_and_nobody_overtakes_it() {
     );
     assert_eq!(obelisk.poll_extend(NOW), Some(61));
     obelisk.extended(61);
-    assert_eq!(obelisk.pop_dealt(), Some((1, 1..51)));
+    assert_eq!(obelisk.pop_issued(), Some((1, 1..51)));
     assert_eq!(obelisk.try_take(count(1)), Some(51..52));
 }
 
@@ -114,12 +114,12 @@ fn an_interval_deals_at_once_and_extends_once_in_a_while() {
     let mut obelisk = Obelisk::<()>::new(Mode::UnsafeInterval { interval: SECOND }, 5);
     assert_eq!(obelisk.deadline(), None);
     assert_eq!(obelisk.try_take(count(3)), Some(5..8));
-    assert!(obelisk.is_stirred());
+    assert!(obelisk.needs_poll());
     assert_eq!(obelisk.poll_extend(later(9)), Some(8));
     assert_eq!(obelisk.try_take(count(1)), Some(8..9), "while one is in flight");
     obelisk.extended(8);
     assert_eq!(obelisk.poll_extend(later(9)), None);
-    assert!(!obelisk.is_stirred(), "the deadline is known");
+    assert!(!obelisk.needs_poll(), "the deadline is known");
     assert_eq!(obelisk.deadline(), Some(later(10)));
     assert_eq!(obelisk.poll_extend(later(10)), Some(9));
     obelisk.extended(9);
@@ -133,7 +133,7 @@ fn memory_never_extends() {
     obelisk.raise(1 << 40);
     assert_eq!(obelisk.try_take(count(1)), Some((1 << 40)..(1 << 40) + 1));
     assert_eq!((obelisk.poll_extend(later(9)), obelisk.deadline()), (None, None));
-    assert!(!obelisk.is_stirred());
+    assert!(!obelisk.needs_poll());
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn the_last_number_is_dealt_and_then_there_are_none() {
     assert_eq!(obelisk.wait(count(1), 'z'), Err(Unqueued::Exhausted('z')));
     assert_eq!(obelisk.poll_extend(NOW), Some(u64::MAX));
     obelisk.extended(u64::MAX);
-    assert_eq!(obelisk.pop_dealt(), Some(('y', u64::MAX - 2..u64::MAX)));
+    assert_eq!(obelisk.pop_issued(), Some(('y', u64::MAX - 2..u64::MAX)));
     assert_eq!((obelisk.poll_extend(NOW), obelisk.deadline()), (None, None));
 }
 
@@ -167,7 +167,7 @@ fn a_refused_reservation_is_tried_again_later_or_when_somebody_needs_it() {
     assert_eq!(obelisk.try_take(count(4)), Some(1..5));
     assert_eq!(obelisk.poll_extend(later(1)), Some(15));
     obelisk.refused(later(1));
-    assert!(!obelisk.is_stirred());
+    assert!(!obelisk.needs_poll());
     assert_eq!(obelisk.poll_extend(later(1)), None);
     assert_eq!(obelisk.deadline(), Some(later(2)));
     assert_eq!(obelisk.try_take(count(6)), Some(5..11), "the existing reservation stays valid");
@@ -204,7 +204,7 @@ fn a_stopped_counter_deals_nothing() {
     let mut obelisk = reserved(10, 5, 0);
     obelisk.stop();
     assert_eq!(obelisk.try_take(count(1)), None);
-    assert!(!obelisk.is_stirred());
+    assert!(!obelisk.needs_poll());
 }
 
 #[test]
@@ -305,7 +305,7 @@ impl Model {
     }
 
     fn pop(&mut self) {
-        while let Some((waiter, dealt)) = self.obelisk.pop_dealt() {
+        while let Some((waiter, dealt)) = self.obelisk.pop_issued() {
             assert_eq!(self.line.pop_front(), Some(waiter), "first come, first served");
             assert_eq!(dealt.end - dealt.start, waiter);
             self.dealt(&dealt);

@@ -1,6 +1,6 @@
 //! The decision table for recovering an obelisk from the contents of its directory. This module does no I/O.
 
-use super::sidecar::{Found, Sidecar};
+use super::sidecar::{Sidecar, SidecarState};
 use crate::limits::STRIDE_MAX;
 
 /// A generation file, whose length holds the counter's value.
@@ -13,10 +13,10 @@ pub(crate) struct Generation {
 
 /// The contents of an obelisk's directory.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Facts {
+pub(crate) struct DirectoryContents {
     /// The generation files, in ascending order.
     pub(crate) generations: Vec<Generation>,
-    pub(crate) sidecar: Found,
+    pub(crate) sidecar: SidecarState,
 }
 
 /// The outcome of recovery.
@@ -34,7 +34,7 @@ pub(crate) enum Decision {
     Newer { version: u16 },
 }
 
-impl Facts {
+impl DirectoryContents {
     /// Returns the decision from the matching row of this table:
     ///
     /// | generation files | sidecar | cause | decision |
@@ -53,10 +53,10 @@ impl Facts {
             _ => false,
         };
         match self.sidecar {
-            Found::Newer { version } => Decision::Newer { version },
-            Found::Missing if untouched => Decision::Create,
-            Found::Missing | Found::Damaged => Decision::Unattested,
-            Found::Sound(sidecar) => {
+            SidecarState::Newer { version } => Decision::Newer { version },
+            SidecarState::Missing if untouched => Decision::Create,
+            SidecarState::Missing | SidecarState::Damaged => Decision::Unattested,
+            SidecarState::Sound(sidecar) => {
                 let value = self.value(sidecar.stride);
                 if self.generations.is_empty() || value < sidecar.bound {
                     Decision::CameBackShorter { found: value, at_least: sidecar.bound }
@@ -71,7 +71,7 @@ impl Facts {
     /// the stride is unknown, so this assumes the largest stride, which can only overestimate.
     pub(crate) fn value_at_least(&self) -> u64 {
         match self.sidecar {
-            Found::Sound(sidecar) => self.value(sidecar.stride).max(sidecar.bound),
+            SidecarState::Sound(sidecar) => self.value(sidecar.stride).max(sidecar.bound),
             _ => self.value(STRIDE_MAX),
         }
     }
@@ -95,16 +95,16 @@ mod tests {
     /// The generation files, and the expected decisions without a sidecar and with each of three bounds.
     type Row = (&'static [(u32, u64)], [Decision; 4]);
 
-    fn sound(bound: u64) -> Found {
-        Found::Sound(Sidecar { stride: STRIDE, mode: Mode::Group, bound })
+    fn sound(bound: u64) -> SidecarState {
+        SidecarState::Sound(Sidecar { stride: STRIDE, mode: Mode::Group, bound })
     }
 
     fn files(files: &[(u32, u64)]) -> Vec<Generation> {
         files.iter().map(|&(number, len)| Generation { number, len }).collect()
     }
 
-    fn facts(generations: &[(u32, u64)], sidecar: Found) -> Facts {
-        Facts { generations: files(generations), sidecar }
+    fn facts(generations: &[(u32, u64)], sidecar: SidecarState) -> DirectoryContents {
+        DirectoryContents { generations: files(generations), sidecar }
     }
 
     #[test]
@@ -112,7 +112,7 @@ mod tests {
         let newer = Decision::Newer { version: 9 };
         let shorter = |found, at_least| Decision::CameBackShorter { found, at_least };
         let on = |value, bound| match sound(bound) {
-            Found::Sound(sidecar) => Decision::GoOn { value, sidecar },
+            SidecarState::Sound(sidecar) => Decision::GoOn { value, sidecar },
             _ => unreachable!(),
         };
         let rows: [Row; 8] = [
@@ -130,23 +130,23 @@ mod tests {
             (&[(0, 90), (1, 1)], [Decision::Unattested, on(90, 0), on(90, 70), shorter(90, 200)]),
         ];
         for (generations, decisions) in rows {
-            let sidecars = [Found::Missing, sound(0), sound(70), sound(200)];
+            let sidecars = [SidecarState::Missing, sound(0), sound(70), sound(200)];
             for (sidecar, decision) in sidecars.into_iter().zip(decisions) {
                 let facts = facts(generations, sidecar);
                 assert_eq!(facts.decide(), decision, "{facts:?}");
             }
-            assert_eq!(facts(generations, Found::Damaged).decide(), Decision::Unattested);
-            assert_eq!(facts(generations, Found::Newer { version: 9 }).decide(), newer);
+            assert_eq!(facts(generations, SidecarState::Damaged).decide(), Decision::Unattested);
+            assert_eq!(facts(generations, SidecarState::Newer { version: 9 }).decide(), newer);
         }
     }
 
     #[test]
     fn who_answers_for_it_goes_on_above_everything_that_was_found() {
-        assert_eq!(facts(&[], Found::Missing).value_at_least(), 0);
+        assert_eq!(facts(&[], SidecarState::Missing).value_at_least(), 0);
         assert_eq!(facts(&[(1, 6)], sound(7)).value_at_least(), 70);
         assert_eq!(facts(&[(1, 6)], sound(700)).value_at_least(), 700);
-        assert_eq!(facts(&[(0, 6)], Found::Damaged).value_at_least(), 6);
-        assert_eq!(facts(&[(1, 6)], Found::Missing).value_at_least(), STRIDE_MAX + 6);
-        assert_eq!(facts(&[(u32::MAX, 6)], Found::Missing).value_at_least(), u64::MAX);
+        assert_eq!(facts(&[(0, 6)], SidecarState::Damaged).value_at_least(), 6);
+        assert_eq!(facts(&[(1, 6)], SidecarState::Missing).value_at_least(), STRIDE_MAX + 6);
+        assert_eq!(facts(&[(u32::MAX, 6)], SidecarState::Missing).value_at_least(), u64::MAX);
     }
 }

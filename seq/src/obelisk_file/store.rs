@@ -28,8 +28,8 @@ use pyralog_runtime::file::{ExtendError, SparseFile, blocking};
 use pyralog_runtime::{IoError, IoErrorKind};
 
 use super::error::ObeliskError;
-use super::recovery::{Decision, Facts, Generation};
-use super::sidecar::{Found, SIDECAR_BYTES, Sidecar};
+use super::recovery::{Decision, DirectoryContents, Generation};
+use super::sidecar::{SIDECAR_BYTES, Sidecar, SidecarState};
 use super::{Options, Stat, Survey, is_name};
 use crate::limits::{EXTENSIONS_PER_NOTE, OPEN_TRIES_MAX, STRIDE_MIN, VALUE_MAX};
 use crate::obelisk::Mode;
@@ -60,11 +60,11 @@ pub(super) struct Store {
 }
 
 /// The files found in an obelisk's directory, with all generation files locked.
-struct Stock {
+struct LockedFiles {
     directory: PathBuf,
     /// The generation files, in ascending order.
     files: Vec<(u32, SparseFile)>,
-    facts: Facts,
+    facts: DirectoryContents,
 }
 
 impl Store {
@@ -75,10 +75,10 @@ impl Store {
         options: Option<Options>,
     ) -> Result<Self, ObeliskError> {
         let directory = parent.join(name);
-        if options.is_none() && is_name(name) && !is_there(&directory)? {
+        if options.is_none() && is_name(name) && !directory_exists(&directory)? {
             return Err(ObeliskError::NotMade { directory });
         }
-        let mut stock = Stock::take(parent, name)?;
+        let mut stock = LockedFiles::lock_and_read(parent, name)?;
         match stock.facts.decide() {
             Decision::Create => match options {
                 Some(options) => stock.create(parent, options),
@@ -103,7 +103,7 @@ impl Store {
                 remove_all(stock.files);
                 Ok(Self::new(stock.directory, generation, newest, value, sidecar))
             }
-            refused => Err(refusal(stock.directory, refused)),
+            refused => Err(decision_error(stock.directory, refused)),
         }
     }
 
@@ -118,23 +118,24 @@ impl Store {
         if value > VALUE_MAX {
             return Err(ObeliskError::Exhausted);
         }
-        let mut stock = Stock::take(parent, name)?;
+        let mut stock = LockedFiles::lock_and_read(parent, name)?;
         let sidecar = match stock.facts.sidecar {
-            Found::Newer { version } => {
-                return Err(refusal(stock.directory, Decision::Newer { version }));
+            SidecarState::Newer { version } => {
+                return Err(decision_error(stock.directory, Decision::Newer { version }));
             }
             // The file system may have changed, but the stride must not grow, or generation numbers would go backwards.
-            Found::Sound(found) => {
-                Sidecar { stride: found.stride.min(probe(&stock.directory, options)?), ..found }
-            }
-            Found::Missing | Found::Damaged => {
-                let stride = probe(&stock.directory, options)?;
+            SidecarState::Sound(found) => Sidecar {
+                stride: found.stride.min(probe_stride(&stock.directory, options)?),
+                ..found
+            },
+            SidecarState::Missing | SidecarState::Damaged => {
+                let stride = probe_stride(&stock.directory, options)?;
                 Sidecar { stride, mode: options.mode, bound: 0 }
             }
         };
         // Go beyond the value that was found, so that this extension's own sync makes the value durable.
         let target = value.max(stock.facts.value_at_least().saturating_add(1));
-        let (number, len) = place(target, sidecar.stride)?;
+        let (number, len) = generation_and_len(target, sidecar.stride)?;
         let newest = match stock.files.pop_if(|(newest, _)| *newest == number) {
             Some((_, newest)) => newest,
             None => open_or_create(&stock.path_of(number)).map_err(ObeliskError::Unopened)?,
@@ -146,7 +147,7 @@ impl Store {
         for directory in [&*store.directory, parent] {
             blocking::sync_dir(directory).map_err(|error| unopened("sync", directory, error))?;
         }
-        store.note().map_err(ObeliskError::Unopened)?;
+        store.record_bound().map_err(ObeliskError::Unopened)?;
         remove_all(stock.files);
         Ok(store)
     }
@@ -168,7 +169,7 @@ impl Store {
         if self.is_poisoned {
             return Err(ObeliskError::Poisoned);
         }
-        let (number, len) = place(value, self.sidecar.stride)?;
+        let (number, len) = generation_and_len(value, self.sidecar.stride)?;
         assert!(
             number >= self.generation,
             "generation {number} is below the current generation {}",
@@ -182,7 +183,7 @@ impl Store {
         self.until_note -= 1;
         if self.until_note == 0 {
             self.until_note = EXTENSIONS_PER_NOTE;
-            if let Err(error) = self.note() {
+            if let Err(error) = self.record_bound() {
                 // The counter is correct without the update. A truncated file is only detected less precisely.
                 tracing::warn!(%error, "cannot update the sidecar file of a counter");
             }
@@ -229,7 +230,7 @@ impl Store {
     }
 
     /// Records the current value in the sidecar.
-    fn note(&mut self) -> Result<(), IoError> {
+    fn record_bound(&mut self) -> Result<(), IoError> {
         assert!(
             self.is_extended,
             "only a value that was synced since opening is known to be durable"
@@ -256,7 +257,7 @@ impl Store {
         let is_left = value < self.value;
         self.value = value;
         if is_left || self.sidecar.bound < self.value {
-            self.note().map_err(ObeliskError::Refused)?;
+            self.record_bound().map_err(ObeliskError::Refused)?;
         }
         if is_left {
             self.newest.shorten(value - first).map_err(ObeliskError::Refused)?;
@@ -278,9 +279,9 @@ impl Store {
     }
 }
 
-impl Stock {
+impl LockedFiles {
     /// Locks and reads all files of an obelisk.
-    fn take(parent: &Path, name: &str) -> Result<Self, ObeliskError> {
+    fn lock_and_read(parent: &Path, name: &str) -> Result<Self, ObeliskError> {
         if !is_name(name) {
             return Err(ObeliskError::BadName { name: name.to_owned() });
         }
@@ -297,7 +298,11 @@ impl Stock {
                     len: file.len(),
                 };
                 let generations = files.iter().map(generation).collect();
-                return Ok(Self { directory, files, facts: Facts { generations, sidecar } });
+                return Ok(Self {
+                    directory,
+                    files,
+                    facts: DirectoryContents { generations, sidecar },
+                });
             }
         }
         Err(ObeliskError::AlreadyOpen { directory })
@@ -305,13 +310,13 @@ impl Stock {
 
     /// Creates an obelisk at zero.
     fn create(mut self, parent: &Path, options: Options) -> Result<Store, ObeliskError> {
-        let stride = probe(&self.directory, options)?;
+        let stride = probe_stride(&self.directory, options)?;
         let sidecar = Sidecar { stride, mode: options.mode, bound: 0 };
         let mut first = match self.files.pop() {
             Some((_, found)) => found,
             None => match SparseFile::create_new(&self.path_of(0)) {
                 Ok(made) => made,
-                Err(error) if is_somebody(&error) => {
+                Err(error) if is_owned_elsewhere(&error) => {
                     return Err(ObeliskError::AlreadyOpen { directory: self.directory });
                 }
                 Err(error) => return Err(ObeliskError::Unopened(error)),
@@ -342,12 +347,12 @@ pub(super) fn peek(parent: &Path, name: &str) -> Result<u64, ObeliskError> {
     let directory = parent.join(name);
     let mut tries = 1;
     loop {
-        match look(&directory)?.decide() {
+        match read_directory(&directory)?.decide() {
             Decision::Create => return Ok(0),
             Decision::GoOn { value, .. } => return Ok(value),
             // The files can briefly look invalid while the owner creates the obelisk or rolls it over.
             _ if tries < OPEN_TRIES_MAX => tries += 1,
-            refused => return Err(refusal(directory, refused)),
+            refused => return Err(decision_error(directory, refused)),
         }
     }
 }
@@ -355,22 +360,22 @@ pub(super) fn peek(parent: &Path, name: &str) -> Result<u64, ObeliskError> {
 /// Inspects the files of an obelisk that is not open. Returns `None` if its creation was interrupted.
 pub(super) fn survey(parent: &Path, name: &str) -> Result<Option<Survey>, ObeliskError> {
     let directory = parent.join(name);
-    let facts = look(&directory)?;
+    let facts = read_directory(&directory)?;
     let is_behind = match facts.decide() {
         Decision::Create => return Ok(None),
         Decision::GoOn { .. } => false,
         Decision::CameBackShorter { .. } | Decision::Unattested => true,
-        refused @ Decision::Newer { .. } => return Err(refusal(directory, refused)),
+        refused @ Decision::Newer { .. } => return Err(decision_error(directory, refused)),
     };
     let mode = match facts.sidecar {
-        Found::Sound(sidecar) => sidecar.mode,
+        SidecarState::Sound(sidecar) => sidecar.mode,
         _ => Mode::default(),
     };
     Ok(Some(Survey { mode, value: facts.value_at_least(), is_behind }))
 }
 
 /// Reads the state of an obelisk's files without locking them.
-fn look(directory: &Path) -> Result<Facts, ObeliskError> {
+fn read_directory(directory: &Path) -> Result<DirectoryContents, ObeliskError> {
     // Read the sidecar first, so that its bound cannot exceed the file lengths that are read afterwards.
     let sidecar = read_sidecar(&directory.join(SIDECAR))?;
     let entries = blocking::list_dir(directory);
@@ -380,10 +385,10 @@ fn look(directory: &Path) -> Result<Facts, ObeliskError> {
     });
     let mut generations: Vec<_> = generations.collect();
     generations.sort_unstable_by_key(|generation| generation.number);
-    Ok(Facts { generations, sidecar })
+    Ok(DirectoryContents { generations, sidecar })
 }
 
-fn refusal(directory: PathBuf, decision: Decision) -> ObeliskError {
+fn decision_error(directory: PathBuf, decision: Decision) -> ObeliskError {
     match decision {
         Decision::CameBackShorter { found, at_least } => {
             ObeliskError::CameBackShorter { directory, found, at_least }
@@ -397,7 +402,7 @@ fn refusal(directory: PathBuf, decision: Decision) -> ObeliskError {
 }
 
 /// Returns the generation number and the file length that represent `value`.
-fn place(value: u64, stride: u64) -> Result<(u32, u64), ObeliskError> {
+fn generation_and_len(value: u64, stride: u64) -> Result<(u32, u64), ObeliskError> {
     let number = u32::try_from(value / stride).map_err(|_| ObeliskError::Exhausted)?;
     Ok((number, value % stride))
 }
@@ -432,7 +437,7 @@ fn lock_all(
         match SparseFile::open(&path_of(directory, *number)) {
             Ok(file) => files.push((*number, file)),
             Err(error) if error.kind() == IoErrorKind::NotFound => return Ok(None),
-            Err(error) if is_somebody(&error) => {
+            Err(error) if is_owned_elsewhere(&error) => {
                 return Err(ObeliskError::AlreadyOpen { directory: directory.to_owned() });
             }
             Err(error) => return Err(ObeliskError::Unopened(error)),
@@ -441,12 +446,12 @@ fn lock_all(
     Ok(Some(files))
 }
 
-fn is_there(directory: &Path) -> Result<bool, ObeliskError> {
+fn directory_exists(directory: &Path) -> Result<bool, ObeliskError> {
     blocking::exists(directory).map_err(|error| unopened("look for", directory, error))
 }
 
 /// Returns whether the error means that another owner is using the file.
-fn is_somebody(error: &IoError) -> bool {
+fn is_owned_elsewhere(error: &IoError) -> bool {
     matches!(error.kind(), IoErrorKind::Locked | IoErrorKind::AlreadyExists)
 }
 
@@ -457,16 +462,16 @@ fn open_or_create(path: &Path) -> Result<SparseFile, IoError> {
     }
 }
 
-fn read_sidecar(path: &Path) -> Result<Found, ObeliskError> {
+fn read_sidecar(path: &Path) -> Result<SidecarState, ObeliskError> {
     match blocking::read_start(path, SIDECAR_BYTES + 1) {
         Ok(bytes) => Ok(Sidecar::decode(&bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Found::Missing),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SidecarState::Missing),
         Err(error) => Err(unopened("read", path, error)),
     }
 }
 
 /// Returns the largest stride that the file system of `directory` supports, up to `options.stride_max`.
-fn probe(directory: &Path, options: Options) -> Result<u64, ObeliskError> {
+fn probe_stride(directory: &Path, options: Options) -> Result<u64, ObeliskError> {
     let least = options.stride_max.min(STRIDE_MIN);
     let found = SparseFile::len_max(directory, options.stride_max);
     let found = found.map_err(ObeliskError::Unopened)?;

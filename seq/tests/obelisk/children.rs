@@ -26,7 +26,7 @@ const TAKE: u64 = 3;
 const STRIDE: u64 = 1024;
 
 /// Returns the child's working directory, or `None` in the parent.
-fn place() -> Option<PathBuf> {
+fn child_directory() -> Option<PathBuf> {
     std::env::var_os(CHILD).map(PathBuf::from)
 }
 
@@ -50,7 +50,7 @@ fn directory() -> tempfile::TempDir {
 
 #[test]
 fn a_file_size_limit_is_an_error_and_not_the_end_of_the_process() {
-    let Some(place) = place() else {
+    let Some(place) = child_directory() else {
         let place = directory();
         let name = "children::a_file_size_limit_is_an_error_and_not_the_end_of_the_process";
         let mut command = child(name, place.path());
@@ -93,7 +93,7 @@ fn a_file_size_limit_is_an_error_and_not_the_end_of_the_process() {
 }
 
 /// Issues numbers in the child until it is killed.
-fn deal_for_ever(place: PathBuf) {
+fn issue_numbers_forever(place: PathBuf) {
     run(move || {
         let place = place.clone();
         async move {
@@ -124,7 +124,7 @@ fn parse(line: &str) -> Option<(&str, Range<u64>)> {
 }
 
 /// Reads `least` lines from a child, kills it, and returns all lines that it printed.
-fn listen(mut child: Child, least: usize) -> Vec<String> {
+fn kill_after_lines(mut child: Child, least: usize) -> Vec<String> {
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut said: Vec<String> = lines.by_ref().take(least).map(Result::unwrap).collect();
     child.kill().unwrap();
@@ -136,8 +136,8 @@ fn listen(mut child: Child, least: usize) -> Vec<String> {
 #[test]
 fn no_number_comes_twice_however_often_the_process_is_killed() {
     let name = "children::no_number_comes_twice_however_often_the_process_is_killed";
-    if let Some(place) = place() {
-        return deal_for_ever(place);
+    if let Some(place) = child_directory() {
+        return issue_numbers_forever(place);
     }
     let rounds = std::env::var("PYRALOG_CRASH_ROUNDS").ok().and_then(|text| text.parse().ok());
     let place = directory();
@@ -148,7 +148,7 @@ fn no_number_comes_twice_however_often_the_process_is_killed() {
     for round in 0..rounds.unwrap_or(40) {
         let started = spawn(child(name, place.path()));
         // The kill points range from before the first number to well after several rollovers.
-        let said = listen(started, round * 7919 % 613);
+        let said = kill_after_lines(started, round * 7919 % 613);
         for (name, range) in said.iter().filter_map(|line| parse(line)) {
             let below = dealt_below.get_mut(name).unwrap();
             assert!(*below <= range.start, "{name}: {range:?} after {below} in round {round}");
@@ -169,8 +169,8 @@ fn no_number_comes_twice_however_often_the_process_is_killed() {
 #[test]
 fn another_process_is_refused_until_the_owner_has_ended() {
     let name = "children::another_process_is_refused_until_the_owner_has_ended";
-    if let Some(place) = place() {
-        return deal_for_ever(place);
+    if let Some(place) = child_directory() {
+        return issue_numbers_forever(place);
     }
     let place = directory();
     let mut owner = spawn(child(name, place.path()));

@@ -93,7 +93,7 @@ fn a_generation_that_is_full_gives_way_to_the_next_and_far_raises_skip_some() {
 
 /// Runs `step` on a prepared obelisk with a crash at each disk call in turn, and checks the recovered value. It must
 /// lie between the last durable value and the requested one, and must equal the latter if the step completed.
-fn dies_everywhere<F>(before: &'static [u64], at_most: u64, step: fn(Rc<Cell<u64>>) -> F)
+fn crash_at_every_call<F>(before: &'static [u64], at_most: u64, step: fn(Rc<Cell<u64>>) -> F)
 where
     F: Future<Output = ()> + 'static,
 {
@@ -130,7 +130,7 @@ where
 
 #[test]
 fn a_death_at_any_call_of_a_creation_leaves_an_obelisk_at_zero() {
-    dies_everywhere(&[], 0, |_| async {
+    crash_at_every_call(&[], 0, |_| async {
         // An error means that the node crashed during the call.
         open().await.ok();
     });
@@ -138,7 +138,7 @@ fn a_death_at_any_call_of_a_creation_leaves_an_obelisk_at_zero() {
 
 #[test]
 fn a_death_at_any_call_of_an_extension_leaves_either_value() {
-    dies_everywhere(&[3], 9, |durable| async move {
+    crash_at_every_call(&[3], 9, |durable| async move {
         let Ok((mut obelisk, _)) = open().await else { return };
         if obelisk.extend_to(9).await.is_ok() {
             durable.set(9);
@@ -148,7 +148,7 @@ fn a_death_at_any_call_of_an_extension_leaves_either_value() {
 
 #[test]
 fn a_death_at_any_call_of_a_rollover_leaves_no_less_than_was_durable() {
-    dies_everywhere(&[3, 15], 18, |durable| async move {
+    crash_at_every_call(&[3, 15], 18, |durable| async move {
         let Ok((mut obelisk, _)) = open().await else { return };
         if obelisk.extend_to(18).await.is_ok() {
             durable.set(18);
@@ -158,7 +158,7 @@ fn a_death_at_any_call_of_a_rollover_leaves_no_less_than_was_durable() {
 
 #[test]
 fn a_death_at_any_call_of_a_raise_leaves_no_less_than_was_durable() {
-    dies_everywhere(&[3, 15], 100, |durable| async move {
+    crash_at_every_call(&[3, 15], 100, |durable| async move {
         if let Ok((_, value)) = ObeliskFile::raise_to(DIRECTORY, NAME, small(), 100).await {
             durable.set(value);
         }
@@ -195,7 +195,7 @@ fn an_orderly_end_gives_back_what_was_reserved_and_not_used() {
 
 #[test]
 fn a_death_at_any_call_of_giving_back_leaves_no_less_than_was_used() {
-    dies_everywhere(&[3], 12, |used| async move {
+    crash_at_every_call(&[3], 12, |used| async move {
         let Ok((mut obelisk, _)) = open().await else { return };
         if obelisk.extend_to(12).await.is_ok() {
             used.set(7);
@@ -244,7 +244,7 @@ fn what_is_said_to_be_there_is_there_after_a_loss_of_power() {
             world.crash(node, Crash::Process);
             let is_made = || {
                 on_core(&world, node, || async {
-                    ObeliskFile::open_made(DIRECTORY, NAME).await.is_ok()
+                    ObeliskFile::open_existing(DIRECTORY, NAME).await.is_ok()
                 })
             };
             if !is_made() {
@@ -538,18 +538,18 @@ fn a_creation_that_was_cut_short_is_taken_up_by_the_next_and_by_nobody_who_only_
         let not_made = |opened: Result<(ObeliskFile, u64), ObeliskError>| {
             matches!(opened, Err(ObeliskError::NotMade { .. }))
         };
-        assert!(not_made(ObeliskFile::open_made(DIRECTORY, NAME).await));
+        assert!(not_made(ObeliskFile::open_existing(DIRECTORY, NAME).await));
         assert_eq!(
             names(DIRECTORY).await.unwrap(),
             [""; 0],
             "opening a missing obelisk creates nothing"
         );
         file::create_dir_all(format!("{DIRECTORY}/{NAME}")).await.unwrap();
-        assert!(not_made(ObeliskFile::open_made(DIRECTORY, NAME).await));
+        assert!(not_made(ObeliskFile::open_existing(DIRECTORY, NAME).await));
         let (made, value) = open().await.unwrap();
         assert_eq!((made.stat().mode, value), (Mode::Group, 0));
         drop(made);
-        let (found, value) = ObeliskFile::open_made(DIRECTORY, NAME).await.unwrap();
+        let (found, value) = ObeliskFile::open_existing(DIRECTORY, NAME).await.unwrap();
         assert_eq!((found.stat().mode, value), (Mode::Group, 0));
     });
 }

@@ -85,7 +85,7 @@ async fn take_all(counter: Rc<Counter>, oracle: Rc<RefCell<Oracle>>, taker: u64)
 }
 
 /// Runs a node once: opens the counter and takes numbers from it, and reopens it whenever a disk error poisons it.
-async fn live(mode: Mode, oracle: Rc<RefCell<Oracle>>, orderly: bool) {
+async fn run_process(mode: Mode, oracle: Rc<RefCell<Oracle>>, orderly: bool) {
     for _ in 0..6 {
         let counter = match Counter::open(DIRECTORY, NAME, options(mode, STRIDE)).await {
             Ok(counter) => {
@@ -113,7 +113,11 @@ async fn live(mode: Mode, oracle: Rc<RefCell<Oracle>>, orderly: bool) {
 }
 
 /// Runs a counter through several crashes and restarts, and returns its oracle.
-fn lives(mode: Mode, seed: u64, crash: impl Fn(u64) -> Crash) -> (Rc<RefCell<Oracle>>, Simulation) {
+fn run_with_crashes(
+    mode: Mode,
+    seed: u64,
+    crash: impl Fn(u64) -> Crash,
+) -> (Rc<RefCell<Oracle>>, Simulation) {
     let world = Simulation::new(seed);
     let node = world.add_node("counting");
     let oracle = Rc::new(RefCell::new(Oracle::default()));
@@ -127,17 +131,17 @@ fn lives(mode: Mode, seed: u64, crash: impl Fn(u64) -> Crash) -> (Rc<RefCell<Ora
             world.crash_after_calls(node, 1 + salt % 97, crash);
         }
         let (told, orderly) = (Rc::clone(&oracle), salt.is_multiple_of(7));
-        boot(&world, node, move || live(mode, told, orderly));
+        boot(&world, node, move || run_process(mode, told, orderly));
         let most = if salt.is_multiple_of(2) { 10_000 } else { 1 + salt % 50 };
         world.run_until(Duration::from_millis(most), || !world.is_running(node));
         world.crash(node, crash);
     }
-    calm(&world, node, mode, &oracle);
+    run_without_faults(&world, node, mode, &oracle);
     (oracle, world)
 }
 
 /// Checks that the counter issues numbers once the faults have stopped.
-fn calm(world: &Simulation, node: NodeId, mode: Mode, oracle: &Rc<RefCell<Oracle>>) {
+fn run_without_faults(world: &Simulation, node: NodeId, mode: Mode, oracle: &Rc<RefCell<Oracle>>) {
     world.set_disk_faults(node, DiskFaults::default());
     world.set_file_size_limit(node, None);
     let seen = Rc::clone(oracle);
@@ -153,17 +157,17 @@ fn calm(world: &Simulation, node: NodeId, mode: Mode, oracle: &Rc<RefCell<Oracle
 }
 
 /// Runs many simulations. Returns the largest gap per restart among those without a rejected extension.
-fn worlds(mode: Mode) -> u64 {
+fn run_simulations(mode: Mode) -> u64 {
     let (mut gap_max, mut dealt, mut struck) = (0, 0, BTreeMap::<DiskFault, u64>::new());
     for seed in 0..seeds() {
         let crash = |salt| if salt % 4 == 1 { Crash::Process } else { Crash::Power };
-        let (oracle, world) = lives(mode, seed, crash);
+        let (oracle, world) = run_with_crashes(mode, seed, crash);
         let oracle = oracle.borrow();
         dealt += oracle.dealt.len();
         if !oracle.was_refused {
             gap_max = gap_max.max(oracle.skipped_per_life());
         }
-        for (fault, count) in world.disk_faults_struck() {
+        for (fault, count) in world.disk_fault_counts() {
             *struck.entry(fault).or_default() += count;
         }
         assert!(world.panics().is_empty(), "{:?}", world.panics());
@@ -183,19 +187,19 @@ fn seeds() -> u64 {
 #[test]
 fn always_never_repeats_and_skips_only_what_was_not_answered() {
     // A crash loses one request in flight, and possibly one more whose response was never seen.
-    let gap = worlds(Mode::Always);
+    let gap = run_simulations(Mode::Always);
     assert!((1..=2 * TAKE_MAX).contains(&gap), "{gap}");
 }
 
 #[test]
 fn group_never_repeats_and_skips_only_what_was_not_answered() {
-    let gap = worlds(Mode::Group);
+    let gap = run_simulations(Mode::Group);
     assert!((TAKE_MAX..=TAKERS * TAKE_MAX).contains(&gap), "{gap}");
 }
 
 #[test]
 fn reserve_never_repeats_and_skips_at_most_a_block_and_what_was_not_answered() {
-    let gap = worlds(Mode::reserve(BLOCK));
+    let gap = run_simulations(Mode::reserve(BLOCK));
     assert!(gap <= BLOCK + TAKERS * TAKE_MAX, "{gap}");
     assert!(gap > TAKE_MAX, "no crash fell into a reservation: {gap}");
 }

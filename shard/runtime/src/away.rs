@@ -50,7 +50,7 @@ impl Turn {
         let lent = lend(slices, ());
         let read = move || call(&lent.iter().map(|bytes| &**bytes).collect::<Vec<_>>());
         let outcome = spawn_blocking(read).await;
-        world::current().loans.take_back(); // Release the slices now, without waiting for the bell's task.
+        world::current().loans.release_returned(); // Release the slices now, without waiting for the bell's task.
         outcome
     }
 }

@@ -24,14 +24,14 @@ pub(crate) struct Bell {
     pulse: ArrayQueue<Waker>,
     /// Whether `pulse` has been filled, so that `retire` has a waker to remove.
     armed: AtomicBool,
-    stirred: Apart,
+    stirred: ActivityFlag,
 }
 
 /// Whether a task of the core has run since the pulse last checked. The flag has its own cache lines, because the core
 /// reads it on every task run and other threads write the neighboring fields.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Apart(AtomicBool);
+struct ActivityFlag(AtomicBool);
 
 impl Bell {
     pub(crate) fn new() -> Self {
@@ -40,7 +40,7 @@ impl Bell {
             waker: AtomicWaker::new(),
             pulse: ArrayQueue::new(1),
             armed: AtomicBool::new(false),
-            stirred: Apart::default(),
+            stirred: ActivityFlag::default(),
         }
     }
 
@@ -70,7 +70,7 @@ impl Bell {
     }
 
     /// Records that a task other than the bell's own is running. Call only on the core.
-    pub(crate) fn stir(&self) {
+    pub(crate) fn record_activity(&self) {
         // Avoid the write if possible: a cache line that is only read stays in the core's cache until the pulse checks
         // again.
         if !self.stirred.0.load(Ordering::Relaxed) {
@@ -79,7 +79,7 @@ impl Bell {
     }
 
     /// Returns whether a task of the core has run since the last call. Call only on the pulse thread.
-    pub(crate) fn take_stirred(&self) -> bool {
+    pub(crate) fn take_activity(&self) -> bool {
         self.stirred.0.swap(false, Ordering::Relaxed)
     }
 

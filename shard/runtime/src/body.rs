@@ -50,7 +50,7 @@ impl Core {
     }
 
     /// Returns the incarnation of the simulated node, or `None` for a real core.
-    pub(crate) fn life(&self) -> Option<u64> {
+    pub(crate) fn node_incarnation(&self) -> Option<u64> {
         match self {
             Self::Glommio(_) => None,
             Self::Sim(core) => Some(core.life()),

@@ -184,7 +184,7 @@ impl Buffer {
     /// Panics if `range` is out of bounds.
     #[must_use]
     pub fn slice(&self, range: Range<usize>) -> Slice {
-        let whole = Slice { keeper: Keeper::Buffer(self.clone()), range: 0..self.len() };
+        let whole = Slice { keeper: SliceOwner::Buffer(self.clone()), range: 0..self.len() };
         whole.slice(range)
     }
 
@@ -212,12 +212,12 @@ impl fmt::Debug for Buffer {
 /// For a slice of a file, the memory address equals the file position modulo 4096.
 #[derive(Clone)]
 pub struct Slice {
-    keeper: Keeper,
+    keeper: SliceOwner,
     range: Range<usize>,
 }
 
 #[derive(Clone)]
-enum Keeper {
+enum SliceOwner {
     Nothing,
     Buffer(Buffer),
     Read(ReadBytes, Rc<Charge>),
@@ -228,7 +228,7 @@ impl Slice {
     /// Returns an empty slice.
     #[must_use]
     pub fn empty() -> Self {
-        Self { keeper: Keeper::Nothing, range: 0..0 }
+        Self { keeper: SliceOwner::Nothing, range: 0..0 }
     }
 
     /// Returns the subslice `range`, relative to this slice.
@@ -254,14 +254,14 @@ impl Slice {
         assert!(range.start <= range.end, "the range {range:?} ends before it starts");
         assert!(range.end <= bytes.len(), "{range:?} of {}", bytes.len());
         let charge = Rc::new(Charge::new(rounded(range.len())));
-        Self { keeper: Keeper::Shared(bytes, charge), range }
+        Self { keeper: SliceOwner::Shared(bytes, charge), range }
     }
 
     /// Creates a slice of the requested `range` within the result of a read.
     pub(crate) fn of_read(bytes: ReadBytes, range: Range<usize>) -> Self {
         assert!(range.end <= bytes.bytes().len(), "{range:?} of {}", bytes.bytes().len());
         let charge = Rc::new(Charge::new(rounded(bytes.bytes().len())));
-        Self { keeper: Keeper::Read(bytes, charge), range }
+        Self { keeper: SliceOwner::Read(bytes, charge), range }
     }
 }
 
@@ -270,10 +270,10 @@ impl Deref for Slice {
 
     fn deref(&self) -> &[u8] {
         match &self.keeper {
-            Keeper::Nothing => &[],
-            Keeper::Buffer(buffer) => &buffer[self.range.clone()],
-            Keeper::Read(bytes, _charge) => &bytes.bytes()[self.range.clone()],
-            Keeper::Shared(bytes, _charge) => &bytes[self.range.clone()],
+            SliceOwner::Nothing => &[],
+            SliceOwner::Buffer(buffer) => &buffer[self.range.clone()],
+            SliceOwner::Read(bytes, _charge) => &bytes.bytes()[self.range.clone()],
+            SliceOwner::Shared(bytes, _charge) => &bytes[self.range.clone()],
         }
     }
 }
@@ -281,7 +281,7 @@ impl Deref for Slice {
 impl From<Buffer> for Slice {
     fn from(buffer: Buffer) -> Self {
         let range = 0..buffer.len();
-        Self { keeper: Keeper::Buffer(buffer), range }
+        Self { keeper: SliceOwner::Buffer(buffer), range }
     }
 }
 

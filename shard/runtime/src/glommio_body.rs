@@ -12,9 +12,9 @@ mod pulse;
 mod socket;
 
 pub(crate) use direct::DirectFile;
-pub(crate) use executor::{Core, CoreThread, Handle, Launch, Timer, blocking, launch};
-pub(crate) use executor::{Verdict, see_begun, yield_to_reactor};
+pub(crate) use executor::{Core, CoreLaunchConfig, CoreThread, Handle, Timer, blocking, launch};
+pub(crate) use executor::{StartDecision, wait_until_started, yield_to_reactor};
 pub(crate) use memory::{Frozen, Memory, ReadBytes};
-pub(crate) use placement::{seats, spare};
+pub(crate) use placement::{assign_cpus, find_spare_cpus};
 pub(crate) use pulse::Pulse;
 pub(crate) use socket::{Listener, Stream};

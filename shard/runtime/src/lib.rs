@@ -61,8 +61,8 @@ mod world;
 
 pub use error::{IoError, IoErrorKind};
 pub use machine::{
-    Core, JoinError, Machine, MachineConfig, MemlockReport, Pin, StartError, Stopper, start,
-    take_file_size_signal,
+    Core, JoinError, Machine, MachineConfig, MemlockReport, Pin, StartError, Stopper,
+    install_file_size_signal_handler, start,
 };
 pub use task::{
     Class, Panicked, Task, spawn, spawn_blocking, spawn_durable, spawn_into, yield_if_needed,

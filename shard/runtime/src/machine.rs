@@ -2,7 +2,7 @@
 
 use crate::bell::Bell;
 use crate::file::descriptors;
-use crate::glommio_body::{self, CoreThread, Launch, Pulse, Verdict};
+use crate::glommio_body::{self, CoreLaunchConfig, CoreThread, Pulse, StartDecision};
 use crate::limits::{MEMLOCK_BYTES_MIN, SHARDS_MAX};
 use crate::{probe, rng, world};
 use rustix::process::{Resource, Rlimit};
@@ -365,23 +365,23 @@ fn start_cores(
     probe::require_io_uring().map_err(|reason| StartError::IoUring { reason })?;
     let memlock = raise_memlock(config)?;
     require_memory((config.buffer_bytes as u64).saturating_mul(config.shards as u64))?;
-    let open_files_max = descriptors::share(raise_open_files(), config.shards);
-    take_file_size_signal();
+    let open_files_max = descriptors::open_files_per_core(raise_open_files(), config.shards);
+    install_file_size_signal_handler();
     let cpus = probe::cpus();
-    let seats = glommio_body::seats(&config.pin, config.shards, &cpus, config.spin)
+    let seats = glommio_body::assign_cpus(&config.pin, config.shards, &cpus, config.spin)
         .map_err(StartError::Pin)?;
 
     let bells: Vec<_> = (0..config.shards).map(|_| Arc::new(Bell::new())).collect();
     let stop = Arc::new(Stop::new(bells.clone()));
     let stopper = Stopper::new(Arc::clone(&stop));
     let seed = config.seed.unwrap_or_else(rng::entropy_u64);
-    let verdict = Arc::new(Verdict::default());
+    let verdict = Arc::new(StartDecision::default());
     let mut cores = Vec::with_capacity(config.shards);
-    let spare_cpus = glommio_body::spare(&seats, &cpus);
+    let spare_cpus = glommio_body::find_spare_cpus(&seats, &cpus);
     for (shard, seat) in seats.into_iter().enumerate() {
         let bell = Arc::clone(&bells[shard]);
         let core = Core::new(shard, config.shards, seed, stopper.clone(), bell);
-        let launch = Launch {
+        let launch = CoreLaunchConfig {
             name: format!("{}-{shard}", config.name),
             shard,
             seed,
@@ -405,8 +405,8 @@ fn start_cores(
 
 /// Creates all cores. Either all of them run or none does.
 fn launch_all(
-    cores: Vec<(Launch, Core)>,
-    verdict: &Verdict,
+    cores: Vec<(CoreLaunchConfig, Core)>,
+    verdict: &StartDecision,
     shard_main: &dyn Fn() -> ShardMain,
 ) -> Result<Vec<CoreThread>, StartError> {
     let (sender, receiver) = std::sync::mpsc::channel();
@@ -445,7 +445,7 @@ fn launch_all(
     match failure {
         None => {
             for (thread, bell) in threads.iter().zip(&bells) {
-                glommio_body::see_begun(thread, || bell.is_armed());
+                glommio_body::wait_until_started(thread, || bell.is_armed());
             }
             Ok(threads)
         }
@@ -515,7 +515,7 @@ fn raise_open_files() -> Option<u64> {
 /// Makes a write that exceeds the file size limit return an error instead of killing the process. [`start`] also does
 /// this, but a process should call it before writing anything, because standard error may be a file that has reached
 /// the limit.
-pub fn take_file_size_signal() {
+pub fn install_file_size_signal_handler() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let ignored = Arc::new(AtomicBool::new(false));

@@ -141,8 +141,8 @@ impl<M: Send + 'static> Mesh<M> {
 
     /// Returns a sending handle for threads that are not cores.
     #[must_use]
-    pub fn outside(&self) -> Outside<M> {
-        Outside { shared: Arc::clone(&self.shared) }
+    pub fn outside(&self) -> ExternalSender<M> {
+        ExternalSender { shared: Arc::clone(&self.shared) }
     }
 }
 
@@ -315,11 +315,11 @@ impl<M> fmt::Debug for Inbox<M> {
 }
 
 /// The sending end for threads that are not cores. These threads share one lane per core and never block.
-pub struct Outside<M> {
+pub struct ExternalSender<M> {
     shared: Arc<Shared<M>>,
 }
 
-impl<M: Send + 'static> Outside<M> {
+impl<M: Send + 'static> ExternalSender<M> {
     /// Sends `message` without waiting. Can be called from any thread.
     ///
     /// # Errors
@@ -338,13 +338,13 @@ impl<M: Send + 'static> Outside<M> {
     }
 }
 
-impl<M> Clone for Outside<M> {
+impl<M> Clone for ExternalSender<M> {
     fn clone(&self) -> Self {
         Self { shared: Arc::clone(&self.shared) }
     }
 }
 
-impl<M> fmt::Debug for Outside<M> {
+impl<M> fmt::Debug for ExternalSender<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Outside")
     }

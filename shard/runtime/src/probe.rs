@@ -121,12 +121,12 @@ pub fn explain_no_ring(error: &io::Error) -> String {
     let status = read("/proc/self/status");
     let is_filtered =
         status.lines().any(|line| line.starts_with("Seccomp:") && line.ends_with('2'));
-    way_out(error, read("/proc/sys/kernel/io_uring_disabled").trim(), is_filtered)
+    describe_ring_error(error, read("/proc/sys/kernel/io_uring_disabled").trim(), is_filtered)
 }
 
 /// Implements [`explain_no_ring`]. `disabled` is the value of `kernel.io_uring_disabled`, or empty if the kernel lacks
 /// that setting.
-fn way_out(error: &io::Error, disabled: &str, is_filtered: bool) -> String {
+fn describe_ring_error(error: &io::Error, disabled: &str, is_filtered: bool) -> String {
     let is_refused =
         matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported);
     if is_refused && !matches!(disabled, "" | "0") {
@@ -230,7 +230,9 @@ mod tests {
 
     #[test]
     fn a_refused_ring_names_what_forbids_it_and_the_way_out() {
-        let text = |errno: Errno, disabled, filtered| way_out(&errno.into(), disabled, filtered);
+        let text = |errno: Errno, disabled, filtered| {
+            describe_ring_error(&errno.into(), disabled, filtered)
+        };
         for errno in [Errno::PERM, Errno::NOSYS] {
             assert!(text(errno, "2", true).contains("sysctl -w kernel.io_uring_disabled=0"));
             for switch in ["", "0"] {

@@ -36,11 +36,11 @@ mod simulation;
 mod trace;
 mod universe;
 
-pub use disk::{Crash, Shield};
+pub use disk::{Crash, FaultFilter};
 pub use faults::{DiskFault, DiskFaults, Misplaced, NetFault, NetFaults};
 pub use simulation::{Simulation, elapsed, note};
 pub use trace::{NodeId, TraceEvent, TraceKind};
 
 pub(crate) use body::{Core, DirectFile, Handle, Listener, ReadBytes, Stream, Timer};
 pub(crate) use body::{blocking, yield_to_reactor};
-pub(crate) use universe::{aborts, entropy, is_simulated, monotonic, wall};
+pub(crate) use universe::{entropy, is_simulated, monotonic, report_task_panic, wall};

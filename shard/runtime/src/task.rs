@@ -4,7 +4,7 @@
 //! the process, which could not safely continue with unknown state on disk.
 
 use crate::channel::oneshot;
-use crate::world::{self, World};
+use crate::world::{self, CoreContext};
 use crate::{body, limits, sim, time};
 use std::any::Any;
 use std::cell::RefCell;
@@ -81,7 +81,7 @@ impl std::error::Error for Panicked {}
 #[must_use = "dropping a task cancels it: await, hold or detach it"]
 pub struct Task<T> {
     outcome: Rc<Outcome<T>>,
-    world: Weak<World>,
+    world: Weak<CoreContext>,
     number: u64,
     detached: bool,
 }
@@ -172,7 +172,7 @@ struct Contained<T> {
     /// The future, type-erased so that the executor's code is compiled once per output type instead of once per future.
     future: Option<Boxed<T>>,
     outcome: Rc<Outcome<T>>,
-    world: Rc<World>,
+    world: Rc<CoreContext>,
     number: u64,
     class: Class,
     durable: Option<&'static str>,
@@ -195,7 +195,7 @@ impl<T> Contained<T> {
                 abort(name, panicked);
             }
             if self.durable.is_none() {
-                sim::aborts(None, panicked.message());
+                sim::report_task_panic(None, panicked.message());
             }
             tracing::error!(
                 shard = self.world.shard,
@@ -249,7 +249,7 @@ impl<T> Drop for Contained<T> {
 /// Aborts the process after a panic that makes it unsafe to continue. Returns only in a simulation, where the node
 /// crashes when the running task yields.
 fn abort(name: &'static str, panicked: &Panicked) {
-    if sim::aborts(Some(name), panicked.message()) {
+    if sim::report_task_panic(Some(name), panicked.message()) {
         return;
     }
     tracing::error!(task = name, message = panicked.message(), "durable task panicked: aborting");
@@ -372,12 +372,14 @@ where
     R: Send + 'static,
 {
     let call = Box::new(move || -> AnyValue { Box::new(call()) });
-    let value = call_elsewhere(call).await?;
+    let value = spawn_blocking_erased(call).await?;
     Ok(*value.downcast().expect("the call returns this type"))
 }
 
 /// Implements `spawn_blocking` with erased types, so that the code is compiled once instead of once per call site.
-fn call_elsewhere(call: Box<dyn FnOnce() -> AnyValue + Send>) -> Boxed<Result<AnyValue, Panicked>> {
+fn spawn_blocking_erased(
+    call: Box<dyn FnOnce() -> AnyValue + Send>,
+) -> Boxed<Result<AnyValue, Panicked>> {
     Box::pin(async move {
         let world = world::current();
         let Some(pass) = world.blocking.enter() else { return Err(Panicked::cancelled()) };

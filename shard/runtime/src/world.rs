@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 /// The state of one core. It exists on the core's thread from before `shard_main` until after the last task.
-pub(crate) struct World {
+pub(crate) struct CoreContext {
     pub(crate) shard: usize,
     pub(crate) seed: u64,
     pub(crate) bell: Arc<Bell>,
@@ -72,11 +72,11 @@ impl Tasks {
 }
 
 thread_local! {
-    static CURRENT: RefCell<Option<Rc<World>>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Rc<CoreContext>>> = const { RefCell::new(None) };
 }
 
 /// Returns the context of the current core, or `None` if this thread is not a core.
-pub(crate) fn try_current() -> Option<Rc<World>> {
+pub(crate) fn try_current() -> Option<Rc<CoreContext>> {
     CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
 }
 
@@ -84,12 +84,12 @@ pub(crate) fn try_current() -> Option<Rc<World>> {
 ///
 /// # Panics
 /// Panics if called outside a core.
-pub(crate) fn current() -> Rc<World> {
+pub(crate) fn current() -> Rc<CoreContext> {
     try_current().expect("must be called on a core that runtime::start created")
 }
 
 /// Makes `world` the core context of this thread until the guard is dropped.
-pub(crate) fn install(world: Rc<World>) -> Installed {
+pub(crate) fn install(world: Rc<CoreContext>) -> Installed {
     let before = CURRENT.with(|current| current.borrow_mut().replace(world));
     assert!(before.is_none(), "this thread already has a core");
     Installed
@@ -105,8 +105,8 @@ impl Drop for Installed {
 }
 
 /// Runs a core from its first task to its last. `world` must be installed. Returns the panic of `main`, if any.
-pub(crate) async fn live(
-    world: &Rc<World>,
+pub(crate) async fn run_core(
+    world: &Rc<CoreContext>,
     main: impl Future<Output = ()> + 'static,
 ) -> Option<Panicked> {
     let listening = listen(world);
@@ -121,13 +121,13 @@ pub(crate) async fn live(
 }
 
 /// Spawns the task that handles wake-ups from the core's `Bell`.
-fn listen(world: &Rc<World>) -> body::Handle {
+fn listen(world: &Rc<CoreContext>) -> body::Handle {
     let listener = Rc::clone(world);
     world.body.spawn(
         Class::Foreground,
         poll_fn(move |context| {
             if listener.bell.poll(context) {
-                listener.loans.take_back();
+                listener.loans.release_returned();
                 listener.rung.notify_all();
             }
             Poll::Pending
@@ -135,12 +135,12 @@ fn listen(world: &Rc<World>) -> body::Handle {
     )
 }
 
-impl World {
+impl CoreContext {
     /// Records that a task of `class` is about to be polled.
     pub(crate) fn begin_run(&self, class: Class) {
         self.run_started.set(time::now());
         self.class.set(class);
-        self.bell.stir();
+        self.bell.record_activity();
         if class != Class::Background {
             self.runs_of_others.set(self.runs_of_others.get().wrapping_add(1));
         }

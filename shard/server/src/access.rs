@@ -33,11 +33,11 @@ use pyralog_wire::service::Guest;
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, Request, Response};
 
 use crate::limits::{ACCOUNT_PAGE_BYTES, LEADER_LOOK, LEADER_WAIT};
-use crate::service::asking::ask;
+use crate::service::asking::submit_request;
 use crate::service::{CoreReply, Outcome, PendingRequest, busy};
 use crate::shard::Shard;
 
-pub(crate) use visitor::Visitor;
+pub(crate) use visitor::Principal;
 
 /// A core's access control state. The accounts themselves are in the catalog.
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ pub(crate) struct Access {
 
 /// The work that remains when an admitted request completes.
 #[derive(Debug, Default)]
-pub(crate) enum Afterwards {
+pub(crate) enum CompletionAction {
     #[default]
     Nothing,
     /// Checks again that the principal may read this log before its records are sent, because a fetch may wait for a
@@ -63,7 +63,7 @@ pub(crate) enum Afterwards {
     /// copy of a popped value.
     Charge,
     /// Writes this change to the audit log, with the account that made it.
-    Record(Box<audit::Change>),
+    Record(Box<audit::AuditedChange>),
 }
 
 /// Authorizes a request. Returns it if the caller should execute it. Otherwise this function sends the response, now or
@@ -77,45 +77,45 @@ pub(crate) async fn admit(
         return answer_for_server(pending, request);
     };
     let shard = Rc::clone(pending.shard());
-    match judge(&shard, &visitor, request, payload).await {
-        Ok(Verdict::CarryOut(afterwards)) => {
+    match authorize_request(&shard, &visitor, request, payload).await {
+        Ok(AccessDecision::CarryOut(afterwards)) => {
             pending.afterwards = afterwards;
             return Some(pending);
         }
-        Ok(Verdict::Answer(response)) => pending.answer(Ok((*response).into())),
-        Ok(Verdict::Filter(rights)) => {
-            let listing = list_shown(shard, rights, request.clone());
+        Ok(AccessDecision::Answer(response)) => pending.answer(Ok((*response).into())),
+        Ok(AccessDecision::Filter(rights)) => {
+            let listing = list_visible_entries(shard, rights, request.clone());
             spawn(async move { pending.answer(listing.await) }).detach(); // The task owns the pending request.
         }
         Err(error) => {
-            audit::refused(&shard, &visitor, request.kind(), &error);
+            audit::record_denial(&shard, &visitor, request.kind(), &error);
             pending.refuse(error);
         }
     }
     None
 }
 
-enum Verdict {
-    CarryOut(Afterwards),
+enum AccessDecision {
+    CarryOut(CompletionAction),
     Answer(Box<Response>),
     /// The request is a listing, whose entries must be filtered by these rights.
     Filter(Rc<Rights>),
 }
 
-async fn judge(
+async fn authorize_request(
     shard: &Rc<Shard>,
-    visitor: &Visitor,
+    visitor: &Principal,
     request: &Request,
     payload: &[u8],
-) -> Result<Verdict, ErrorReply> {
-    let answer = |response| Ok(Verdict::Answer(Box::new(response)));
+) -> Result<AccessDecision, ErrorReply> {
+    let answer = |response| Ok(AccessDecision::Answer(Box::new(response)));
     if shard.is_catching_up() {
         Box::pin(until_joined(shard, request.kind())).await?;
     }
     if let Request::Login(step) = request {
         return answer(Response::Login(Box::pin(login::step(shard, visitor, step)).await?));
     }
-    let standing = match visitor.standing(shard) {
+    let standing = match visitor.current_authorization(shard) {
         // A joining node authenticates with the cluster token instead of an account.
         Err(_) if matches!(request, Request::Ping(_) | Request::JoinCluster(_)) => None,
         standing => Some(standing?),
@@ -133,34 +133,42 @@ async fn judge(
         (
             Request::ListLogs(_) | Request::ListCounters(_) | Request::ListSpaces(_),
             Some(rights),
-        ) => Ok(Verdict::Filter(Rc::clone(rights))),
-        (Request::Fetch(fetch), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log))),
+        ) => Ok(AccessDecision::Filter(Rc::clone(rights))),
+        (Request::Fetch(fetch), _) => {
+            Ok(AccessDecision::CarryOut(CompletionAction::Deliver(fetch.log)))
+        }
         (Request::FetchEncrypted(fetch), _) => {
-            Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log)))
+            Ok(AccessDecision::CarryOut(CompletionAction::Deliver(fetch.log)))
         }
-        (Request::FetchBatch(fetch), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log))),
-        (Request::FetchKey(fetch), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(fetch.log))),
+        (Request::FetchBatch(fetch), _) => {
+            Ok(AccessDecision::CarryOut(CompletionAction::Deliver(fetch.log)))
+        }
+        (Request::FetchKey(fetch), _) => {
+            Ok(AccessDecision::CarryOut(CompletionAction::Deliver(fetch.log)))
+        }
         (Request::AskSpace(asked), _) if asked.may_write => {
-            Ok(Verdict::CarryOut(Afterwards::Charge))
+            Ok(AccessDecision::CarryOut(CompletionAction::Charge))
         }
-        (Request::AskSpace(asked), _) => Ok(Verdict::CarryOut(Afterwards::Deliver(asked.log))),
-        (Request::Append(_), _) => Ok(Verdict::CarryOut(Afterwards::Nothing)),
+        (Request::AskSpace(asked), _) => {
+            Ok(AccessDecision::CarryOut(CompletionAction::Deliver(asked.log)))
+        }
+        (Request::Append(_), _) => Ok(AccessDecision::CarryOut(CompletionAction::Nothing)),
         _ => {
-            let change = audit::Change::of(shard, visitor, request);
-            Ok(Verdict::CarryOut(change.map(Afterwards::Record).unwrap_or_default()))
+            let change = audit::AuditedChange::of(shard, visitor, request);
+            Ok(AccessDecision::CarryOut(change.map(CompletionAction::Record).unwrap_or_default()))
         }
     }
 }
 
 /// Authenticates the principal of a request from another thread with the credentials in `guest`. A server without
 /// accounts ignores the password.
-pub(crate) async fn greet(
+pub(crate) async fn authenticate_guest(
     shard: &Rc<Shard>,
-    visitor: &Visitor,
+    visitor: &Principal,
     guest: &Guest,
 ) -> Result<(), ErrorReply> {
     if let Some(name) = &guest.certified {
-        visitor.prove(name.clone());
+        visitor.authenticate_by_certificate(name.clone());
     }
     let Some(login) = &guest.login else { return Ok(()) };
     until_joined(shard, Kind::Login).await?;
@@ -201,14 +209,14 @@ async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
 }
 
 /// Charges fetched records to the principal's quota, or rejects the reply if the principal may no longer read the log.
-pub(crate) fn deliver(shard: &Shard, visitor: &Visitor, log: LogId, reply: CoreReply) -> Outcome {
-    needs::still_reads(shard, &visitor.standing(shard)?.rights, log)?;
+pub(crate) fn deliver(shard: &Shard, visitor: &Principal, log: LogId, reply: CoreReply) -> Outcome {
+    needs::recheck_read_permission(shard, &visitor.current_authorization(shard)?.rights, log)?;
     Ok(charge(shard, visitor, reply))
 }
 
 /// Charges the payload of a reply to the principal's quota.
-pub(crate) fn charge(shard: &Shard, visitor: &Visitor, reply: CoreReply) -> CoreReply {
-    if let Ok(standing) = visitor.standing(shard)
+pub(crate) fn charge(shard: &Shard, visitor: &Principal, reply: CoreReply) -> CoreReply {
+    if let Ok(standing) = visitor.current_authorization(shard)
         && let Some(meter) = &standing.meter
     {
         meter.charge(reply.payload.len() as u64, 0);
@@ -227,7 +235,7 @@ pub(crate) fn reauthorize(
     // The result is valid for at most a minute, because the wall clock may be set forward.
     let (shard, longest) = (pending.shard(), Duration::from_mins(1));
     let Some(visitor) = pending.visitor() else { return Ok(longest) };
-    let standing = visitor.standing(shard)?;
+    let standing = visitor.current_authorization(shard)?;
     needs::check(shard, visitor, &standing.rights, request, &[])?;
     let left = |at: Timestamp| Duration::from_micros(at.get().abs_diff(shard.wall().get()));
     Ok(standing.expires.map_or(longest, left).min(longest))
@@ -252,9 +260,13 @@ fn accounts(shard: &Shard, list: &ListAccounts, limited: Option<&Rights>) -> Res
 }
 
 /// Returns the next page of logs or counters that has an entry which the account may see.
-async fn list_shown(shard: Rc<Shard>, rights: Rc<Rights>, mut request: Request) -> Outcome {
+async fn list_visible_entries(
+    shard: Rc<Shard>,
+    rights: Rc<Rights>,
+    mut request: Request,
+) -> Outcome {
     loop {
-        let mut reply = Box::pin(ask(&shard, request.clone(), Vec::new())).await.await?;
+        let mut reply = Box::pin(submit_request(&shard, request.clone(), Vec::new())).await.await?;
         let goes_on = match (&mut request, &mut reply.response) {
             (Request::ListLogs(list), Response::ListLogs(page)) => {
                 list.after = page.logs.last().map(|it| it.name.clone()).unwrap_or_default();
@@ -285,16 +297,16 @@ async fn list_shown(shard: Rc<Shard>, rights: Rc<Rights>, mut request: Request) 
 /// Returns [`ErrorCode::Denied`] if the permission is missing, or [`ErrorCode::LoginRequired`] without a valid login.
 pub(crate) fn require(
     shard: &Rc<Shard>,
-    visitor: &Visitor,
+    visitor: &Principal,
     (permission, scope, name): (Permission, Scope, &str),
 ) -> Result<(), ErrorReply> {
     let allowed = visitor.rights(shard).and_then(|it| it.require(permission, scope, name));
-    allowed.inspect_err(|error| audit::refused(shard, visitor, Kind::WhoAmI, error))
+    allowed.inspect_err(|error| audit::record_denial(shard, visitor, Kind::WhoAmI, error))
 }
 
 /// Runs the periodic work of quotas and auditing. Called about once a second.
 pub(crate) fn tick(shard: &Rc<Shard>) {
-    if shard.catalog.borrow().accounts().are_open() {
+    if shard.catalog.borrow().accounts().has_no_users() {
         shard.access.open_until.set(time::now());
     }
     quota::tick(shard);

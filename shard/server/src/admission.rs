@@ -1,3 +1,3 @@
 //! Memory budgets in bytes, which a core shares with its partitions.
 
-pub use pyralog_log::budget::{Budget, Hold};
+pub use pyralog_log::budget::{Budget, BudgetReservation};

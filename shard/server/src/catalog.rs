@@ -398,7 +398,7 @@ impl Catalog {
         if let Some((field, _)) = fixed.into_iter().find(|(_, changes)| *changes) {
             return Err(Refusal::Fixed { field });
         }
-        match by_key(config) {
+        match key_based_feature(config) {
             Some(feature) if self.parted.contains(&id) => Err(Refusal::KeysParted { feature }),
             _ => Ok(()),
         }
@@ -411,7 +411,7 @@ impl Catalog {
             return Err(Refusal::FewerPartitions { now: now.partitions });
         }
         let added = partitions - now.partitions;
-        match by_key(&now) {
+        match key_based_feature(&now) {
             Some(feature) if added > 0 => Err(Refusal::KeysWouldPart { feature }),
             _ => self.check_room(added),
         }
@@ -460,7 +460,7 @@ impl Catalog {
 
     /// Returns whether this id was ever allocated, even if its log has since been deleted.
     #[must_use]
-    pub fn has_dealt(&self, id: LogId) -> bool {
+    pub fn has_allocated_id(&self, id: LogId) -> bool {
         id.get() < self.next_id
     }
 
@@ -527,7 +527,7 @@ impl Catalog {
 }
 
 /// Returns the feature of a log, if any, that requires all records of a key in one partition.
-const fn by_key(config: &LogConfig) -> Option<&'static str> {
+const fn key_based_feature(config: &LogConfig) -> Option<&'static str> {
     match (config.compaction.is_on, config.key_index) {
         (true, _) => Some("compaction"),
         (false, true) => Some("a key index"),

@@ -2,9 +2,9 @@
 //!
 //! | replicated state | Raft group | effect |
 //! |---|---|---|
-//! | logs, members, partition placement | the global group: [`machine::Global`] | applied on every core, like a catalog change on a standalone server |
+//! | logs, members, partition placement | the global group: [`machine::GlobalStateMachine`] | applied on every core, like a catalog change on a standalone server |
 //! | reserved numbers of counters | the global group | the group's leader issues the numbers: [`counting`] |
-//! | the leader of each epoch | the copyset's group: [`machine::Leaders`] | sent to every core: [`directory`]; the owning core leads: [`leading`] |
+//! | the leader of each epoch | the copyset's group: [`machine::CopysetStateMachine`] | sent to every core: [`directory`]; the owning core leads: [`leading`] |
 //!
 //! The Raft leader of a copyset assigns leaders to its partitions ([`coordinator`]). The leader of the global Raft
 //! group chooses the voters and places logs ([`members`]). A node that is unfit to lead hands over its leadership
@@ -46,17 +46,17 @@ use pyralog_wire::message::Consensus;
 
 use crate::catalog::Catalog;
 use crate::config::DataConfig;
-use crate::data_dir::membership::{self, First};
+use crate::data_dir::membership::{self, BootstrapInfo};
 use crate::limits::CALL_WAIT;
 use crate::links::{Health, Links};
 use crate::partitions::recycle_folder;
 use crate::shard::{Phase, Shard};
 
 pub(crate) use answer::answer;
-pub(crate) use checkpoints::begin_to_copy;
-pub(crate) use directory::{Directory, Home, Led};
+pub(crate) use checkpoints::spawn_tree_copy;
+pub(crate) use directory::{Directory, LeadershipUpdates, ServingNode};
 pub(crate) use global_state::GlobalState;
-pub(crate) use leading::Reign;
+pub(crate) use leading::LeaderEpoch;
 use machine::Copyset;
 pub(crate) use objects::key_of;
 use rollback::DiskClocks;
@@ -68,13 +68,13 @@ pub(crate) struct Cluster {
     links: Links,
     host: Host,
     /// The bootstrap information that the node had before it contacted other members.
-    first: RefCell<First>,
+    first: RefCell<BootstrapInfo>,
     /// The seed addresses at which members were found. They override the addresses that the cluster has committed.
     moved: RefCell<BTreeMap<NodeId, String>>,
-    global: Group<machine::Global>,
-    machine: Rc<machine::Global>,
+    global: Group<machine::GlobalStateMachine>,
+    machine: Rc<machine::GlobalStateMachine>,
     copysets: RefCell<BTreeMap<GroupId, Rc<Copyset>>>,
-    reports: leading::Reports,
+    reports: leading::PendingEpochReports,
     disk: RefCell<disk::DiskHealth>,
     assessment: RefCell<health::Assessment>,
     /// Serializes changes that depend on partition placement, so that each one sees the result of the previous one.
@@ -93,9 +93,9 @@ impl fmt::Debug for Cluster {
 }
 
 /// The Raft transport over the links between nodes.
-struct Carrier(Links, Weak<Shard>);
+struct LinkTransport(Links, Weak<Shard>);
 
-impl Transport for Carrier {
+impl Transport for LinkTransport {
     fn call(
         &self,
         to: NodeId,
@@ -133,17 +133,17 @@ impl Cluster {
         let first = membership::read(data).map_err(|error| error.to_string())?;
         let clocks = DiskClocks::load(&membership::folder(data).join(rollback::FILE)).await;
         let clocks = clocks.map_err(|error| error.to_string())?;
-        let folder = membership::agreed(data);
+        let folder = membership::raft_directory(data);
         let store = RaftStore::open(&folder, &recycle_folder(data)).await;
         let config = &shard.config.cluster;
         let host = Host {
             node: shard.directory().me,
             store: store.map_err(|error| error.to_string())?,
-            transport: Rc::new(Carrier(links.clone(), Rc::downgrade(shard))),
+            transport: Rc::new(LinkTransport(links.clone(), Rc::downgrade(shard))),
             timing: Timing { heartbeat: config.beat, silence: config.silence, ..Timing::default() },
         };
         let changed = Event::new();
-        let machine = Rc::new(machine::Global::new(shard, &changed));
+        let machine = Rc::new(machine::GlobalStateMachine::new(shard, &changed));
         let global = Group::open(GroupId::GLOBAL, &host, Rc::clone(&machine)).await;
         let cluster = Rc::new(Self {
             shard: Rc::clone(shard),
@@ -154,7 +154,7 @@ impl Cluster {
             global: global.map_err(|error| error.to_string())?,
             machine,
             copysets: RefCell::default(),
-            reports: leading::Reports::default(),
+            reports: leading::PendingEpochReports::default(),
             disk: RefCell::new(disk::DiskHealth::new(config.silence)),
             assessment: RefCell::default(),
             placing: Turns::default(),
@@ -189,27 +189,27 @@ impl Cluster {
     }
 
     /// Returns whether this node bootstraps the cluster with its existing logs.
-    pub(crate) fn begins(&self) -> bool {
+    pub(crate) fn is_bootstrapping(&self) -> bool {
         self.machine.is_new() && self.first.borrow().members.is_empty()
     }
 
-    /// Starts the node's cluster tasks. `logs` is the standalone catalog if the node [bootstraps](Self::begins) the
+    /// Starts the node's cluster tasks. `logs` is the standalone catalog if the node [bootstraps](Self::is_bootstrapping) the
     /// cluster.
     pub(crate) fn run(self: &Rc<Self>, logs: Option<Catalog>) {
-        self.meet();
+        self.broadcast_member_addresses();
         self.global.run();
         let tasks: [LocalBoxFuture<'static, ()>; _] = [
             Box::pin(Rc::clone(self).join(logs)),
             Box::pin(Rc::clone(self).search_seeds()),
-            Box::pin(Rc::clone(self).meet_strangers()),
-            Box::pin(Rc::clone(self).keep_up()),
+            Box::pin(Rc::clone(self).discover_unknown_members()),
+            Box::pin(Rc::clone(self).track_members()),
             Box::pin(Rc::clone(self).watch_health()),
             Box::pin(Rc::clone(self).probe_disk()),
-            Box::pin(Rc::clone(self).govern()),
+            Box::pin(Rc::clone(self).reconcile_voters()),
             Box::pin(Rc::clone(self).grow_internal_logs()),
             Box::pin(Rc::clone(self).report()),
-            Box::pin(Rc::clone(self).tell_leader()),
-            Box::pin(Rc::clone(self).note_ids()),
+            Box::pin(Rc::clone(self).publish_global_leader()),
+            Box::pin(Rc::clone(self).commit_id_marks()),
         ];
         spawn(Rc::clone(self).track_endpoints()).detach(); // Ends with the core.
         spawn(Rc::clone(self).replicate_restored_logs()).detach(); // Ends with the core.
@@ -220,7 +220,7 @@ impl Cluster {
 
     /// Reacts to changes of the members and their health: updates the addresses of the links, opens copysets, and
     /// triggers an election in Raft groups whose leader's process has exited.
-    async fn keep_up(self: Rc<Self>) {
+    async fn track_members(self: Rc<Self>) {
         let mut known = None;
         loop {
             let wakes = [self.changed.listen(), self.links.health_changed()];
@@ -231,18 +231,21 @@ impl Cluster {
             // health change, not on every epoch change.
             let now = Some((addresses, health));
             if known != now {
-                self.meet();
+                self.broadcast_member_addresses();
                 self.shard.call_replicas_again();
                 known = now;
             }
             self.open_copysets().await;
-            self.remember().await;
+            self.persist_member_addresses().await;
             let others: Vec<NodeId> =
                 self.shard.directory().members().by_slot().iter().map(|(node, _)| *node).collect();
             for node in others {
                 if self.links.health(node) == Health::Gone && !self.shard.directory().is_standby() {
-                    self.global.bury(node);
-                    self.copysets.borrow().values().for_each(|copyset| copyset.group.bury(node));
+                    self.global.report_dead_node(node);
+                    self.copysets
+                        .borrow()
+                        .values()
+                        .for_each(|copyset| copyset.group.report_dead_node(node));
                 }
             }
             futures_util::future::select_all(wakes).await;
@@ -254,13 +257,13 @@ impl Cluster {
         let mine: Vec<(GroupId, bool)> = {
             let (me, members) = (self.host.node, self.shard.directory().members());
             let of_me = members.copysets().filter(|(_, nodes)| nodes.contains(&me));
-            of_me.map(|(group, _)| (group, members.founds(me, group))).collect()
+            of_me.map(|(group, _)| (group, members.is_founder(me, group))).collect()
         };
         for (id, is_founder) in mine {
             if self.copysets.borrow().contains_key(&id) {
                 continue;
             }
-            let machine = Rc::new(machine::Leaders::new(&self.shard, &self.changed));
+            let machine = Rc::new(machine::CopysetStateMachine::new(&self.shard, &self.changed));
             let group = match Group::open(id, &self.host, Rc::clone(&machine)).await {
                 Ok(group) => group,
                 Err(error) => {
@@ -270,7 +273,9 @@ impl Cluster {
             };
             group.run();
             // The founder starts as the only voter, and adds the other voters later.
-            if is_founder && let Err(error) = group.found([self.host.node].into()).await {
+            if is_founder
+                && let Err(error) = group.initialize_with_voters([self.host.node].into()).await
+            {
                 tracing::error!(group = %id, %error, "cannot bootstrap the Raft group of a copyset");
             }
             let failover = RefCell::new(Failover::default());

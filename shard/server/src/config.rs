@@ -354,7 +354,7 @@ impl ServerConfig {
     /// Returns a warning if remote hosts can reach the native port or the metrics, and the server lacks accounts or a
     /// certificate.
     #[must_use]
-    pub fn exposure(&self, has_accounts: bool, has_certificate: bool) -> Option<String> {
+    pub fn exposure_warning(&self, has_accounts: bool, has_certificate: bool) -> Option<String> {
         let mut addresses = [self.listen].into_iter().chain(self.http);
         let open = addresses.find(|address| !address.ip().is_loopback() && !self.insecure)?;
         let (harm, cure) = match (has_accounts, has_certificate) {
@@ -368,7 +368,7 @@ impl ServerConfig {
 
     /// Returns whether a Kafka or Redis address is reachable from remote hosts and therefore requires both accounts and
     /// TLS.
-    pub(crate) fn needs_both(&self, port: SocketAddr) -> bool {
+    pub(crate) fn requires_accounts_and_tls(&self, port: SocketAddr) -> bool {
         !port.ip().is_loopback() && !self.insecure
     }
 

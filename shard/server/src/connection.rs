@@ -34,17 +34,17 @@ use pyralog_wire::server::{
 };
 use pyralog_wire::{ErrorCode, ErrorReply, Kind};
 
-use crate::access::Visitor;
+use crate::access::Principal;
 use crate::config::ServerLimits;
 use crate::connection::outbox::{Outbox, Piece};
 use crate::limits::SEND_STALL_MAX;
 use crate::links::Links;
-use crate::service::{Caller, CoreReply, Outcome, Payload, Room};
+use crate::service::{Caller, CallerCapacity, CoreReply, Outcome, Payload};
 use crate::shard::Shard;
 
 /// The closing state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum CloseState {
     /// The connection is open.
     Open,
     /// The connection closes once all outstanding responses are sent.
@@ -55,7 +55,7 @@ pub(crate) enum End {
 
 /// The kind of peer that a listener and its connections serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Port {
+pub(crate) enum ListenerKind {
     /// Clients of the native protocol.
     Clients,
     /// Other nodes of the cluster.
@@ -70,8 +70,8 @@ pub(crate) enum Port {
 #[derive(Debug)]
 pub(crate) struct Connection {
     peer: Option<SocketAddr>,
-    port: Port,
-    pub(crate) visitor: Rc<Visitor>,
+    port: ListenerKind,
+    pub(crate) visitor: Rc<Principal>,
     /// The key with which the peer node authenticated, and the links that know the members' keys.
     node: OnceCell<(Links, PeerKey)>,
     /// Set once the other node has requested that this node relay its requests.
@@ -83,7 +83,7 @@ pub(crate) struct Connection {
     relief: Event,
     /// Notified when `end` or `shrink` has changed.
     nudge: Event,
-    end: Cell<End>,
+    end: Cell<CloseState>,
     accepted: Monotonic,
     received: Cell<Monotonic>,
     frame_since: Cell<Option<Monotonic>>,
@@ -100,7 +100,7 @@ struct Protocol {
 
 /// The deadline that a connection has missed, which determines the error sent to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Overdue {
+pub(crate) enum MissedDeadline {
     /// No complete `Hello` arrived in time.
     Handshake,
     /// A frame was started but not completed in time.
@@ -112,20 +112,24 @@ pub(crate) enum Overdue {
 }
 
 impl Connection {
-    pub(crate) fn new(peer: Option<SocketAddr>, port: Port, config: ProtocolConfig) -> Self {
+    pub(crate) fn new(
+        peer: Option<SocketAddr>,
+        port: ListenerKind,
+        config: ProtocolConfig,
+    ) -> Self {
         let now = time::now();
         let machine = ServerConnection::new(config);
         Self {
             peer,
             port,
-            visitor: Visitor::new("native", peer),
+            visitor: Principal::new("native", peer),
             node: OnceCell::new(),
             relay: Cell::new(None),
             protocol: RefCell::new(Protocol { machine, outbox: Outbox::default() }),
             outgoing: Event::new(),
             relief: Event::new(),
             nudge: Event::new(),
-            end: Cell::new(End::Open),
+            end: Cell::new(CloseState::Open),
             accepted: now,
             received: Cell::new(now),
             frame_since: Cell::new(None),
@@ -135,20 +139,20 @@ impl Connection {
         }
     }
 
-    pub(crate) fn port(&self) -> Port {
+    pub(crate) fn port(&self) -> ListenerKind {
         self.port
     }
 
     /// Records the key with which the peer node authenticated.
-    pub(crate) fn prove(&self, links: &Links, key: PeerKey) {
+    pub(crate) fn set_peer_key(&self, links: &Links, key: PeerKey) {
         let proven = self.node.set((links.clone(), key));
         assert!(proven.is_ok(), "a connection is authenticated only once");
     }
 
     /// Returns whether the peer may send this kind of request. On the inter-node port, non-members may only ping and
     /// request to join.
-    pub(crate) fn may_ask(&self, kind: Kind) -> bool {
-        self.port == Port::Clients
+    pub(crate) fn allows_request(&self, kind: Kind) -> bool {
+        self.port == ListenerKind::Clients
             || matches!(kind, Kind::Ping | Kind::JoinCluster)
             || self.is_member()
     }
@@ -156,7 +160,7 @@ impl Connection {
     /// Returns whether the peer is a member of the cluster. The result may change, because members are added and
     /// removed.
     fn is_member(&self) -> bool {
-        self.node.get().is_some_and(|(links, key)| links.knows(*key))
+        self.node.get().is_some_and(|(links, key)| links.is_member_key(*key))
     }
 
     /// Returns whether the connection carries requests of another node's clients, which that node has authorized.
@@ -173,7 +177,7 @@ impl Connection {
     pub(crate) fn is_late_for_login(&self, shard: &Shard, now: Monotonic) -> Option<ErrorReply> {
         let since = self.accepted.max(shard.access.open_until.get());
         let is_late = now.since(since) > shard.config.limits.handshake_timeout;
-        (is_late && self.port == Port::Clients).then(|| self.lacks_login(shard)).flatten()
+        (is_late && self.port == ListenerKind::Clients).then(|| self.lacks_login(shard)).flatten()
     }
 
     /// Returns the client's address for log messages.
@@ -228,15 +232,15 @@ impl Connection {
 
     /// Closes the connection once all outstanding responses are sent.
     pub(crate) fn finish(&self) {
-        if self.end.get() == End::Open {
-            self.end.set(End::Finishing);
+        if self.end.get() == CloseState::Open {
+            self.end.set(CloseState::Finishing);
         }
         self.wake_all();
     }
 
     /// Closes the connection immediately.
-    pub(crate) fn cut(&self) {
-        self.end.set(End::Cut);
+    pub(crate) fn close_immediately(&self) {
+        self.end.set(CloseState::Cut);
         self.protocol.borrow_mut().outbox.clear();
         self.wake_all();
     }
@@ -247,16 +251,16 @@ impl Connection {
         self.nudge.notify_all();
     }
 
-    pub(crate) fn end(&self) -> End {
+    pub(crate) fn end(&self) -> CloseState {
         self.end.get()
     }
 
     /// Returns whether the writer has nothing left to do.
     pub(crate) fn is_over(&self) -> bool {
         match self.end.get() {
-            End::Open => false,
-            End::Finishing => self.protocol.borrow().machine.is_drained(),
-            End::Cut => true,
+            CloseState::Open => false,
+            CloseState::Finishing => self.protocol.borrow().machine.is_drained(),
+            CloseState::Cut => true,
         }
     }
 
@@ -331,23 +335,24 @@ impl Connection {
     }
 
     /// Returns the deadline that the connection has missed, if any.
-    pub(crate) fn overdue(&self, now: Monotonic, limits: &ServerLimits) -> Option<Overdue> {
+    pub(crate) fn overdue(&self, now: Monotonic, limits: &ServerLimits) -> Option<MissedDeadline> {
         let protocol = self.protocol.borrow();
         let past = |since: Monotonic, most: Duration| now.since(since) > most;
         if self.sending_since.get().is_some_and(|since| past(since, SEND_STALL_MAX)) {
-            return Some(Overdue::Stalled);
+            return Some(MissedDeadline::Stalled);
         }
         if !protocol.machine.is_open() {
-            return past(self.accepted, limits.handshake_timeout).then_some(Overdue::Handshake);
+            return past(self.accepted, limits.handshake_timeout)
+                .then_some(MissedDeadline::Handshake);
         }
         // A frame that waits for credit is delayed by the server, not by the client, so it does not time out.
         let reading = protocol.machine.may_read();
         if reading && self.frame_since.get().is_some_and(|since| past(since, limits.frame_timeout))
         {
-            return Some(Overdue::Frame);
+            return Some(MissedDeadline::Frame);
         }
         let idle = protocol.machine.is_drained() && past(self.received.get(), limits.idle_timeout);
-        idle.then_some(Overdue::Idle)
+        idle.then_some(MissedDeadline::Idle)
     }
 
     /// Requests that a grown receive buffer be shrunk if the connection has been idle for `silence`.
@@ -394,16 +399,16 @@ impl Caller for Connection {
         self.relief.notify_all();
     }
 
-    fn keep_room(&self, number: u64, bytes: u32) -> Room {
+    fn keep_room(&self, number: u64, bytes: u32) -> CallerCapacity {
         let token = RequestToken::new(number);
         match self.protocol.borrow_mut().machine.reserve_reply(token, bytes) {
-            Ok(true) => Room::Kept,
-            Ok(false) if self.end.get() != End::Cut => Room::Full(self.relief()),
-            Ok(false) | Err(_) => Room::Gone,
+            Ok(true) => CallerCapacity::Kept,
+            Ok(false) if self.end.get() != CloseState::Cut => CallerCapacity::Full(self.relief()),
+            Ok(false) | Err(_) => CallerCapacity::Gone,
         }
     }
 
-    fn visitor(&self) -> Option<&Rc<Visitor>> {
+    fn visitor(&self) -> Option<&Rc<Principal>> {
         (!self.is_proxy() || !self.is_member()).then_some(&self.visitor)
     }
 
@@ -417,7 +422,7 @@ impl Caller for Connection {
 
     /// Also returns true if the client has closed only its sending direction, because the client may be gone.
     fn is_leaving(&self) -> bool {
-        self.end.get() != End::Open
+        self.end.get() != CloseState::Open
     }
 
     fn changed(&self, _shard: &Shard) -> Listener {
@@ -425,7 +430,7 @@ impl Caller for Connection {
     }
 }
 
-impl Overdue {
+impl MissedDeadline {
     /// Returns the error that is sent to the client.
     pub(crate) fn error(self, limits: &ServerLimits) -> ErrorReply {
         let text = match self {
@@ -443,7 +448,10 @@ impl Overdue {
 }
 
 /// Runs `future` to completion, or drops it and returns `None` if `interrupt` fires first.
-pub(crate) async fn unless<F: Future>(interrupt: Listener, future: F) -> Option<F::Output> {
+pub(crate) async fn run_until_interrupted<F: Future>(
+    interrupt: Listener,
+    future: F,
+) -> Option<F::Output> {
     let (mut interrupt, mut future) = (pin!(interrupt), pin!(future));
     poll_fn(|context| {
         if let Poll::Ready(output) = future.as_mut().poll(context) {

@@ -287,7 +287,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    fn is_asked_for(&self, path: &Path, asked: ExpectedOwner) -> Result<(), DataDirError> {
+    fn check_owner(&self, path: &Path, asked: ExpectedOwner) -> Result<(), DataDirError> {
         if let Some(asked) = asked.node.filter(|node| *node != self.node_id) {
             return Err(DataDirError::OtherNode { path: path.into(), found: self.node_id, asked });
         }
@@ -373,11 +373,11 @@ impl DataDir {
             write_node_file(path, identity, FORMAT)?;
             (identity, FORMAT)
         };
-        identity.is_asked_for(path, asked)?;
+        identity.check_owner(path, asked)?;
         let is_member = format == FORMAT_OF_MEMBERS;
         let directory = Self { path: path.into(), identity, is_member, _lock: lock };
         // Sync even if the subdirectories exist: an earlier start may have created them and crashed before the sync.
-        make_folders(path)?;
+        create_subdirectories(path)?;
         sync_folders(&path.join("recycle"))?;
         Ok(directory)
     }
@@ -422,19 +422,19 @@ impl DataDir {
     }
 }
 
-/// A locked directory that is being turned into a data directory. No server accepts it before [`Foundation::finish`].
+/// A locked directory that is being turned into a data directory. No server accepts it before [`PendingDataDir::finish`].
 #[derive(Debug)]
-pub struct Foundation {
+pub struct PendingDataDir {
     path: PathBuf,
     lock: FileLock,
 }
 
-impl Foundation {
+impl PendingDataDir {
     /// Locks the directory at `path`, which must be missing or empty.
     ///
     /// # Errors
     /// Returns [`DataDirError::NotOurs`] or [`DataDirError::Taken`] if it is not empty. Also fails on an I/O error.
-    pub fn lay(path: &Path) -> Result<Self, DataDirError> {
+    pub fn prepare_directory(path: &Path) -> Result<Self, DataDirError> {
         create_directory(path)?;
         if blocking::exists(&path.join(NODE_FILE)).unwrap_or(false) {
             return Err(DataDirError::Taken { path: path.into() });
@@ -450,7 +450,7 @@ impl Foundation {
     /// # Errors
     /// Fails on an I/O error, and then the directory is not a data directory.
     pub fn finish(self, identity: Identity) -> Result<DataDir, DataDirError> {
-        make_folders(&self.path)?;
+        create_subdirectories(&self.path)?;
         write_node_file(&self.path, identity, FORMAT)?;
         Ok(DataDir { path: self.path, identity, is_member: false, _lock: self.lock })
     }
@@ -463,7 +463,7 @@ impl Foundation {
 }
 
 /// Durably creates the subdirectories of a data directory.
-fn make_folders(path: &Path) -> Result<(), DataDirError> {
+fn create_subdirectories(path: &Path) -> Result<(), DataDirError> {
     for folder in ["catalog", "logs", "recycle", SCARAB_FOLDER, OBELISK_FOLDER] {
         create_directory(&path.join(folder))?;
     }

@@ -26,7 +26,7 @@ use crate::config::ConfigError;
 use crate::limits::{
     KEY_COMMAND_WAIT, MASTER_KEY_BYTES_MAX, MASTER_KEY_BYTES_MIN, MASTER_KEY_KEPT,
 };
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
 use crate::service::{CoreReply, Outcome, Payload};
 use crate::shard::Shard;
@@ -47,7 +47,7 @@ type Master = Result<SecretKey, String>;
 
 /// A core's cache of recently read master keys, so that it does not read a key once per partition.
 #[derive(Debug, Default)]
-pub(crate) struct Masters {
+pub(crate) struct MasterKeyCache {
     known: RefCell<BTreeMap<String, (Monotonic, Master)>>,
     reading: Turns,
 }
@@ -134,7 +134,7 @@ impl Shard {
         let Some(wrapped) = self.catalog.borrow().key(log).cloned() else { return Ok(None) };
         let _turn = self.masters.reading.take().await;
         let known = &self.masters.known;
-        self.forget_masters();
+        self.evict_master_keys();
         let kept = known.borrow().get(&wrapped.master).map(|(_, master)| master.clone());
         let master = if let Some(master) = kept {
             master
@@ -153,7 +153,7 @@ impl Shard {
     }
 
     /// Evicts the expired master keys from the cache.
-    pub(crate) fn forget_masters(&self) {
+    pub(crate) fn evict_master_keys(&self) {
         self.masters
             .known
             .borrow_mut()
@@ -188,7 +188,7 @@ impl Shard {
 
 /// Returns the encrypted batches to append instead of `payload`, or `None` if the log has no key. `is_sound` means that
 /// the checksums were already verified.
-pub(crate) fn for_log(
+pub(crate) fn encrypt_for_append(
     key: Option<&SecretKey>,
     payload: &[u8],
     is_sound: bool,
@@ -212,7 +212,7 @@ pub(crate) fn for_log(
 
 /// Decrypts the records of a fetch response. The response ends before the first batch that cannot be decrypted. If that
 /// is its first batch, the fetch fails with a corruption error.
-pub(crate) async fn for_reader(owned: &Owned, mut reply: CoreReply) -> Outcome {
+pub(crate) async fn decrypt_fetch_reply(owned: &OwnedPartition, mut reply: CoreReply) -> Outcome {
     let partition = owned.partition()?;
     let Some(key) = &partition.config().key else { return Ok(reply) };
     let mut decrypted = Vec::new();

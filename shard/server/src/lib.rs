@@ -51,4 +51,4 @@ pub use config::{
 pub use data_dir::DataDirError;
 pub use encryption::EncryptionConfig;
 pub use node::server::{Addresses, Server, StartError, StopError, Stopper};
-pub use node::{GivenStore, Node, Started};
+pub use node::{Node, RemoteStoreFactory, StartedNode};

@@ -1,6 +1,6 @@
 //! A core's connections to the other nodes of its cluster. They use the native client protocol.
 //!
-//! Each core opens its own links on demand: one per remote core that it talks to and per [`Purpose`]. So replicated
+//! Each core opens its own links on demand: one per remote core that it talks to and per [`LinkPurpose`]. So replicated
 //! bytes never cross cores, and a vote is never delayed by a hundred readers waiting for new records or by a disk that
 //! stalls replication.
 //!
@@ -45,11 +45,11 @@ use crate::data_dir::membership;
 use crate::data_dir::{DataDirError, failed};
 use crate::limits::REDIAL_PAUSE;
 use crate::ownership::CATALOG_SHARD;
-use crate::service::{Subject, busy};
+use crate::service::{RequestTarget, busy};
 
 /// The per-process state that only a cluster member has.
 #[derive(Debug, Clone)]
-pub(crate) struct Member {
+pub(crate) struct MemberProcess {
     /// The incarnation: a random number that identifies this run of the process.
     pub(crate) life: u64,
     /// The key pair with which the node authenticates to other nodes.
@@ -58,7 +58,7 @@ pub(crate) struct Member {
     pub(crate) port: u16,
 }
 
-impl Member {
+impl MemberProcess {
     /// Generates the incarnation, and opens or creates the node's key in its data directory. Blocks.
     pub(crate) fn open(data: &Path) -> Result<Self, DataDirError> {
         let folder = membership::folder(data);
@@ -82,7 +82,7 @@ impl Member {
 pub(crate) struct LocalNode {
     pub(crate) node: NodeId,
     pub(crate) cluster: u64,
-    pub(crate) member: Member,
+    pub(crate) member: MemberProcess,
     /// The core that the links belong to.
     pub(crate) shard: usize,
 }
@@ -137,7 +137,7 @@ impl From<LinkError> for ErrorReply {
 
 /// The kind of traffic on a link. Requests of one kind never wait for those of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Purpose {
+enum LinkPurpose {
     /// Heartbeats and consensus.
     Control,
     /// Records that are sent to replicas.
@@ -148,7 +148,7 @@ enum Purpose {
     Proxy,
 }
 
-impl Purpose {
+impl LinkPurpose {
     fn of(kind: Kind) -> Self {
         match kind {
             Kind::FollowLeader
@@ -193,7 +193,7 @@ struct Peer {
     /// Keeps calls in order while they wait for the number of cores.
     routing: Turns,
     /// The links, by purpose and remote core.
-    links: RefCell<BTreeMap<(Purpose, usize), Rc<Link>>>,
+    links: RefCell<BTreeMap<(LinkPurpose, usize), Rc<Link>>>,
     /// Notified when a link that was open has ended.
     link_ended: Event,
     health: Cell<Health>,
@@ -242,7 +242,7 @@ impl Links {
     }
 
     /// Returns whether the key belongs to another member.
-    pub(crate) fn knows(&self, key: PeerKey) -> bool {
+    pub(crate) fn is_member_key(&self, key: PeerKey) -> bool {
         let is_known = self.0.peers.borrow().values().any(|peer| peer.key.get() == key);
         if !is_known {
             self.0.strange.notify_all();
@@ -251,20 +251,20 @@ impl Links {
     }
 
     /// Resolves when a node has connected that this node does not know as a member.
-    pub(crate) fn strange(&self) -> Listener {
+    pub(crate) fn unknown_peer_connected(&self) -> Listener {
         self.0.strange.listen()
     }
 
     /// Replaces the set of members and resets their reconnect backoff. Calls to other nodes fail. On shard 0 this also
     /// starts monitoring new members.
-    pub(crate) fn learn(&self, nodes: Vec<NodeAddress>) {
+    pub(crate) fn set_members(&self, nodes: Vec<NodeAddress>) {
         let mut before = self.0.peers.take();
         let mut peers = BTreeMap::new();
         for NodeAddress { node, address, key } in nodes {
             if node == self.0.me.node {
                 continue;
             }
-            let peer = before.remove(&node).unwrap_or_else(|| self.meet(node, key));
+            let peer = before.remove(&node).unwrap_or_else(|| self.add_peer(node, key));
             peer.address.replace(address);
             peer.key.set(key);
             peer.redial.take();
@@ -273,11 +273,11 @@ impl Links {
         self.0.peers.replace(peers);
         for former in before.into_values() {
             former.is_member.set(false);
-            former.links.borrow().values().for_each(|link| link.cut());
+            former.links.borrow().values().for_each(|link| link.close_connection());
         }
     }
 
-    fn meet(&self, node: NodeId, key: PeerKey) -> Rc<Peer> {
+    fn add_peer(&self, node: NodeId, key: PeerKey) -> Rc<Peer> {
         let peer = Rc::new(Peer {
             node,
             address: RefCell::default(),
@@ -314,7 +314,7 @@ impl Links {
         request: Request,
         payload: Vec<Slice>,
     ) -> Result<LinkReply, LinkError> {
-        self.call_for(Purpose::of(request.kind()), to, request, payload).await
+        self.call_for(LinkPurpose::of(request.kind()), to, request, payload).await
     }
 
     /// Sends an authorized client request like [`Links::call`]. The other node routes it like a request of its own
@@ -328,12 +328,12 @@ impl Links {
         request: Request,
         payload: Vec<Slice>,
     ) -> Result<LinkReply, LinkError> {
-        self.call_for(Purpose::Proxy, proxy, request, payload).await
+        self.call_for(LinkPurpose::Proxy, proxy, request, payload).await
     }
 
     async fn call_for(
         &self,
-        purpose: Purpose,
+        purpose: LinkPurpose,
         to: NodeId,
         request: Request,
         payload: Vec<Slice>,
@@ -345,10 +345,10 @@ impl Links {
         };
         let turn = peer.routing.take().await;
         if peer.shards.get() == 0 {
-            let link = self.link(&peer, (Purpose::Control, CATALOG_SHARD))?;
+            let link = self.link(&peer, (LinkPurpose::Control, CATALOG_SHARD))?;
             link.call(Ping { token: 0 }.into(), Vec::new()).await?;
         }
-        let owner = Subject::of(&request).owner(peer.shards.get()).unwrap_or(CATALOG_SHARD);
+        let owner = RequestTarget::of(&request).owner(peer.shards.get()).unwrap_or(CATALOG_SHARD);
         let link = self.link(&peer, (purpose, owner))?;
         drop(turn); // The call is queued before another task runs.
         let reply = link.call(request, payload).await;
@@ -394,7 +394,11 @@ impl Links {
     /// unknown outcome.
     pub(crate) fn close_idle(&self, node: NodeId) {
         if let Some(peer) = self.peer(node) {
-            peer.links.borrow().values().filter(|link| link.is_idle()).for_each(|link| link.cut());
+            peer.links
+                .borrow()
+                .values()
+                .filter(|link| link.is_idle())
+                .for_each(|link| link.close_connection());
         }
     }
 
@@ -410,7 +414,7 @@ impl Links {
 
     /// Resolves when another member does not recognize this node. Either that member's state is outdated, or this node
     /// was removed.
-    pub(crate) fn doubted(&self) -> Listener {
+    pub(crate) fn membership_rejected(&self) -> Listener {
         self.0.doubted.listen()
     }
 
@@ -422,7 +426,7 @@ impl Links {
     }
 
     /// Returns the link to a core of another node, and starts connecting if there is none.
-    fn link(&self, peer: &Rc<Peer>, key: (Purpose, usize)) -> Result<Rc<Link>, LinkError> {
+    fn link(&self, peer: &Rc<Peer>, key: (LinkPurpose, usize)) -> Result<Rc<Link>, LinkError> {
         if let Some(link) = peer.links.borrow().get(&key) {
             return Ok(Rc::clone(link));
         }
@@ -437,7 +441,7 @@ impl Links {
     }
 
     /// Runs a link: connects, carries calls until the connection ends, and then fails the remaining calls.
-    async fn run(self, peer: Rc<Peer>, key: (Purpose, usize), link: Rc<Link>) {
+    async fn run(self, peer: Rc<Peer>, key: (LinkPurpose, usize), link: Rc<Link>) {
         let (relay, mut was_open) = (peer.relay.get(), false);
         let carrying = async {
             let dialling = route::connect(&self, &peer, relay, key);

@@ -183,7 +183,7 @@ impl Histograms {
     }
 }
 
-fn place_of(kind: Kind) -> usize {
+fn kind_index(kind: Kind) -> usize {
     Kind::ALL.iter().position(|known| *known == kind).expect("ALL lists every kind")
 }
 
@@ -215,7 +215,7 @@ impl Metrics {
     }
 
     /// Records an append that was acknowledged at `level`. `took` is the time since it arrived.
-    pub fn wrote(&self, level: Durability, records: u64, bytes: u64, took: Duration) {
+    pub fn record_append(&self, level: Durability, records: u64, bytes: u64, took: Duration) {
         self.add(Counter::Writes, 1);
         self.add(Counter::RecordsWritten, records);
         self.add(Counter::WriteBytes, bytes);
@@ -225,7 +225,7 @@ impl Metrics {
     }
 
     /// Records that a write group of `bytes` was written to a segment file, and to stable storage if `synced`.
-    pub fn wrote_group(&self, bytes: u64, took: Duration, synced: bool) {
+    pub fn record_group_write(&self, bytes: u64, took: Duration, synced: bool) {
         self.add(Counter::Groups, 1);
         self.add(Counter::GroupBytes, bytes);
         if synced {
@@ -241,9 +241,9 @@ impl Metrics {
     }
 
     /// Records a completed request. `took` is the time since it arrived.
-    pub fn answered(&self, kind: Kind, took: Duration) {
+    pub fn record_request(&self, kind: Kind, took: Duration) {
         self.add(Counter::Requests, 1);
-        let place = place_of(kind);
+        let place = kind_index(kind);
         self.histograms.borrow_mut().request_us[place].saturating_record(micros(took));
     }
 

@@ -30,7 +30,7 @@ use crate::data_dir::membership;
 use crate::data_dir::node_key;
 use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, Identity, identity_of};
 use crate::limits::{LANE_MESSAGES, MEMORY_ONLY_IO_BYTES, NODE_ID_MAX};
-use crate::links::Member;
+use crate::links::MemberProcess;
 use crate::node::server::{Addresses, StartError};
 use crate::ownership::CATALOG_SHARD;
 use crate::partitions::tier_owner;
@@ -45,7 +45,7 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
 /// The description of a node that has started serving.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Started {
+pub struct StartedNode {
     /// The bound addresses of the shards. The admin listener is not part of the node.
     pub addresses: Addresses,
     /// One line for each partition that did not open cleanly: truncated tails, corrupt ranges and failures.
@@ -56,16 +56,16 @@ pub struct Started {
     pub has_accounts: bool,
 }
 
-type Outcome = Result<Started, StartError>;
+type Outcome = Result<StartedNode, StartError>;
 
 /// A function that gives a core its client for an externally provided object store, such as that of a simulation.
-pub type GivenStore = fn(&Core) -> Rc<dyn RemoteStore>;
+pub type RemoteStoreFactory = fn(&Core) -> Rc<dyn RemoteStore>;
 
 /// The source of the cores' object store clients.
 #[derive(Debug, Clone)]
 enum Stores {
     Opened(Store),
-    Given(GivenStore),
+    Given(RemoteStoreFactory),
 }
 
 /// An opened node: its settings are validated, its data directory is locked, and its lanes are created.
@@ -79,7 +79,7 @@ pub struct Node {
     /// The signing key. A node that has just joined a cluster has none yet.
     key: Option<NodeKey>,
     /// The member state, if the node belongs to a cluster.
-    member: Option<Member>,
+    member: Option<MemberProcess>,
     mesh: Mesh<Message>,
     /// The sender for the startup result. [`Node::main`] passes it to the cores, and no result can arrive once all of
     /// them have dropped it.
@@ -115,7 +115,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails in the same cases as [`Node::open`].
-    pub fn open_with(config: ServerConfig, given: GivenStore) -> Result<Self, StartError> {
+    pub fn open_with(config: ServerConfig, given: RemoteStoreFactory) -> Result<Self, StartError> {
         config.validate().map_err(StartError::Config)?;
         let stores = config.tier.is_some().then_some(Stores::Given(given));
         Self::open_in(config, stores)
@@ -128,15 +128,17 @@ impl Node {
         }
         let data = open_data(&config)?;
         if let (Some(data), Some(tier), Some(Stores::Opened(_))) = (&data, &config.tier, &stores) {
-            tier_owner::enter(data.path(), tier.accept_copy).map_err(StartError::DataDir)?;
+            tier_owner::claim_object_ownership(data.path(), tier.accept_copy)
+                .map_err(StartError::DataDir)?;
         }
-        let identity = data.as_ref().map_or_else(|| fresh(&config), DataDir::identity);
+        let identity = data.as_ref().map_or_else(|| new_identity(&config), DataDir::identity);
         let key = open_key(data.as_ref())?;
         let member = data.as_ref().filter(|data| data.is_member());
-        let member = member.map(|data| Member::open(data.path())).transpose();
+        let member = member.map(|data| MemberProcess::open(data.path())).transpose();
         let member = member.map_err(StartError::DataDir)?;
         if let Some(data) = data.as_ref().filter(|_| member.is_some()) {
-            let first = membership::enter(data.path()).map_err(StartError::DataDir)?;
+            let first =
+                membership::prepare_member_start(data.path()).map_err(StartError::DataDir)?;
             config.ids = first.ids(config.ids);
             config.validate().map_err(StartError::Config)?;
         }
@@ -166,7 +168,7 @@ impl Node {
 
     /// Reuses the previous inter-node port if the configured port is 0 and the previous one is free. After a restart of
     /// the whole cluster, nodes look for each other at their old addresses. Blocks.
-    pub(crate) fn listen_as_before(&mut self, is_free: impl FnOnce(SocketAddr) -> bool) {
+    pub(crate) fn reuse_previous_port(&mut self, is_free: impl FnOnce(SocketAddr) -> bool) {
         let (node, listen) = (self.identity.node_id, self.config.cluster.listen);
         let (Some(member), Some(data)) = (&mut self.member, &self.data) else { return };
         let before = membership::read(data.path()).ok().and_then(|first| first.port_of(node));
@@ -233,7 +235,7 @@ impl Node {
     ///
     /// # Errors
     /// The result is a [`StartError`] if startup failed. The cores are then stopping.
-    pub fn try_started(&mut self) -> Option<Result<Started, StartError>> {
+    pub fn try_started(&mut self) -> Option<Result<StartedNode, StartError>> {
         let outcome = match self.report.as_ref()?.try_recv() {
             Ok(outcome) => outcome,
             Err(mpsc::TryRecvError::Disconnected) => Err(ended()),
@@ -247,7 +249,7 @@ impl Node {
     ///
     /// # Panics
     /// Panics if the result was already returned, or [`Node::main`] was never called. It would otherwise wait forever.
-    pub(crate) fn started(&mut self) -> Result<Started, StartError> {
+    pub(crate) fn started(&mut self) -> Result<StartedNode, StartError> {
         assert!(self.reporter.is_none(), "Node::main must be called before waiting for the start");
         let report = self.report.take().expect("the startup result is taken only once");
         report.recv().unwrap_or_else(|_ended| Err(ended()))
@@ -285,7 +287,7 @@ fn open_data(config: &ServerConfig) -> Result<Option<DataDir>, StartError> {
         return Err(StartError::DataDir(DataDirError::Empty { path: path.clone(), setting }));
     }
     let asked = ExpectedOwner { node: config.node_id, cluster: config.cluster_id };
-    DataDir::open(path, asked, fresh(config)).map(Some).map_err(StartError::DataDir)
+    DataDir::open(path, asked, new_identity(config)).map(Some).map_err(StartError::DataDir)
 }
 
 /// Returns the name of a setting that only a member of a cluster would have.
@@ -303,7 +305,7 @@ fn member_setting(config: &ServerConfig) -> Option<&'static str> {
 /// Returns the node's signing key. A node without a data directory gets a temporary key. Cluster nodes use the key of
 /// the first node, so this returns `None` if this node must still fetch it.
 fn open_key(data: Option<&DataDir>) -> Result<Option<NodeKey>, StartError> {
-    let Some(data) = data else { return Ok(Some(node_key::draw())) };
+    let Some(data) = data else { return Ok(Some(node_key::generate_node_key())) };
     let path = data.path();
     let opened = match data.is_member().then(|| membership::read(path)).transpose() {
         Ok(Some(first)) if !first.is_founder => node_key::read(path),
@@ -314,7 +316,7 @@ fn open_key(data: Option<&DataDir>) -> Result<Option<NodeKey>, StartError> {
 }
 
 /// Generates the identity of a new node.
-fn fresh(config: &ServerConfig) -> Identity {
+fn new_identity(config: &ServerConfig) -> Identity {
     let draw = || rng::entropy_u64() % NODE_ID_MAX + 1;
     Identity {
         node_id: config.node_id.unwrap_or_else(draw),
@@ -348,12 +350,12 @@ async fn shard_main(
 ) {
     let (lanes, inbox) = mesh.join(&core);
     let shard = Rc::new(Shard::new(lanes, node, tier));
-    let _released = Released(Rc::clone(&shard));
+    let _released = ShardCleanupGuard(Rc::clone(&shard));
     let receiving = spawn_durable("inbox", inbox::run(Rc::clone(&shard), inbox));
     let posting = Rc::clone(&shard);
-    spawn(async move { posting.post_late().await }).detach(); // Ends with the core.
+    spawn(async move { posting.flush_queued_messages().await }).detach(); // Ends with the core.
     if core.shard == CATALOG_SHARD {
-        lead(&core, &shard, reporter).await;
+        run_node_lifecycle(&core, &shard, reporter).await;
     } else {
         drop(reporter);
         shard.reached(Phase::Closed).await;
@@ -365,9 +367,9 @@ async fn shard_main(
 
 /// A guard that breaks the reference cycles between a core and its requests, partitions and Raft groups when the core
 /// ends. A core may also end by a panic or a simulated crash, both of which the process survives.
-struct Released(Rc<Shard>);
+struct ShardCleanupGuard(Rc<Shard>);
 
-impl Drop for Released {
+impl Drop for ShardCleanupGuard {
     fn drop(&mut self) {
         let shard = &self.0;
         drop((shard.flights.take(), shard.connections.take(), shard.changes.take()));
@@ -379,8 +381,8 @@ impl Drop for Released {
 }
 
 /// Starts the node, reports the result, and shuts the node down when a stop is requested.
-async fn lead(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Sender<Outcome>) {
-    let booted = match select(pin!(boot::lead(shard)), pin!(core.stopping())).await {
+async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Sender<Outcome>) {
+    let booted = match select(pin!(boot::boot_node(shard)), pin!(core.stopping())).await {
         Either::Left((booted, _)) => booted,
         Either::Right(((), _)) => Err(StartError::Shard {
             shard: shard.index,
@@ -392,7 +394,7 @@ async fn lead(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Sender<Outcome>) {
             // A new member is ready once it can authorize clients. After a timeout, `/readyz` reports why it cannot.
             let catching_up = time::timeout(CATCH_UP_WAIT, shard.until_caught_up());
             select(pin!(catching_up), pin!(core.stopping())).await;
-            serving.has_accounts = !shard.catalog.borrow().accounts().are_open();
+            serving.has_accounts = !shard.catalog.borrow().accounts().has_no_users();
             (Ok(serving), Some(changes))
         }
         Err(error) => (Err(error), None),
@@ -412,5 +414,5 @@ async fn lead(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Sender<Outcome>) {
     if let Either::Right(_) = select(pin!(core.stopping()), pin!(removed)).await {
         core.stopper().stop();
     }
-    stop::lead(shard, changes).await;
+    stop::stop_node(shard, changes).await;
 }

@@ -22,11 +22,11 @@ pub const CATALOG_SHARD: usize = 0;
 thread_local! {
     /// The cached ring of the last lookup. A core always uses the same number of shards, and looks up the partitions of
     /// one log in runs.
-    static PREPARED: RefCell<Option<Prepared>> = const { RefCell::new(None) };
+    static PREPARED: RefCell<Option<CachedRing>> = const { RefCell::new(None) };
 }
 
 /// A ring of shards, and their order for one log.
-struct Prepared {
+struct CachedRing {
     shards: usize,
     ring: AnkhRing,
     log: LogId,
@@ -62,14 +62,14 @@ pub fn counter_owner(name: &str, shards: usize) -> usize {
 }
 
 /// Calls `question` with the cached ring for `shards` shards.
-fn with_ring(shards: usize, question: impl FnOnce(&mut Prepared) -> usize) -> usize {
+fn with_ring(shards: usize, question: impl FnOnce(&mut CachedRing) -> usize) -> usize {
     PREPARED.with_borrow_mut(|prepared| match prepared {
         Some(prepared) if prepared.shards == shards => question(prepared),
-        other => question(other.insert(Prepared::new(shards))),
+        other => question(other.insert(CachedRing::new(shards))),
     })
 }
 
-impl Prepared {
+impl CachedRing {
     fn new(shards: usize) -> Self {
         assert!(shards > 0, "there must be at least one shard");
         let members: Vec<_> = (0..shards as u64).map(Member::new).collect();

@@ -24,27 +24,27 @@ use futures_util::StreamExt;
 use futures_util::stream;
 use hashbrown::HashMap;
 use pyralog_log::ids::{LogId, PartitionId};
-use pyralog_log::partition::{Changes, PartitionConfig, Proofs, Storage, Tiering};
+use pyralog_log::partition::{PartitionConfig, PartitionConfigChanges, Proofs, Storage, Tiering};
 use pyralog_log::partition_file::{Partition, RecordCount};
 use pyralog_log::proof::NodeKey;
 use pyralog_log::recovery::RecoveryReport;
-use pyralog_log::retention::{Bounds, Life};
+use pyralog_log::retention::{RetentionLimits, SegmentLifecycle};
 use pyralog_runtime::channel::{Event, Turns};
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::message::{PartitionInfo, PartitionUsage};
 use pyralog_wire::{ErrorCode, ErrorReply, Integrity, LogConfig, LogStorage};
 
 use crate::catalog::LogEntry;
-use crate::cluster::Reign;
+use crate::cluster::LeaderEpoch;
 use crate::config::DataConfig;
 use crate::data_dir::RECYCLE_SHARED;
 use crate::limits::{OPENING_AT_ONCE, TAIL_BYTES_MAX, TAIL_BYTES_MIN};
 use crate::metrics::{Counter, PartitionSnapshot};
 use crate::ownership;
-use crate::partitions::disk_space::Space;
-use crate::partitions::growth::{Appended, Growth};
-use crate::service::waiting::Waiting;
-use crate::shard::in_flight::Landing;
+use crate::partitions::disk_space::DiskSpaceMonitor;
+use crate::partitions::growth::{Growth, GrowthSample};
+use crate::service::waiting::LeaderWaitQueue;
+use crate::shard::in_flight::ShardCompletions;
 use crate::shard::{Shard, shard_number};
 use figures::{compaction_info, store_info, tree_info};
 
@@ -53,28 +53,28 @@ type Key = (LogId, PartitionId);
 /// The partitions of a core, by log and number.
 #[derive(Debug, Default)]
 pub(crate) struct Partitions {
-    pub(crate) space: Rc<Space>,
+    pub(crate) space: Rc<DiskSpaceMonitor>,
     /// Notified when a reader finds corrupt records that another replica has.
     pub(crate) damaged: Event,
     /// Serializes opening, so that a partition is opened only once if two tasks find it missing.
     opening: Turns,
-    owned: RefCell<HashMap<Key, Rc<Owned>>>,
+    owned: RefCell<HashMap<Key, Rc<OwnedPartition>>>,
 }
 
 /// A partition that this core owns.
 #[derive(Debug)]
-pub(crate) struct Owned {
+pub(crate) struct OwnedPartition {
     log: LogId,
     partition: PartitionId,
     name: String,
     config: Cell<LogConfig>,
     growth: Cell<Growth>,
-    space: Rc<Space>,
+    space: Rc<DiskSpaceMonitor>,
     state: RefCell<State>,
     /// The epoch that this node leads, if the log is replicated.
-    reign: RefCell<Option<Reign>>,
+    reign: RefCell<Option<LeaderEpoch>>,
     /// The appends that wait for the partition's leader.
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: LeaderWaitQueue,
     /// Ensures that only one task at a time closes and reopens the partition.
     opening: Turns,
     /// The earliest time of the next attempt to reopen the partition.
@@ -90,35 +90,35 @@ enum State {
     Failed(String),
 }
 
-impl Owned {
+impl OwnedPartition {
     pub(crate) const fn log(&self) -> LogId {
         self.log
     }
 
     /// Samples the amount appended so far, to compute the append rate.
-    pub(crate) fn look(&self) {
+    pub(crate) fn sample_growth(&self) {
         self.growth.set(self.growth.get().after(self.appended()));
     }
 
     /// Returns the epoch that this node leads, if any.
-    pub(crate) fn reign(&self) -> Ref<'_, Option<Reign>> {
+    pub(crate) fn led_epoch(&self) -> Ref<'_, Option<LeaderEpoch>> {
         self.reign.borrow()
     }
 
     /// Replaces the epoch that this node leads. `None` ends its leadership.
-    pub(crate) fn set_reign(&self, reign: Option<Reign>) {
+    pub(crate) fn set_led_epoch(&self, reign: Option<LeaderEpoch>) {
         let before = self.reign.replace(reign);
         drop(before);
     }
 
-    fn appended(&self) -> Appended {
+    fn appended(&self) -> GrowthSample {
         let at = time::now();
         match &*self.state.borrow() {
             State::Open(partition) => {
                 let stats = partition.stats();
-                Appended { at, records: stats.records, bytes: stats.bytes }
+                GrowthSample { at, records: stats.records, bytes: stats.bytes }
             }
-            State::Failed(_) => Appended { at, records: 0, bytes: 0 },
+            State::Failed(_) => GrowthSample { at, records: 0, bytes: 0 },
         }
     }
 
@@ -182,7 +182,7 @@ impl Owned {
     }
 
     /// Returns the cause and the remedy if the partition temporarily rejects appends.
-    fn starvation(&self) -> Option<String> {
+    fn space_problem(&self) -> Option<String> {
         // A disk space problem of one durable partition affects the next append of all others on its core.
         let has_files = self.config.get().storage == LogStorage::Durable;
         let is_open = matches!(*self.state.borrow(), State::Open(_));
@@ -216,7 +216,7 @@ impl Owned {
             partition: self.partition,
             shard,
             failed: self.failure(),
-            starved: self.starvation(),
+            starved: self.space_problem(),
             ..PartitionSnapshot::default()
         };
         let State::Open(partition) = &*self.state.borrow() else { return empty };
@@ -246,7 +246,7 @@ impl Owned {
 }
 
 impl Partitions {
-    pub(crate) fn get(&self, log: LogId, partition: PartitionId) -> Option<Rc<Owned>> {
+    pub(crate) fn get(&self, log: LogId, partition: PartitionId) -> Option<Rc<OwnedPartition>> {
         self.owned.borrow().get(&(log, partition)).cloned()
     }
 
@@ -260,19 +260,19 @@ impl Partitions {
     }
 
     /// Returns all partitions, ordered by log and number.
-    pub(crate) fn all(&self) -> Vec<Rc<Owned>> {
+    pub(crate) fn all(&self) -> Vec<Rc<OwnedPartition>> {
         let owned = self.owned.borrow();
-        let ordered: BTreeMap<Key, Rc<Owned>> =
+        let ordered: BTreeMap<Key, Rc<OwnedPartition>> =
             owned.iter().map(|(key, owned)| (*key, Rc::clone(owned))).collect();
         ordered.into_values().collect()
     }
 
     /// Returns the partitions of a log, ordered by number.
-    pub(crate) fn of_log(&self, log: LogId) -> Vec<Rc<Owned>> {
+    pub(crate) fn of_log(&self, log: LogId) -> Vec<Rc<OwnedPartition>> {
         self.all().into_iter().filter(|owned| owned.log == log).collect()
     }
 
-    fn insert(&self, owned: Owned) {
+    fn insert(&self, owned: OwnedPartition) {
         let key = (owned.log, owned.partition);
         let before = self.owned.borrow_mut().insert(key, Rc::new(owned));
         assert!(before.is_none(), "partition {key:?} is opened only once");
@@ -282,7 +282,7 @@ impl Partitions {
         self.owned.borrow_mut().remove(&(log, partition));
     }
 
-    pub(crate) fn remove_log(&self, log: LogId) -> Vec<Rc<Owned>> {
+    pub(crate) fn remove_log(&self, log: LogId) -> Vec<Rc<OwnedPartition>> {
         let removed = self.of_log(log);
         self.owned.borrow_mut().retain(|(of, _), _| *of != log);
         removed
@@ -323,12 +323,14 @@ fn ttl(config: &LogConfig) -> Option<Duration> {
 }
 
 /// Returns the retention and segment age settings of a log.
-fn life(config: &LogConfig) -> Life {
+fn lifecycle_of(config: &LogConfig) -> SegmentLifecycle {
     let bound = |value: u64| (value > 0).then_some(value);
     let time = |ms: u64| bound(ms).map(Duration::from_millis);
-    let retention =
-        Bounds { age: time(config.retention.age_ms), bytes: bound(config.retention.bytes) };
-    Life { segment_age: time(config.segment_age_ms), retention }
+    let retention = RetentionLimits {
+        age: time(config.retention.age_ms),
+        bytes: bound(config.retention.bytes),
+    };
+    SegmentLifecycle { segment_age: time(config.segment_age_ms), retention }
 }
 
 /// Returns the configuration of a log's partition, with the tail cache size of a partition without readers.
@@ -341,7 +343,7 @@ pub(crate) fn partition_config(
         durability: entry.config.durability,
         segment_bytes: entry.config.segment_bytes,
         key_index: entry.config.key_index,
-        life: life(&entry.config),
+        life: lifecycle_of(&entry.config),
         tiering: tiering(&entry.config),
         ..PartitionConfig::new(entry.id, partition, storage)
     }
@@ -372,7 +374,7 @@ impl Shard {
     /// partition that did not open cleanly.
     pub(crate) async fn open_logs(self: &Rc<Self>, logs: &[LogEntry]) -> Vec<String> {
         let _turn = self.partitions.opening.take().await;
-        let left_over = self.left_over(logs).await;
+        let left_over = self.unassigned_local_partitions(logs).await;
         let mine = logs.iter().flat_map(|entry| {
             (0..entry.config.partitions)
                 .map(PartitionId::new)
@@ -391,7 +393,7 @@ impl Shard {
             .buffered(OPENING_AT_ONCE)
             .collect()
             .await;
-        self.leave_what_moved(self.partitions.all());
+        self.remove_moved_replicas(self.partitions.all());
         lines.into_iter().flatten().collect()
     }
 
@@ -408,7 +410,7 @@ impl Shard {
         tail_bytes: usize,
     ) -> Option<String> {
         let (state, line) = self.open_files(entry, partition, tail_bytes).await;
-        self.partitions.insert(Owned {
+        self.partitions.insert(OwnedPartition {
             log: entry.id,
             partition,
             name: entry.name.clone(),
@@ -417,13 +419,13 @@ impl Shard {
             space: Rc::clone(&self.partitions.space),
             state: RefCell::new(state),
             reign: RefCell::default(),
-            waiting: Waiting::default(),
+            waiting: LeaderWaitQueue::default(),
             opening: Turns::default(),
             reopen_after: Cell::default(),
             heal_after: Cell::default(),
         });
         if let Some(owned) = self.partitions.get(entry.id, partition) {
-            self.reign(&owned);
+            self.update_leadership(&owned);
         }
         line
     }
@@ -444,7 +446,8 @@ impl Shard {
         let opened = async {
             let key = self.key_of(entry.id).await?;
             let config = PartitionConfig { tail_bytes, proofs, key, is_replica, ..config };
-            let opened = Partition::open_in(config, Rc::new(Landing::new(self)), self.tier.clone());
+            let opened =
+                Partition::open_in(config, Rc::new(ShardCompletions::new(self)), self.tier.clone());
             opened.await.map_err(|error| error.to_string())
         };
         let place = format!("log {} partition {partition}", entry.name);
@@ -502,8 +505,8 @@ impl Shard {
             LogStorage::Memory => Some((entry.config.memory_bytes_max, ttl(&entry.config))),
         };
         let LogConfig { durability, segment_bytes, .. } = entry.config;
-        let (life, tiering) = (life(&entry.config), tiering(&entry.config));
-        let changes = Changes { durability, segment_bytes, memory, life, tiering };
+        let (life, tiering) = (lifecycle_of(&entry.config), tiering(&entry.config));
+        let changes = PartitionConfigChanges { durability, segment_bytes, memory, life, tiering };
         for owned in self.partitions.of_log(entry.id) {
             let state = owned.state.borrow().clone();
             if let State::Open(partition) = &state {
@@ -531,7 +534,7 @@ impl Shard {
     pub(crate) async fn delete_log(&self, entry: &LogEntry) -> Vec<String> {
         let mut problems = Vec::new();
         for owned in self.partitions.remove_log(entry.id) {
-            owned.set_reign(None);
+            owned.set_led_epoch(None);
             let state = owned.state.borrow().clone();
             if let State::Open(partition) = &state
                 && let Err(error) = partition.delete().await
@@ -550,7 +553,7 @@ impl Shard {
     pub(crate) async fn close_partitions(&self) {
         let all = self.partitions.all();
         let closing = stream::iter(all).map(|owned| async move {
-            owned.set_reign(None);
+            owned.set_led_epoch(None);
             let state = owned.state.borrow().clone();
             if let State::Open(partition) = &state {
                 partition.close().await;

@@ -8,8 +8,8 @@ use pyralog_wire::message::SpaceList;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use crate::catalog::changes;
-use crate::encryption::for_reader;
-use crate::partitions::Owned;
+use crate::encryption::decrypt_fetch_reply;
+use crate::partitions::OwnedPartition;
 use crate::protocols::kafka::transactions::broker;
 use crate::service::{CoreReply, Outcome, PendingRequest};
 use crate::shard::Shard;
@@ -32,20 +32,24 @@ pub(crate) use logs::{available_description, describe_local, measure_local};
 pub(crate) use node::{IDS_MARK, stats_local};
 
 /// Executes a request for a partition of this core.
-pub(crate) async fn of_partition(
+pub(crate) async fn execute_partition_request(
     pending: &PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     request: Request,
 ) -> Outcome {
     let answer = match request {
         Request::Fetch(fetch) => {
-            return for_reader(owned, fetch::read(pending, owned, fetch).await?).await;
+            return decrypt_fetch_reply(owned, fetch::read(pending, owned, fetch).await?).await;
         }
         Request::FetchKey(fetch) => {
-            return for_reader(owned, keys::look_up(pending, owned, fetch).await?).await;
+            return decrypt_fetch_reply(owned, keys::look_up(pending, owned, fetch).await?).await;
         }
         Request::FetchBatch(fetch) => {
-            return for_reader(owned, fetch::read_batch(pending, owned, fetch.offset).await?).await;
+            return decrypt_fetch_reply(
+                owned,
+                fetch::read_batch(pending, owned, fetch.offset).await?,
+            )
+            .await;
         }
         Request::FetchEncrypted(fetch) => {
             return fetch::read_encrypted(pending, owned, fetch).await;
@@ -73,7 +77,7 @@ pub(crate) async fn of_partition(
 }
 
 /// Returns the response to a request that this core can serve without waiting, or `None` if the request must wait.
-pub(crate) fn at_once(
+pub(crate) fn try_execute_immediately(
     shard: &Rc<Shard>,
     request: &Request,
 ) -> Option<Result<Response, ErrorReply>> {
@@ -93,14 +97,14 @@ pub(crate) fn at_once(
         }
         Request::DescribeKey(describe) => Some(logs::describe_key(shard, &describe.name)),
         Request::FindReplicas(find) => Some(Ok(logs::find_replicas(shard, *find))),
-        Request::DealIds(deal) => shard.deal_ids_now(*deal),
+        Request::DealIds(deal) => shard.issue_ids_now(*deal),
         Request::TakeNumbers(take) => sequence::take_now(shard, take).map(Ok),
         _ => None,
     }
 }
 
 /// Executes a request that concerns the node, its logs, or a counter of this core.
-pub(crate) async fn of_node(
+pub(crate) async fn execute_node_request(
     shard: &Rc<Shard>,
     request: Request,
     is_from_node: bool,
@@ -116,7 +120,7 @@ pub(crate) async fn of_node(
         Request::ExportCatalog(export) => export::page(shard, &export).await,
         Request::Stats(_) => node::stats(shard).await,
         Request::Health(_) => node::health(shard).await,
-        Request::DealIds(deal) => shard.deal_ids(deal).await,
+        Request::DealIds(deal) => shard.issue_ids(deal).await,
         Request::TakeNumbers(take) => sequence::take(shard, take).await,
         Request::CreateCounter(create) => {
             shard.create_counter(&create).await.map(Response::CreateCounter)

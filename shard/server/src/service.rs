@@ -38,24 +38,24 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request, Response};
 
-use crate::access::{self, Visitor};
+use crate::access::{self, Principal};
 use crate::cluster;
 use crate::limits::{APPEND_WAIT, BUSY_RETRY, FORWARDED_FETCH_BYTES_MAX, LEADER_LOOK, LEADER_WAIT};
 use crate::ownership::{self, CATALOG_SHARD};
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::protocols::kafka::coordinator;
 use crate::request::errors::{unknown_id, unknown_partition};
-use crate::request::{self, append::NoRoom};
+use crate::request::{self, append::DeferredAppend};
 use crate::sequencers::counters;
-use crate::shard::message::{Forward, Message, Replied};
+use crate::shard::message::{Forward, ForwardedReply, Message};
 use crate::shard::{Phase, Shard};
 use crate::spaces;
 
-pub(crate) use pending::{Caller, CoreReply, Outcome, Payload, PendingRequest, Room};
+pub(crate) use pending::{Caller, CallerCapacity, CoreReply, Outcome, Payload, PendingRequest};
 
 /// The target of a request, which determines the core that executes it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Subject<'r> {
+pub(crate) enum RequestTarget<'r> {
     /// A partition. Its owning core executes the request.
     Partition(LogId, PartitionId),
     /// The named counter. Its owning core executes the request.
@@ -69,9 +69,9 @@ pub(crate) enum Subject<'r> {
 }
 
 /// The routing decision for a request.
-enum Location {
+enum RequestRoute {
     /// This core executes the request, and owns its partition.
-    Partition(Rc<Owned>),
+    Partition(Rc<OwnedPartition>),
     /// This core executes the request.
     Here,
     /// Another core of this node executes the request.
@@ -87,7 +87,7 @@ enum Location {
     Nowhere(ErrorReply),
 }
 
-impl<'r> Subject<'r> {
+impl<'r> RequestTarget<'r> {
     pub(crate) fn of(request: &'r Request) -> Self {
         match request {
             Request::Append(Append { log, partition, .. })
@@ -191,7 +191,7 @@ fn payload_bytes_max(request: &Request) -> u32 {
 
 fn is_about_counters(request: &Request) -> bool {
     let is_list = matches!(request, Request::ListCounters(_));
-    is_list || matches!(Subject::of(request), Subject::Counter(_))
+    is_list || matches!(RequestTarget::of(request), RequestTarget::Counter(_))
 }
 
 /// Checks that a node with this role serves requests of this kind.
@@ -247,7 +247,7 @@ pub(crate) fn busy(reason: &str) -> ErrorReply {
 }
 
 /// [Authorizes](access) a caller's request and starts it. Resolves when the caller may submit its next request.
-pub(crate) async fn enter(pending: PendingRequest, request: Request, payload: &[u8]) {
+pub(crate) async fn handle_request(pending: PendingRequest, request: Request, payload: &[u8]) {
     let Some(pending) = access::admit(pending, &request, payload).await else { return };
     match request {
         Request::Append(batches) => append(pending, batches, payload).await,
@@ -264,7 +264,7 @@ async fn append(mut pending: PendingRequest, append: Append, payload: &[u8]) {
     let shard = Rc::clone(pending.shard());
     let deadline = pending.started() + APPEND_WAIT;
     loop {
-        let relief = shard.relief();
+        let relief = shard.capacity_released();
         let Err(refused) = try_append(pending, append, payload) else { return };
         if time::now() >= deadline {
             return refused.pending.refuse(busy(refused.reason));
@@ -277,44 +277,48 @@ async fn append(mut pending: PendingRequest, append: Append, payload: &[u8]) {
 
 /// Submits an append if there is buffer space now. Appends to a partition without a leader are queued in order until it
 /// has one.
-fn try_append(pending: PendingRequest, append: Append, payload: &[u8]) -> Result<(), NoRoom> {
+fn try_append(
+    pending: PendingRequest,
+    append: Append,
+    payload: &[u8],
+) -> Result<(), DeferredAppend> {
     let location = pending.shard().leader(append.log, append.partition);
     match waiting::queue(pending.shard(), &append, &location) {
         Some(owned) => waiting::wait(pending, &owned, append, payload),
-        None => carry_out(pending, location, append, payload),
+        None => dispatch_append(pending, location, append, payload),
     }
 }
 
 /// Submits an append to its partition, or forwards it to another core or node.
-fn carry_out(
+fn dispatch_append(
     mut pending: PendingRequest,
-    location: Location,
+    location: RequestRoute,
     append: Append,
     payload: &[u8],
-) -> Result<(), NoRoom> {
+) -> Result<(), DeferredAppend> {
     match location {
-        Location::Nowhere(error) => {
+        RequestRoute::Nowhere(error) => {
             pending.refuse(error);
             return Ok(());
         }
-        Location::Later(reason) => return Err(NoRoom { pending, reason }),
+        RequestRoute::Later(reason) => return Err(DeferredAppend { pending, reason }),
         _ => {}
     }
     if !pending.hold(payload.len()) {
-        return Err(NoRoom {
+        return Err(DeferredAppend {
             pending,
             reason: "the core has reached its limit of in-flight bytes",
         });
     }
     match location {
-        Location::Partition(owned) => {
-            return request::append::take(pending, &owned, append, payload);
+        RequestRoute::Partition(owned) => {
+            return request::append::submit_to_partition(pending, &owned, append, payload);
         }
-        Location::There(owner) => forward(pending, owner, append.into(), payload.to_vec()),
-        Location::Node(_) | Location::Proxy(_) => {
+        RequestRoute::There(owner) => forward(pending, owner, append.into(), payload.to_vec()),
+        RequestRoute::Node(_) | RequestRoute::Proxy(_) => {
             forward_to_node(pending, location, append.into(), payload.to_vec());
         }
-        Location::Here | Location::Later(_) | Location::Nowhere(_) => {
+        RequestRoute::Here | RequestRoute::Later(_) | RequestRoute::Nowhere(_) => {
             unreachable!("an append is routed to a partition, a core or a node")
         }
     }
@@ -325,48 +329,52 @@ fn carry_out(
 fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
     let shard = Rc::clone(pending.shard());
     match shard.locate(&pending, &request) {
-        Location::Nowhere(error) => pending.refuse(error),
-        Location::Later(_) => {
+        RequestRoute::Nowhere(error) => pending.refuse(error),
+        RequestRoute::Later(_) => {
             let waiting = start_later(pending, request, payload.to_vec());
             spawn(waiting).detach(); // The task owns the request.
         }
-        Location::There(owner) => forward(pending, owner, request, payload.to_vec()),
-        to @ (Location::Node(_) | Location::Proxy(_)) => {
+        RequestRoute::There(owner) => forward(pending, owner, request, payload.to_vec()),
+        to @ (RequestRoute::Node(_) | RequestRoute::Proxy(_)) => {
             forward_to_node(pending, to, request, payload.to_vec());
         }
-        Location::Partition(owned) => {
+        RequestRoute::Partition(owned) => {
             if let Request::Replicate(replicate) = request {
                 return request::replicas::replicate(pending, &owned, replicate, payload);
             }
             if let Request::AskCoordinator(asked) = request {
-                return coordinator::answer(pending, asked, payload.to_vec());
+                return coordinator::handle_coordinator_request(pending, asked, payload.to_vec());
             }
             match request {
-                Request::AskSpace(asked) => return spaces::answer(pending, &owned, asked, payload),
-                Request::Fetch(_) | Request::FindOffset(_) => spaces::be_watched(&shard, &owned),
+                Request::AskSpace(asked) => {
+                    return spaces::handle_space_request(pending, &owned, asked, payload);
+                }
+                Request::Fetch(_) | Request::FindOffset(_) => {
+                    spaces::enable_change_logging(&shard, &owned)
+                }
                 _ => {}
             }
             let is_long = matches!(request, Request::Scrub(_));
             let class = if is_long { Class::Background } else { Class::Foreground };
             let task = async move {
-                let outcome = request::of_partition(&pending, &owned, request).await;
+                let outcome = request::execute_partition_request(&pending, &owned, request).await;
                 pending.answer(outcome);
             };
             spawn_into(class, task).detach(); // The task owns the request.
         }
-        Location::Here => {
-            if let Some(answer) = request::at_once(&shard, &request) {
+        RequestRoute::Here => {
+            if let Some(answer) = request::try_execute_immediately(&shard, &request) {
                 return pending.answer(answer.map(CoreReply::from));
             }
             if is_about_counters(&request) && shard.directory.is_some() {
-                return spawn(counters::ask_issuer(pending, request)).detach(); // The task owns the request.
+                return spawn(counters::execute_on_issuer(pending, request)).detach(); // The task owns the request.
             }
             let (payload, is_from_node) = (payload.to_vec(), pending.is_from_node());
             let task = async move {
-                let answer = if matches!(Subject::of(&request), Subject::Cluster) {
+                let answer = if matches!(RequestTarget::of(&request), RequestTarget::Cluster) {
                     cluster::answer(&shard, request, &payload, is_from_node).await
                 } else {
-                    let answer = request::of_node(&shard, request, is_from_node).await;
+                    let answer = request::execute_node_request(&shard, request, is_from_node).await;
                     answer.map(CoreReply::from)
                 };
                 pending.answer(answer);
@@ -380,7 +388,7 @@ fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
 async fn start_later(pending: PendingRequest, request: Request, payload: Vec<u8>) {
     let shard = Rc::clone(pending.shard());
     let deadline = time::now() + LEADER_WAIT;
-    while let Location::Later(reason) = shard.locate(&pending, &request) {
+    while let RequestRoute::Later(reason) = shard.locate(&pending, &request) {
         if time::now() >= deadline || shard.phase() >= Phase::Draining {
             return pending.refuse(busy(reason));
         }
@@ -399,7 +407,7 @@ fn forward(mut pending: PendingRequest, owner: usize, mut request: Request, payl
         return shard.forward(owner, pending, request, payload);
     }
     let task = async move {
-        match make_room(&mut pending, &mut request).await {
+        match reserve_for_forwarding(&mut pending, &mut request).await {
             Ok(()) => shard.forward(owner, pending, request, payload),
             Err(error) => pending.refuse(error),
         }
@@ -410,7 +418,7 @@ fn forward(mut pending: PendingRequest, owner: usize, mut request: Request, payl
 /// Forwards a request to another node. Requests for the same partition arrive there in call order.
 fn forward_to_node(
     mut pending: PendingRequest,
-    to: Location,
+    to: RequestRoute,
     mut request: Request,
     payload: Vec<u8>,
 ) {
@@ -422,12 +430,12 @@ fn forward_to_node(
         return pending.refuse(ErrorCode::NotOwner);
     };
     let task = async move {
-        if let Err(error) = make_room(&mut pending, &mut request).await {
+        if let Err(error) = reserve_for_forwarding(&mut pending, &mut request).await {
             return pending.refuse(error);
         }
         let outcome = match to {
-            Location::Node(node) => links.call(node, request, slices(payload)).await,
-            Location::Proxy(node) => links.call_proxy(node, request, slices(payload)).await,
+            RequestRoute::Node(node) => links.call(node, request, slices(payload)).await,
+            RequestRoute::Proxy(node) => links.call_proxy(node, request, slices(payload)).await,
             _ => unreachable!("only requests for other nodes are forwarded"),
         };
         pending.relay(outcome.map_err(ErrorReply::from).and_then(|reply| match &reply.response {
@@ -447,12 +455,15 @@ fn slices(payload: Vec<u8>) -> Vec<Slice> {
 }
 
 /// Reserves budget for the records in the response from another core or node.
-async fn make_room(pending: &mut PendingRequest, request: &mut Request) -> Result<(), ErrorReply> {
+async fn reserve_for_forwarding(
+    pending: &mut PendingRequest,
+    request: &mut Request,
+) -> Result<(), ErrorReply> {
     let bytes = payload_bytes_max(request);
     if bytes == 0 {
         return Ok(());
     }
-    let granted = pending.make_room(bytes).await?;
+    let granted = pending.reserve_relay_budget(bytes).await?;
     if let Request::Fetch(fetch) = request {
         (fetch.bytes_min, fetch.bytes_max) = (fetch.bytes_min.min(granted), granted);
     } else if let Request::FetchEncrypted(fetch) = request {
@@ -463,7 +474,7 @@ async fn make_room(pending: &mut PendingRequest, request: &mut Request) -> Resul
 
 /// Executes a request that another core forwarded, in lane order. The forwarding core does the waiting for buffer
 /// space, so an append is accepted or rejected immediately.
-pub(crate) fn take_forwarded(shard: &Rc<Shard>, from: usize, forward: Forward) {
+pub(crate) fn handle_forwarded(shard: &Rc<Shard>, from: usize, forward: Forward) {
     let pending = PendingRequest::forwarded(shard, from, &forward);
     let Forward { request, payload, .. } = forward;
     let Request::Append(append) = request else { return start(pending, request, &payload) };
@@ -478,19 +489,19 @@ pub(crate) struct OtherCore(pub(crate) usize);
 
 impl Caller for OtherCore {
     fn answer(&self, shard: &Shard, number: u64, outcome: Outcome) {
-        let outcome = outcome.map(|reply| reply.leave(shard));
-        shard.post(self.0, Message::Replied(Replied { number, outcome }));
+        let outcome = outcome.map(|reply| reply.into_sendable(shard));
+        shard.post(self.0, Message::Replied(ForwardedReply { number, outcome }));
     }
 
-    fn visitor(&self) -> Option<&Rc<Visitor>> {
+    fn visitor(&self) -> Option<&Rc<Principal>> {
         None
     }
 }
 
 impl Shard {
     /// Decides where a request is executed. A log that this core does not know may be new, so shard 0 is consulted.
-    fn locate(&self, pending: &PendingRequest, request: &Request) -> Location {
-        let (kind, subject) = (request.kind(), Subject::of(request));
+    fn locate(&self, pending: &PendingRequest, request: &Request) -> RequestRoute {
+        let (kind, subject) = (request.kind(), RequestTarget::of(request));
         // The cluster leader issues counter numbers whatever its role, on behalf of the nodes whose role is to serve
         // them.
         let is_for_others = pending.is_from_node() && is_about_counters(request);
@@ -499,19 +510,19 @@ impl Shard {
         let permitted =
             permitted.and_then(|()| permit_in_cluster(kind, is_member, pending.is_from_node()));
         if let Err(error) = permitted {
-            return Location::Nowhere(error);
+            return RequestRoute::Nowhere(error);
         }
-        let Subject::Partition(log, partition) = subject else {
+        let RequestTarget::Partition(log, partition) = subject else {
             if !pending.is_from_node()
-                && let Some(location) = self.instead_of_this_node(request)
+                && let Some(location) = self.route_when_isolated(request)
             {
                 return location;
             }
-            let is_for_leader = is_member && self.may_be_behind(request);
+            let is_for_leader = is_member && self.needs_current_catalog(request);
             let owner = subject.owner(self.shards);
             return match owner.or(is_for_leader.then_some(CATALOG_SHARD)) {
-                Some(owner) if owner != self.index => Location::There(owner),
-                _ => self.node_for(request, pending.is_from_node()).unwrap_or(Location::Here),
+                Some(owner) if owner != self.index => RequestRoute::There(owner),
+                _ => self.node_for(request, pending.is_from_node()).unwrap_or(RequestRoute::Here),
             };
         };
         let is_for_this_replica = (request.level().is_for_replicas()
@@ -526,30 +537,30 @@ impl Shard {
     }
 
     /// Returns the location of a partition's leader, which accepts appends and serves reads of the latest records.
-    fn leader(&self, log: LogId, partition: PartitionId) -> Location {
-        self.elsewhere(log, partition).unwrap_or_else(|| self.owner(log, partition))
+    fn leader(&self, log: LogId, partition: PartitionId) -> RequestRoute {
+        self.route_to_leader(log, partition).unwrap_or_else(|| self.owner(log, partition))
     }
 
     /// Returns the core of this node that owns a partition.
-    fn owner(&self, log: LogId, partition: PartitionId) -> Location {
+    fn owner(&self, log: LogId, partition: PartitionId) -> RequestRoute {
         if let Some(owned) = self.partitions.get(log, partition) {
-            return Location::Partition(owned);
+            return RequestRoute::Partition(owned);
         }
         let catalog = self.catalog.borrow();
         let Some(entry) = catalog.get(log) else {
-            if self.links.is_some() && !catalog.has_dealt(log) {
-                return Location::Later("the node does not know this log yet");
+            if self.links.is_some() && !catalog.has_allocated_id(log) {
+                return RequestRoute::Later("the node does not know this log yet");
             }
-            return Location::Nowhere(unknown_id(log));
+            return RequestRoute::Nowhere(unknown_id(log));
         };
         if partition.get() >= entry.config.partitions {
-            return Location::Nowhere(unknown_partition(entry, partition));
+            return RequestRoute::Nowhere(unknown_partition(entry, partition));
         }
         match ownership::owner(log, partition, self.shards) {
             owner if owner == self.index => {
-                Location::Nowhere(busy("the partition is being opened"))
+                RequestRoute::Nowhere(busy("the partition is being opened"))
             }
-            owner => Location::There(owner),
+            owner => RequestRoute::There(owner),
         }
     }
 }

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use hashbrown::HashMap;
 use pyralog_http::tls::Certificates;
 use pyralog_log::ids::Timestamp;
-use pyralog_log::pace::Pace;
+use pyralog_log::pace::BackgroundRateLimiter;
 use pyralog_log::partition_file::ReadAhead;
 use pyralog_log::proof::NodeKey;
 use pyralog_log::tier::Tier;
@@ -33,25 +33,25 @@ use pyralog_wire::server::ServerConfig as ProtocolConfig;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use crate::access::Access;
-use crate::admission::{Budget, Hold};
+use crate::admission::{Budget, BudgetReservation};
 use crate::catalog::Catalog;
-use crate::catalog::changes::Change;
+use crate::catalog::changes::QueuedChange;
 use crate::cluster::{Cluster, Directory};
 use crate::config::ServerConfig;
-use crate::connection::{Connection, Port};
+use crate::connection::{Connection, ListenerKind};
 use crate::data_dir::Identity;
-use crate::encryption::Masters;
+use crate::encryption::MasterKeyCache;
 use crate::limits::{CALL_WAIT, CALLS_IN_FLIGHT_MAX, LEADER_LOOK};
-use crate::links::{Links, LocalNode, Member};
+use crate::links::{Links, LocalNode, MemberProcess};
 use crate::metrics::{Counter, Metrics, PartitionSnapshot, ShardSnapshot};
-use crate::partitions::{Owned, Partitions};
+use crate::partitions::{OwnedPartition, Partitions};
 use crate::protocols::kafka::coordinator::Coordinator;
 use crate::sequencers::counters::Counters;
 use crate::sequencers::ids::Ids;
-use crate::service::threads::Thread;
+use crate::service::threads::ThreadCaller;
 use crate::service::{Caller, OtherCore, PendingRequest, busy};
 use crate::shard::in_flight::PendingOperation;
-use crate::shard::message::{Answer, Forward, Listening, Message, Question};
+use crate::shard::message::{AdvertisedAddresses, Forward, Message, ShardRequest, ShardResponse};
 use crate::shard::slab::Slab;
 use crate::spaces::Spaces;
 
@@ -78,7 +78,7 @@ pub(crate) struct NodeSettings {
     /// The key for signing checkpoints. A node that has just joined a cluster fetches it from the cluster instead.
     pub(crate) key: Option<NodeKey>,
     /// The member state, if the node belongs to a cluster.
-    pub(crate) member: Option<Member>,
+    pub(crate) member: Option<MemberProcess>,
     pub(crate) certificates: Certificates,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Shard {
     pub(crate) ahead: Rc<ReadAhead>,
     pub(crate) catalog: RefCell<Catalog>,
     pub(crate) access: Access,
-    pub(crate) masters: Masters,
+    pub(crate) masters: MasterKeyCache,
     pub(crate) partitions: Partitions,
     pub(crate) ids: Ids,
     pub(crate) counters: Counters,
@@ -117,9 +117,9 @@ pub(crate) struct Shard {
     pub(crate) connections: RefCell<Slab<Rc<Connection>>>,
     pub(crate) flights: RefCell<Slab<PendingOperation>>,
     /// The addresses on which the node's cores listen.
-    pub(crate) listening: RefCell<Listening>,
+    pub(crate) listening: RefCell<AdvertisedAddresses>,
     /// The listeners that were bound at startup, held here until they start accepting.
-    pub(crate) listeners: RefCell<Vec<(Port, net::Listener)>>,
+    pub(crate) listeners: RefCell<Vec<(ListenerKind, net::Listener)>>,
     /// This core's connections to other nodes, if the node belongs to a cluster.
     pub(crate) links: Option<Links>,
     /// This core's view of the cluster, if the node belongs to one.
@@ -127,18 +127,18 @@ pub(crate) struct Shard {
     /// Shard 0 only: the Raft groups of the node.
     cluster: RefCell<Option<Rc<Cluster>>>,
     /// The rate limiter for all background reads and writes.
-    pub(crate) pace: Rc<Pace>,
+    pub(crate) pace: Rc<BackgroundRateLimiter>,
     /// The object store, if the server has one.
     pub(crate) tier: Option<Tier>,
     /// Shard 0 only: fires when a deleted log has objects to remove.
     pub(crate) objects_left: Event,
     /// Shard 0 only: the queue of catalog changes.
-    pub(crate) changes: RefCell<Option<Sender<Change>>>,
+    pub(crate) changes: RefCell<Option<Sender<QueuedChange>>>,
     /// The callers that represent the node's cores, by index. `threads` holds those for requests from other threads.
     pub(crate) cores: Vec<Rc<dyn Caller>>,
-    pub(crate) threads: RefCell<HashMap<u64, Rc<Thread>>>,
+    pub(crate) threads: RefCell<HashMap<u64, Rc<ThreadCaller>>>,
     lanes: Lanes<Message>,
-    calls: RefCell<Slab<OnceSender<Answer>>>,
+    calls: RefCell<Slab<OnceSender<ShardResponse>>>,
     /// Messages that are queued because their lane was full. Bounded by the number of requests that other cores may
     /// forward.
     late: RefCell<VecDeque<(usize, Message)>>,
@@ -161,7 +161,7 @@ impl Shard {
         let directory = life.map(|life| Directory::new(NodeId::new(identity.node_id), life));
         let memory = config.memory;
         let fetched = Budget::new(memory.fetched_bytes_max);
-        let pace = Rc::new(Pace::new(config.housekeeping.io_bytes_per_second));
+        let pace = Rc::new(BackgroundRateLimiter::new(config.housekeeping.io_bytes_per_second));
         Self {
             index: lanes.shard(),
             shards: lanes.shards(),
@@ -177,7 +177,7 @@ impl Shard {
             ahead: Rc::new(ReadAhead::new(fetched)),
             catalog: RefCell::default(),
             access: Access::default(),
-            masters: Masters::default(),
+            masters: MasterKeyCache::default(),
             partitions: Partitions::default(),
             ids: Ids::default(),
             counters: Counters::default(),
@@ -216,7 +216,7 @@ impl Shard {
     }
 
     /// Sets the node's signing key, unless it already has one.
-    pub(crate) fn take_key(&self, key: NodeKey) {
+    pub(crate) fn set_signing_key(&self, key: NodeKey) {
         self.key.get_or_init(|| key);
     }
 
@@ -286,12 +286,12 @@ impl Shard {
     }
 
     /// Resolves after an operation completes that may have freed budget or buffer space.
-    pub(crate) fn relief(&self) -> Listener {
+    pub(crate) fn capacity_released(&self) -> Listener {
         self.relief.listen()
     }
 
     /// Wakes the tasks that wait for budget or buffer space.
-    pub(crate) fn relieve(&self) {
+    pub(crate) fn notify_capacity_released(&self) {
         self.relief.notify_all();
     }
 
@@ -299,11 +299,11 @@ impl Shard {
     pub(crate) async fn wait_for(
         &self,
         most: Duration,
-        take: impl Fn() -> Option<Hold>,
-    ) -> Option<Hold> {
+        take: impl Fn() -> Option<BudgetReservation>,
+    ) -> Option<BudgetReservation> {
         let deadline = time::now() + most;
         loop {
-            let relief = self.relief();
+            let relief = self.capacity_released();
             if let Some(hold) = take() {
                 return Some(hold);
             }
@@ -333,7 +333,7 @@ impl Shard {
     }
 
     /// Sends the messages that [`Shard::post`] has queued. Runs until the core ends.
-    pub(crate) async fn post_late(&self) {
+    pub(crate) async fn flush_queued_messages(&self) {
         loop {
             let added = self.late_added.listen();
             let next = self.late.borrow_mut().pop_front();
@@ -377,18 +377,18 @@ impl Shard {
     ///
     /// # Errors
     /// Fails if a core has ended or does not respond within [`CALL_WAIT`].
-    pub(crate) async fn ask_all<T>(
+    pub(crate) async fn call_all_shards<T>(
         self: &Rc<Self>,
-        question: Question,
-        wanted: fn(Answer) -> Option<T>,
+        question: ShardRequest,
+        wanted: fn(ShardResponse) -> Option<T>,
     ) -> Result<Vec<T>, ErrorReply> {
         let question = &question;
         let answers = (0..self.shards).map(|to| async move {
             let question = question.clone();
             let answer = if to == self.index {
-                Some(Box::pin(inbox::answer(self, question)).await)
+                Some(Box::pin(inbox::handle_shard_request(self, question)).await)
             } else {
-                self.ask(to, question).await
+                self.call_shard(to, question).await
             };
             answer.and_then(wanted).ok_or_else(|| {
                 let text = format!("shard {to} did not respond: try again");
@@ -399,17 +399,21 @@ impl Shard {
     }
 
     /// Sends a query to another core. Returns `None` if it has ended or does not respond within [`CALL_WAIT`].
-    pub(crate) async fn ask(&self, to: usize, question: Question) -> Option<Answer> {
-        self.ask_within(to, question, CALL_WAIT).await
-    }
-
-    /// Sends a query like [`Shard::ask`], with the timeout `most`.
-    pub(crate) async fn ask_within(
+    pub(crate) async fn call_shard(
         &self,
         to: usize,
-        question: Question,
+        question: ShardRequest,
+    ) -> Option<ShardResponse> {
+        self.call_shard_within(to, question, CALL_WAIT).await
+    }
+
+    /// Sends a query like [`Shard::call_shard`], with the timeout `most`.
+    pub(crate) async fn call_shard_within(
+        &self,
+        to: usize,
+        question: ShardRequest,
         most: Duration,
-    ) -> Option<Answer> {
+    ) -> Option<ShardResponse> {
         let (sender, receiver) = oneshot();
         if self.calls.borrow().len() >= CALLS_IN_FLIGHT_MAX {
             return None;
@@ -428,7 +432,11 @@ impl Shard {
     /// Sends another core a message that must not be lost, in order after all earlier ones. The response has no
     /// timeout, and is an error if the core has ended. As with [`Shard::post`], use this only for messages that are
     /// bounded elsewhere.
-    pub(crate) fn tell(&self, to: usize, question: Question) -> OnceReceiver<Answer> {
+    pub(crate) fn call_shard_reliably(
+        &self,
+        to: usize,
+        question: ShardRequest,
+    ) -> OnceReceiver<ShardResponse> {
         let (sender, receiver) = oneshot();
         let call = self.calls.borrow_mut().insert(sender);
         self.post(to, Message::Ask { call, question: Box::new(question) });
@@ -436,7 +444,7 @@ impl Shard {
     }
 
     /// Delivers another core's response to the task that waits for it.
-    pub(crate) fn answered(&self, call: u64, answer: Answer) {
+    pub(crate) fn complete_shard_call(&self, call: u64, answer: ShardResponse) {
         let waiting = self.calls.borrow_mut().remove(call);
         if let Some(sender) = waiting {
             // An error means that the caller has stopped waiting.
@@ -445,10 +453,10 @@ impl Shard {
     }
 
     /// Returns the protocol limits for a connection to the given port.
-    pub(crate) fn protocol_config(&self, port: Port) -> ProtocolConfig {
+    pub(crate) fn protocol_config(&self, port: ListenerKind) -> ProtocolConfig {
         let limits = &self.config.limits;
         let mut granted = ProtocolConfig::default();
-        if port == Port::Nodes {
+        if port == ListenerKind::Nodes {
             // An inter-node connection carries the requests of many clients, some of which wait for new records.
             granted.limits.credit_requests = CREDIT_REQUESTS_MAX;
             return granted;
@@ -465,9 +473,9 @@ impl Shard {
         }
     }
 
-    fn partition_snapshot(&self, owned: &Owned) -> PartitionSnapshot {
+    fn partition_snapshot(&self, owned: &OwnedPartition) -> PartitionSnapshot {
         let is_shared = self.directory.as_ref().is_some_and(|it| it.is_replicated(owned.log()));
-        let is_led = !is_shared || owned.reign().is_some();
+        let is_led = !is_shared || owned.led_epoch().is_some();
         PartitionSnapshot { is_led, ..owned.snapshot(self.index) }
     }
 
@@ -480,7 +488,7 @@ impl Shard {
             connections: self.connections.borrow().len() as u64,
             in_flight_bytes: self.in_flight.held(),
             unwritten_bytes: self.unwritten.held(),
-            unwritten_bytes_max: self.unwritten.most(),
+            unwritten_bytes_max: self.unwritten.capacity_bytes(),
             fetched_bytes: self.fetched.held(),
             memory_used_bytes: buffer::in_use_bytes() as u64,
             memory_limit_bytes: self.config.memory.io_bytes as u64,
@@ -500,10 +508,14 @@ impl Shard {
     }
 
     /// Builds the response to a `Hello`. The protocol state machine fills in the negotiated values.
-    pub(crate) fn welcome(&self, port: Port) -> Welcome {
+    pub(crate) fn welcome(&self, port: ListenerKind) -> Welcome {
         let (shard, shards) = match port {
-            Port::Clients | Port::Kafka | Port::Redis => (self.number(), self.told_to_clients()),
-            Port::Nodes => (shard_number(self.index), self.listening.borrow().for_nodes.clone()),
+            ListenerKind::Clients | ListenerKind::Kafka | ListenerKind::Redis => {
+                (self.number(), self.advertised_shard_addresses())
+            }
+            ListenerKind::Nodes => {
+                (shard_number(self.index), self.listening.borrow().for_nodes.clone())
+            }
         };
         Welcome {
             protocol: 0,
@@ -539,7 +551,7 @@ impl Shard {
         let node = NodeSettings {
             config,
             identity,
-            key: Some(crate::data_dir::node_key::draw()),
+            key: Some(crate::data_dir::node_key::generate_node_key()),
             member: None,
             certificates: Certificates::default(),
         };

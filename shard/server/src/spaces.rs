@@ -13,17 +13,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId};
-use pyralog_resp::{Answer, Owner, Place, Ticket};
+use pyralog_resp::{Owner, PartitionPosition, PartitionResponse, Ticket};
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::Monotonic;
 use pyralog_runtime::{rng, spawn, time};
 use pyralog_wire::message::{AskSpace, SpaceStats};
 use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Response};
 
-use crate::cluster::Reign;
-use crate::partitions::Owned;
+use crate::cluster::LeaderEpoch;
+use crate::partitions::OwnedPartition;
 use crate::request::newness;
-use crate::service::asking::ask;
+use crate::service::asking::submit_request;
 use crate::service::{CoreReply, Payload, PendingRequest, busy};
 use crate::shard::{Phase, Shard};
 
@@ -42,13 +42,13 @@ pub(crate) struct Spaces {
 /// epoch.
 #[derive(Debug)]
 struct Table {
-    owned: Rc<Owned>,
+    owned: Rc<OwnedPartition>,
     epoch: Option<Epoch>,
     owner: RefCell<Owner>,
     /// The requests whose commands are blocked, or whose replies are in `held`.
     pending: RefCell<BTreeMap<Ticket, PendingRequest>>,
     next_ticket: Cell<Ticket>,
-    held: RefCell<Vec<Answer>>,
+    held: RefCell<Vec<PartitionResponse>>,
     /// The version up to which all changes are in the log.
     kept: Cell<u64>,
     /// The offset of the first record that is part of the table, once known.
@@ -78,8 +78,8 @@ impl Spaces {
     }
 }
 
-fn epoch(owned: &Owned) -> Option<Epoch> {
-    owned.reign().as_ref().map(Reign::epoch)
+fn epoch(owned: &OwnedPartition) -> Option<Epoch> {
+    owned.led_epoch().as_ref().map(LeaderEpoch::epoch)
 }
 
 fn clock() -> Duration {
@@ -88,7 +88,7 @@ fn clock() -> Duration {
 
 /// Returns the table of a partition that this core serves, if its log is a key-value space. A newly created table
 /// starts loading.
-fn table(shard: &Rc<Shard>, owned: &Rc<Owned>) -> Option<Rc<Table>> {
+fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
     let key = (owned.log(), owned.number());
     let known = shard.spaces.all.borrow().get(&key).cloned();
     match known {
@@ -98,7 +98,8 @@ fn table(shard: &Rc<Shard>, owned: &Rc<Owned>) -> Option<Rc<Table>> {
     }
     shard.catalog.borrow().space(owned.log())?;
     let (config, is_lasting) = (owned.config(), owned.config().storage == LogStorage::Durable);
-    let place = Place { partition: owned.number().get(), partitions: config.partitions };
+    let place =
+        PartitionPosition { partition: owned.number().get(), partitions: config.partitions };
     let state = Owner::new(place, is_lasting, (shard.wall(), rng::entropy_u64()), clock);
     let (pending, next_ticket, held, start, is_flushed, end) = Default::default();
     let (changed, due, loaded) = (Event::new(), Event::new(), Event::new());
@@ -134,16 +135,21 @@ pub(crate) fn tick(shard: &Rc<Shard>) {
 
 /// Records that a client reads a partition. If it belongs to an in-memory key-value space, the space starts
 /// logging which keys change.
-pub(crate) fn be_watched(shard: &Rc<Shard>, owned: &Rc<Owned>) {
+pub(crate) fn enable_change_logging(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) {
     if shard.serves(owned)
         && let Some(table) = table(shard, owned)
     {
-        table.owner.borrow_mut().be_watched();
+        table.owner.borrow_mut().enable_change_tracking();
     }
 }
 
 /// Executes key-value commands on a partition of this core.
-pub(crate) fn answer(pending: PendingRequest, owned: &Rc<Owned>, asked: AskSpace, commands: &[u8]) {
+pub(crate) fn handle_space_request(
+    pending: PendingRequest,
+    owned: &Rc<OwnedPartition>,
+    asked: AskSpace,
+    commands: &[u8],
+) {
     let Some(table) = table(pending.shard(), owned) else {
         let text = format!(
             "{} is a log, not a key-value space: create a space with `pyralog kv create`",
@@ -175,7 +181,7 @@ impl Table {
     }
 
     /// Returns whether a request was cancelled.
-    fn has_gone(&self, ticket: Ticket) -> bool {
+    fn is_request_cancelled(&self, ticket: Ticket) -> bool {
         self.pending.borrow().get(&ticket).is_none_or(PendingRequest::is_leaving)
     }
 
@@ -213,17 +219,17 @@ impl Table {
         owner.use_markers(directory.is_none_or(|it| it.members().level() >= LEVEL_OF_MARKERS));
         let deadline = owner.next_deadline();
         let result = work(&mut owner);
-        owner.took(time::now().since(began));
+        owner.record_step_time(time::now().since(began));
         if owner.has_changes() {
             self.changed.notify_all();
         }
         if owner.next_deadline() != deadline {
             self.due.notify_all();
         }
-        let (answers, published) = (owner.answers(), owner.published());
+        let (answers, published) = (owner.take_responses(), owner.published());
         drop(owner);
         for answer in answers {
-            self.pass_on(answer);
+            self.respond_when_appended(answer);
         }
         if !published.is_empty() {
             spawn(publish(Rc::clone(shard), self.owned.log(), published)).detach(); // Ends with its requests.
@@ -235,11 +241,13 @@ impl Table {
         let (shard, ticket) =
             (Rc::clone(pending.shard()), self.next_ticket.replace(self.next_ticket.get() + 1));
         self.pending.borrow_mut().insert(ticket, pending);
-        self.step(&shard, |owner| owner.run(ticket, asked, commands, &|it| self.has_gone(it)));
+        self.step(&shard, |owner| {
+            owner.run(ticket, asked, commands, &|it| self.is_request_cancelled(it))
+        });
     }
 
     /// Responds to a request as soon as the changes that its reply depends on are in the log.
-    fn pass_on(&self, answer: Answer) {
+    fn respond_when_appended(&self, answer: PartitionResponse) {
         if answer.version > self.kept.get() {
             return self.held.borrow_mut().push(answer);
         }
@@ -259,7 +267,7 @@ impl Table {
         spawn(confirming).detach(); // The task owns the request.
     }
 
-    fn send(&self, answer: Answer) {
+    fn send(&self, answer: PartitionResponse) {
         let pending = self.pending.borrow_mut().remove(&answer.ticket);
         if let Some(pending) = pending {
             pending.answer(Ok(reply(answer)));
@@ -267,7 +275,7 @@ impl Table {
     }
 
     /// Records that all changes up to `version` are in the log, and sends the replies that waited for them.
-    fn keep(&self, version: u64) {
+    fn mark_appended(&self, version: u64) {
         self.kept.set(self.kept.get().max(version));
         let ready: Vec<_> =
             self.held.borrow_mut().extract_if(.., |answer| answer.version <= version).collect();
@@ -277,7 +285,7 @@ impl Table {
     }
 }
 
-fn reply(answer: Answer) -> CoreReply {
+fn reply(answer: PartitionResponse) -> CoreReply {
     CoreReply {
         response: Response::AskSpace(answer.answered),
         payload: Payload::Bytes(vec![answer.replies.into()]),
@@ -292,7 +300,7 @@ async fn publish(shard: Rc<Shard>, log: LogId, mut commands: Vec<u8>) {
         AskSpace { log, partition: PartitionId::ZERO, client: 0, may_write: true, is_resp3: false };
     while !commands.is_empty()
         && let Ok(CoreReply { response: Response::AskSpace(answered), .. }) =
-            ask(&shard, asked.into(), commands.clone()).await.await
+            submit_request(&shard, asked.into(), commands.clone()).await.await
     {
         commands.drain(..answered.bytes as usize);
     }

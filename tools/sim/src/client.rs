@@ -21,7 +21,7 @@ mod reader;
 mod tests;
 mod translation;
 
-pub use lives::Believed;
+pub use lives::TrustedCheckpoints;
 pub use producer::Producer;
 pub use raw::RawAppend;
 pub use reader::{ReadStep, Reader};
@@ -116,7 +116,7 @@ impl SimClient {
 
     /// Returns a copy of this client with its own connections. They all close when `tasks` is dropped, as if the
     /// process had died.
-    async fn mortal(&self, tasks: &Tasks) -> Result<Self, ClientError> {
+    async fn killable_copy(&self, tasks: &Tasks) -> Result<Self, ClientError> {
         Self::start(Rc::clone(&self.shared), self.config().clone(), Some(tasks)).await
     }
 

@@ -8,11 +8,11 @@ use std::path::Path;
 
 use pyralog_runtime::sim::DiskFault;
 
-use crate::history::{Place, Target};
+use crate::history::{LogPartition, Target};
 
 /// The guarantee that a class of files must give under a fault.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Duty {
+pub enum FaultGuarantee {
     /// No guaranteed data is lost.
     Survive,
     /// Any loss is reported.
@@ -29,7 +29,7 @@ pub struct FileClass {
     /// Returns whether a path inside the data directory belongs to this class.
     matches: fn(&Path) -> bool,
     /// The guarantee under bit rot, lost writes and misdirected writes.
-    pub silent: Duty,
+    pub silent: FaultGuarantee,
     /// The justification for that guarantee.
     pub why: &'static str,
 }
@@ -40,25 +40,25 @@ pub const CLASSES: [FileClass; 16] = [
     FileClass {
         name: "index",
         matches: |path| has_extension(path, "idx"),
-        silent: Duty::Survive,
+        silent: FaultGuarantee::Survive,
         why: "advisory: rebuilt from its segment when missing or invalid",
     },
     FileClass {
         name: "root of a segment",
         matches: |path| has_extension(path, "root"),
-        silent: Duty::Survive,
+        silent: FaultGuarantee::Survive,
         why: "advisory: rebuilt from the Merkle tree when missing or invalid",
     },
     FileClass {
         name: "recycled segment",
         matches: |path| under(path, "recycle"),
-        silent: Duty::Survive,
+        silent: FaultGuarantee::Survive,
         why: "holds no data: its contents belong to another generation",
     },
     FileClass {
         name: "catalog",
         matches: |path| under(path, "catalog"),
-        silent: Duty::Detect,
+        silent: FaultGuarantee::Detect,
         why: "the server refuses to start and names the directory to restore",
     },
     FileClass {
@@ -66,74 +66,74 @@ pub const CLASSES: [FileClass; 16] = [
         matches: |path| {
             has_extension(path, "seg") || named(path, "next.tmp") || named(path, "swap.tmp")
         },
-        silent: Duty::Detect,
+        silent: FaultGuarantee::Detect,
         why: "corrupt ranges are quarantined and reported, and reads of them fail",
     },
     FileClass {
         name: "checkpoint",
         matches: |path| named(path, "checkpoint"),
-        silent: Duty::Detect,
+        silent: FaultGuarantee::Detect,
         why: "protected by its own checksum; the data that it covered is scanned again",
     },
     FileClass {
         name: "manifest",
         matches: |path| named(path, "manifest"),
-        silent: Duty::Survive,
+        silent: FaultGuarantee::Survive,
         why: "stores two copies of its content, and one intact copy is enough",
     },
     FileClass {
         name: "tree",
         matches: |path| named(path, "tree"),
-        silent: Duty::Survive,
+        silent: FaultGuarantee::Survive,
         why: "rebuilt from the segments where it is truncated or invalid",
     },
     FileClass {
         name: "state of a tree",
         matches: |path| named(path, "tree.state"),
-        silent: Duty::Detect,
+        silent: FaultGuarantee::Detect,
         why: "protected by its own checksum; the tree stops with an alarm and serves no more proofs",
     },
     FileClass {
         name: "node key",
         matches: |path| under(path, "keys"),
-        silent: Duty::Exempt,
+        silent: FaultGuarantee::Exempt,
         why: "the documentation tells operators to back it up",
     },
     FileClass {
         name: "node file",
         matches: |path| named(path, "node.toml"),
-        silent: Duty::Detect,
+        silent: FaultGuarantee::Detect,
         why: "the server refuses to start and reports the corruption",
     },
     FileClass {
         name: "id high-water mark",
         matches: |path| under(path, "scarab") && named(path, "sidecar"),
-        silent: Duty::Detect,
+        silent: FaultGuarantee::Detect,
         why: "protected by its own checksum; the core issues no ids and accepts no records until \
              an operator intervenes",
     },
     FileClass {
         name: "sidecar of a counter",
         matches: |path| under(path, "obelisk") && named(path, "sidecar"),
-        silent: Duty::Detect,
+        silent: FaultGuarantee::Detect,
         why: "protected by its own checksum; the counter rejects requests until it is raised",
     },
     FileClass {
         name: "length",
         matches: |path| has_extension(path, "obelisk"),
-        silent: Duty::Survive,
+        silent: FaultGuarantee::Survive,
         why: "has no content that could change; its sidecar detects a shortened file",
     },
     FileClass {
         name: "lock",
         matches: |path| named(path, "lock"),
-        silent: Duty::Survive,
+        silent: FaultGuarantee::Survive,
         why: "its content is only informational",
     },
     FileClass {
         name: "staged or set aside",
         matches: |_| true,
-        silent: Duty::Exempt,
+        silent: FaultGuarantee::Exempt,
         why: "temporary files that await a rename, and copies that are never read",
     },
 ];
@@ -164,8 +164,8 @@ pub fn is_silent(fault: DiskFault) -> bool {
 
 /// Returns whether `fault` may be injected into `path`.
 #[must_use]
-pub fn may_strike(path: &Path, fault: DiskFault) -> bool {
-    !is_silent(fault) || class(path).silent != Duty::Exempt
+pub fn may_inject_fault(path: &Path, fault: DiskFault) -> bool {
+    !is_silent(fault) || class(path).silent != FaultGuarantee::Exempt
 }
 
 /// Returns the component that a file belongs to.
@@ -185,7 +185,7 @@ pub fn target(path: &Path) -> Target {
     let place = logs.and_then(|at| {
         let log = parts.get(at + 1)?.parse().ok()?;
         let partition = parts.get(at + 2)?.parse().ok()?;
-        Some(Place { log, partition })
+        Some(LogPartition { log, partition })
     });
     place.map_or(Target::Other, Target::Partition)
 }
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn paths_of_a_data_directory_have_their_class_and_owner() {
         let of = |path: &str| (class(Path::new(path)).name, target(Path::new(path)));
-        let place = Target::Partition(Place { log: 7, partition: 2 });
+        let place = Target::Partition(LogPartition { log: 7, partition: 2 });
         assert_eq!(of("/data/logs/7/2/00000000000000000000.seg"), ("segment", place));
         assert_eq!(of("/data/logs/7/2/next.tmp"), ("segment", place));
         assert_eq!(of("/data/logs/7/2/00000000000000000000.idx"), ("index", place));
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn only_silent_faults_are_kept_from_files_in_between() {
         let staged = Path::new("/data/node.toml.new");
-        assert!(!may_strike(staged, DiskFault::BitRot));
-        assert!(may_strike(staged, DiskFault::WriteError));
+        assert!(!may_inject_fault(staged, DiskFault::BitRot));
+        assert!(may_inject_fault(staged, DiskFault::WriteError));
     }
 }

@@ -31,14 +31,14 @@ use pyralog_runtime::{MachineConfig, spawn, time};
 
 use crate::mesh::{self, Job, Mesh};
 use crate::oracle::Violation;
-use crate::replicas::strike;
+use crate::replicas::inject_node_fault;
 use crate::run::Outcome;
 use crate::scenario::{Scenario, below};
 
 /// The time limit for all members to agree after fault injection stops.
-const CALM_WAIT: Duration = Duration::from_mins(2);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(2);
 /// The count of new numbers that the members must agree on after fault injection stops.
-const CALM_NUMBERS: usize = 10;
+const CONVERGENCE_NUMBERS: usize = 10;
 /// Short timeouts and frequent snapshots, so that a run covers many events.
 const TIMING: Timing = Timing {
     heartbeat: Duration::from_millis(15),
@@ -51,7 +51,7 @@ const CLIENTS: usize = 2;
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// The shared state of one simulation of a Raft group.
-struct World {
+struct RaftGroupSimulation {
     mesh: Mesh<Member>,
     members: usize,
     model: RefCell<Model>,
@@ -60,7 +60,7 @@ struct World {
     /// The members whose process has died, in order.
     dead: RefCell<Vec<NodeId>>,
     /// The state machine of each member's most recent process.
-    lists: RefCell<BTreeMap<usize, Rc<List>>>,
+    lists: RefCell<BTreeMap<usize, Rc<NumberList>>>,
 }
 
 /// The reference model that all members are checked against.
@@ -81,18 +81,18 @@ struct Model {
 
 /// The state of a member's running process.
 struct Member {
-    group: Group<List>,
-    list: Rc<List>,
+    group: Group<NumberList>,
+    list: Rc<NumberList>,
 }
 
 /// A member's state machine: the list of applied numbers.
-struct List {
-    world: Rc<World>,
+struct NumberList {
+    world: Rc<RaftGroupSimulation>,
     numbers: RefCell<Vec<u64>>,
 }
 
 /// The Raft transport that connects a member to the others.
-struct Wires(Rc<World>);
+struct MeshTransport(Rc<RaftGroupSimulation>);
 
 /// Simulates a Raft group. Uses only the scenario's seed, its faults and the duration of fault injection.
 pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
@@ -104,7 +104,7 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     let members = if rng.below(4) == 0 { 5 } else { 3 };
     let nodes: Vec<_> = (0..members).map(|at| sim.add_node(&format!("member {at}"))).collect();
     let of_mesh = Rng::with_seed(rng.next_u64());
-    let world = Rc::new(World {
+    let world = Rc::new(RaftGroupSimulation {
         mesh: Mesh::new(members, of_mesh, [10, 60, 1_000][below(&mut rng, 3)]),
         members,
         model: RefCell::default(),
@@ -115,7 +115,7 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     let boot = |at: usize| {
         let jobs = Cell::new(Some(world.mesh.connect(at)));
         sim.boot(nodes[at], &MachineConfig::default(), |_core| {
-            Rc::clone(&world).live(at, jobs.take().expect("one core"))
+            Rc::clone(&world).run_process(at, jobs.take().expect("one core"))
         });
     };
     (0..members).for_each(boot);
@@ -124,7 +124,7 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
         if !sim.is_running(nodes[at]) {
             boot(at);
         } else if rng.below(3) == 0 {
-            strike(&sim, scenario, &nodes, at, &mut rng);
+            inject_node_fault(&sim, scenario, &nodes, at, &mut rng);
         }
         let end = sim.now() + Duration::from_micros(1 + rng.below(60_000));
         while sim.run_until(end.saturating_sub(sim.now()), || world.doomed.get().is_some()) {
@@ -134,26 +134,27 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
             world.dead.borrow_mut().push(id(at));
         }
     }
-    world.mesh.calm_down();
+    world.mesh.stop_faults();
     for (at, node) in nodes.iter().enumerate() {
         sim.crash_after_calls(*node, u64::MAX, Crash::Process);
         if !sim.is_running(*node) {
             boot(at);
         }
     }
-    let goal = world.model.borrow().agreed.len() + CALM_NUMBERS;
+    let goal = world.model.borrow().agreed.len() + CONVERGENCE_NUMBERS;
     let is_done = || world.lists.borrow().values().all(|list| list.numbers.borrow().len() >= goal);
-    if !sim.run_until(CALM_WAIT, is_done) {
-        world.complain(format!("the members failed to agree on {goal} numbers in time"));
+    if !sim.run_until(CONVERGENCE_TIMEOUT, is_done) {
+        world.report_violation(format!("the members failed to agree on {goal} numbers in time"));
     }
     for (node, _, message) in sim.panics() {
-        world.complain(format!("{}: {message}", sim.name(node)));
+        world.report_violation(format!("{}: {message}", sim.name(node)));
     }
     let is_there = |model: &Model| model.refused.intersection(&model.known).next().copied();
     let refused = is_there(&world.model.borrow());
     if let Some(number) = refused {
-        world
-            .complain(format!("the proposal of {number} was rejected, but the number was applied"));
+        world.report_violation(format!(
+            "the proposal of {number} was rejected, but the number was applied"
+        ));
     }
     let model = world.model.take();
     Outcome {
@@ -173,14 +174,14 @@ const fn id(at: usize) -> NodeId {
     NodeId::new(1 + at as u64)
 }
 
-impl World {
-    fn complain(&self, what: String) {
+impl RaftGroupSimulation {
+    fn report_violation(&self, what: String) {
         self.model.borrow_mut().violations.push(Violation::now("groups", what));
     }
 
     /// Runs the process of a member.
-    async fn live(self: Rc<Self>, at: usize, jobs: Receiver<Job<Member>>) {
-        let list = Rc::new(List { world: Rc::clone(&self), numbers: RefCell::default() });
+    async fn run_process(self: Rc<Self>, at: usize, jobs: Receiver<Job<Member>>) {
+        let list = Rc::new(NumberList { world: Rc::clone(&self), numbers: RefCell::default() });
         let opened = self.open(at, &list).await;
         let group = match opened {
             Ok(group) => group,
@@ -189,12 +190,15 @@ impl World {
         };
         self.lists.borrow_mut().insert(at, Rc::clone(&list));
         group.run();
-        if let Err(error) = group.found((0..self.members).map(id).collect()).await {
-            self.complain(format!("member {at} failed to initialize the Raft group: {error}"));
+        if let Err(error) = group.initialize_with_voters((0..self.members).map(id).collect()).await
+        {
+            self.report_violation(format!(
+                "member {at} failed to initialize the Raft group: {error}"
+            ));
         }
         let (term, said) = (group.status().term, self.model.borrow().terms.get(&at).copied());
         if Some(term) < said {
-            self.complain(format!(
+            self.report_violation(format!(
                 "member {at} restarted in term {term}, but had already responded in term {said:?}"
             ));
         }
@@ -205,11 +209,15 @@ impl World {
         mesh::serve(member, jobs).await;
     }
 
-    async fn open(self: &Rc<Self>, at: usize, list: &Rc<List>) -> Result<Group<List>, String> {
+    async fn open(
+        self: &Rc<Self>,
+        at: usize,
+        list: &Rc<NumberList>,
+    ) -> Result<Group<NumberList>, String> {
         let text = |error: &dyn Display| error.to_string();
         let store = RaftStore::open(Path::new("/raft"), Path::new("/recycle")).await;
         let store = store.map_err(|error| text(&error))?;
-        let transport = Rc::new(Wires(Rc::clone(self)));
+        let transport = Rc::new(MeshTransport(Rc::clone(self)));
         let host = Host { node: id(at), store, transport, timing: TIMING };
         let group = Group::open(GroupId::new(7), &host, Rc::clone(list)).await;
         group.map_err(|error| text(&error))
@@ -228,13 +236,13 @@ impl World {
             let dead = self.dead.borrow()[buried..].to_vec();
             buried += dead.len();
             for node in dead {
-                group.bury(node);
+                group.report_dead_node(node);
             }
             let (status, all) = (group.status(), (0..self.members).map(id).collect());
             // Errors are expected under faults. Only the state that the Raft group agrees on is checked.
             match mesh.below(100) {
-                0 | 1 if !mesh.is_calm() => drop(group.hand_over(self.any()).await),
-                2 | 3 if !mesh.is_calm() => {
+                0 | 1 if !mesh.is_fault_free() => drop(group.hand_over(self.any()).await),
+                2 | 3 if !mesh.is_fault_free() => {
                     let some = (0..=self.members).map(|_| self.any()).collect();
                     group.set_voters(some).await.ok();
                 }
@@ -263,7 +271,7 @@ impl World {
         };
         let found = self.model.borrow().agreed.get(len - 1).copied();
         if found != Some(number) {
-            self.complain(format!(
+            self.report_violation(format!(
                 "{number} was acknowledged at position {len}, but that position holds {found:?}"
             ));
         }
@@ -276,14 +284,14 @@ impl World {
         let is_confirmed = member.group.confirm().await.is_ok();
         let len = member.list.numbers.borrow().len();
         if is_confirmed && len < answered {
-            self.complain(format!(
+            self.report_violation(format!(
                 "a confirmed leader has only {len} of {answered} acknowledged numbers"
             ));
         }
     }
 }
 
-impl List {
+impl NumberList {
     /// Appends a number, which must match that of every other member at this position. Returns the new length.
     fn push(&self, number: u64) -> usize {
         let mut numbers = self.numbers.borrow_mut();
@@ -305,7 +313,7 @@ impl List {
     }
 }
 
-impl StateMachine for List {
+impl StateMachine for NumberList {
     type Outcome = usize;
 
     fn apply(&self, command: &[u8]) -> Boxed<'_, usize> {
@@ -326,7 +334,7 @@ impl StateMachine for List {
     }
 }
 
-impl Transport for Wires {
+impl Transport for MeshTransport {
     fn call(
         &self,
         to: NodeId,
@@ -344,24 +352,24 @@ impl Transport for Wires {
                 let term = member.group.status().term;
                 let newest = &mut world.model.borrow_mut().terms;
                 newest.entry(at).and_modify(|newest| *newest = term.max(*newest)).or_insert(term);
-                if !world.mesh.is_calm() && world.mesh.below(400) == 0 {
+                if !world.mesh.is_fault_free() && world.mesh.below(400) == 0 {
                     world.doomed.set(Some(at));
                 }
                 answer
             }
         };
         Box::pin(async move {
-            if !world.mesh.is_calm() && world.mesh.below(20) == 0 {
+            if !world.mesh.is_fault_free() && world.mesh.below(20) == 0 {
                 // Deliver the message a second time, after a delay.
                 let (late, again) = (Duration::from_millis(world.mesh.below(300)), deliver.clone());
                 let world = Rc::clone(&world);
                 spawn(async move {
                     time::sleep(late).await;
-                    world.mesh.ask(at, again).await
+                    world.mesh.call_node(at, again).await
                 })
                 .detach(); // The duplicate may or may not arrive.
             }
-            let answer = world.mesh.ask(at, deliver).await;
+            let answer = world.mesh.call_node(at, deliver).await;
             answer.ok_or_else(|| Unreachable("no answer".to_owned()))
         })
     }

@@ -17,7 +17,7 @@
 //!   minute, even at a restarted process. No attempt arrives at a later process than the one that acknowledged the
 //!   append.
 //! - [`Outcome::Refused`] covers all attempts. If any attempt has no response, the outcome is [`Outcome::Unknown`]. The
-//!   same rule applies to [`CatalogAnswer::Refused`].
+//!   same rule applies to [`CatalogResponse::Refused`].
 //! - [`Kind::Ended`] is recorded when the process exits, before any event of the next process.
 //! - [`Kind::Struck`] is recorded before a reader can encounter the corruption. [`Kind::CallFailed`] is recorded before
 //!   the affected process exits.
@@ -34,9 +34,9 @@
 use std::fmt;
 use std::ops::Range;
 
-pub use life::{CheckpointSeen, Key, Life, LifeChanges, Orphan, Proven, Truncated};
-pub use logs::{CatalogAnswer, CatalogAsk, Level, LogChanges, LogSettings, Refusal, Storage};
-pub use sequences::{CounterAnswer, CounterAsk, CounterMode, CounterState, IdRun, IdsDealt};
+pub use life::{CheckpointSeen, Key, Lifecycle, LifecycleChanges, Orphan, ProvenRecord, Truncated};
+pub use logs::{CatalogRequest, CatalogResponse, Level, LogChanges, LogSettings, Refusal, Storage};
+pub use sequences::{CounterMode, CounterRequest, CounterResponse, CounterState, IdRun, IssuedIds};
 
 mod life;
 mod logs;
@@ -44,7 +44,7 @@ mod sequences;
 
 /// The participant that observed an event or was affected by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Who {
+pub enum Participant {
     /// A client, identified by its number.
     Client(u32),
     /// A server, identified by its zero-based index.
@@ -53,13 +53,13 @@ pub enum Who {
     World,
 }
 
-impl From<u32> for Who {
+impl From<u32> for Participant {
     fn from(client: u32) -> Self {
         Self::Client(client)
     }
 }
 
-impl fmt::Display for Who {
+impl fmt::Display for Participant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Client(number) => write!(f, "client {number}"),
@@ -90,14 +90,14 @@ impl fmt::Display for RecordId {
 
 /// A partition of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct LogPartition {
     /// The id of the log.
     pub log: u64,
     /// The partition number within the log.
     pub partition: u32,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for LogPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.log, self.partition)
     }
@@ -137,7 +137,7 @@ pub type Content = Result<RecordId, String>;
 
 /// A record as a reader received it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct SeenRecord {
     /// The record's offset.
     pub offset: u64,
     /// The identity decoded from the record's value, or the decoding error.
@@ -150,11 +150,11 @@ pub struct Read {
     /// The history position just before the request was sent.
     pub begun: Mark,
     /// The partition that the event refers to.
-    pub place: Place,
+    pub place: LogPartition,
     /// The requested offset. If the request named no explicit offset, this is the offset that the server resolved.
     pub from: u64,
     /// The records at and after `from`. Earlier records of the first batch are omitted.
-    pub records: Vec<Seen>,
+    pub records: Vec<SeenRecord>,
     /// The Scarab ids of the valid records, one run per batch.
     pub ids: Vec<IdRun>,
     /// The next offset to read, according to the response.
@@ -171,7 +171,7 @@ pub struct ReadRefused {
     /// The history position just before the request was sent.
     pub begun: Mark,
     /// The partition that the event refers to.
-    pub place: Place,
+    pub place: LogPartition,
     /// The requested offset, if the request named an explicit one.
     pub from: Option<u64>,
     /// The server's error.
@@ -184,7 +184,7 @@ pub struct Watermarks {
     /// The history position just before the request was sent.
     pub begun: Mark,
     /// The partition that the event refers to.
-    pub place: Place,
+    pub place: LogPartition,
     /// The low watermark: the oldest readable offset.
     pub low: u64,
     /// The high watermark: the offset after the last visible record.
@@ -199,13 +199,13 @@ pub struct FinalRead {
     /// The history position just before the first request was sent.
     pub begun: Mark,
     /// The partition that the event refers to.
-    pub place: Place,
+    pub place: LogPartition,
     /// The low watermark: the oldest readable offset.
     pub low: u64,
     /// The high watermark: the offset after the last visible record.
     pub high: u64,
     /// All records, in offset order.
-    pub records: Vec<Seen>,
+    pub records: Vec<SeenRecord>,
     /// The offset ranges that the server refused to return because they are corrupt.
     pub damaged: Vec<Range<u64>>,
 }
@@ -227,7 +227,7 @@ pub struct StoredBatch {
 
 /// The way in which a process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum End {
+pub enum ProcessExit {
     /// A clean shutdown: the process received a stop request and confirmed that it had stopped.
     Stopped,
     /// The process was killed, but its host kept running.
@@ -240,7 +240,7 @@ pub enum End {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     /// The segments, index or recovery checkpoint of a partition.
-    Partition(Place),
+    Partition(LogPartition),
     /// The catalog's log.
     Catalog,
     /// The high-water marks of Scarab ids.
@@ -259,14 +259,14 @@ pub enum Kind {
         /// A number that is unique among catalog requests.
         request: u64,
         /// The requested change.
-        ask: CatalogAsk,
+        ask: CatalogRequest,
     },
     /// The catalog responded, or the client gave up.
     CatalogAnswered {
         /// The number of the request.
         request: u64,
         /// The outcome of the request.
-        answer: CatalogAnswer,
+        answer: CatalogResponse,
     },
     /// A client received the result of listing or looking up logs.
     CatalogSeen {
@@ -282,7 +282,7 @@ pub enum Kind {
         /// A number that is unique among appends.
         append: u64,
         /// The target partition.
-        place: Place,
+        place: LogPartition,
         /// The requested durability level, or `None` for the log's configured level.
         level: Option<Level>,
         /// Whether the server deduplicates retries. If it does not, every attempt may store a copy.
@@ -302,7 +302,7 @@ pub enum Kind {
         /// A number that is unique among requests.
         request: u64,
         /// The partition to truncate.
-        place: Place,
+        place: LogPartition,
         /// The first offset to keep.
         before: u64,
     },
@@ -311,13 +311,13 @@ pub enum Kind {
     /// A client received a signed checkpoint.
     CheckpointSeen(CheckpointSeen),
     /// A client verified the inclusion proof of a record.
-    Proven(Proven),
+    Proven(ProvenRecord),
     /// A client failed to verify a signed checkpoint, or the proof of a record that a checkpoint covers.
     Distrusted {
         /// The history position just before the request was sent.
         begun: Mark,
         /// The partition that the event refers to.
-        place: Place,
+        place: LogPartition,
         /// A description of the problem.
         problem: String,
     },
@@ -358,12 +358,12 @@ pub enum Kind {
         /// The history position just before the request was sent.
         begun: Mark,
         /// The partition that the event refers to.
-        place: Place,
+        place: LogPartition,
         /// The partition's memory usage in bytes.
         bytes: u64,
     },
     /// The id service issued a run of ids.
-    IdsDealt(IdsDealt),
+    IdsDealt(IssuedIds),
     /// The id service rejected a request.
     IdsRefused {
         /// The history position just before the request was sent.
@@ -378,14 +378,14 @@ pub enum Kind {
         /// The name of the counter.
         name: String,
         /// The requested operation.
-        ask: CounterAsk,
+        ask: CounterRequest,
     },
     /// The counter responded, or the client gave up.
     CounterAnswered {
         /// The number of the request.
         request: u64,
         /// The outcome of the request.
-        answer: CounterAnswer,
+        answer: CounterResponse,
     },
     /// A client received a list of counters.
     CountersSeen {
@@ -399,7 +399,7 @@ pub enum Kind {
     /// The database process exited, or its host failed while no process was running.
     Ended {
         /// The way in which the process or its host stopped.
-        end: End,
+        end: ProcessExit,
         /// Whether the disk was replaced by an empty one before the next start. Always true for a diskless node. Log
         /// ids are reused from then on.
         wiped: bool,
@@ -419,7 +419,7 @@ pub enum Kind {
     /// The database reported corrupt offsets by some means other than rejecting a read.
     DamageReported {
         /// The partition that the event refers to.
-        place: Place,
+        place: LogPartition,
         /// The corrupt offsets.
         range: Range<u64>,
     },
@@ -433,7 +433,7 @@ pub enum Kind {
     /// One replica of a partition was silently corrupted. The other replicas still have its records.
     ReplicaStruck {
         /// The affected partition.
-        place: Place,
+        place: LogPartition,
     },
     /// A file operation failed with an error that the database saw, such as an I/O error or a full disk.
     CallFailed {
@@ -457,7 +457,7 @@ pub enum Kind {
     /// The simulator read a partition from a server's disk while no process was running.
     Stored {
         /// The partition that the event refers to.
-        place: Place,
+        place: LogPartition,
         /// The stored batches in order, excluding batches that compaction has rewritten.
         batches: Vec<StoredBatch>,
     },
@@ -487,7 +487,7 @@ pub struct Event {
     /// The virtual time in nanoseconds.
     pub at: u64,
     /// The participant that observed the event.
-    pub who: Who,
+    pub who: Participant,
     /// The type and details of the event.
     pub kind: Kind,
 }
@@ -511,7 +511,7 @@ impl History {
     ///
     /// # Panics
     /// Panics if `at` is earlier than the time of the previous event.
-    pub fn push(&mut self, at: u64, who: impl Into<Who>, kind: Kind) {
+    pub fn push(&mut self, at: u64, who: impl Into<Participant>, kind: Kind) {
         let last = self.events.last().map_or(0, |event| event.at);
         assert!(at >= last, "an event at {at} ns was recorded after an event at {last} ns");
         self.events.push(Event { at, who: who.into(), kind });
@@ -549,10 +549,10 @@ mod tests {
     #[test]
     fn a_mark_is_the_place_of_the_next_event() {
         let mut history = History::new();
-        history.push(3, Who::World, Kind::FaultsStopped);
+        history.push(3, Participant::World, Kind::FaultsStopped);
         let mark = history.mark();
         history.push(3, 1, Kind::Panicked { message: "x".to_string() });
-        assert_eq!(history.events()[mark.0].who, Who::Client(1));
+        assert_eq!(history.events()[mark.0].who, Participant::Client(1));
         assert_ne!(history.next_append(), history.next_append());
         assert_ne!(history.next_request(), history.next_request());
     }
@@ -561,7 +561,7 @@ mod tests {
     #[should_panic(expected = "an event at 2 ns after one at 3 ns")]
     fn time_does_not_go_back() {
         let mut history = History::new();
-        history.push(3, Who::World, Kind::FaultsStopped);
-        history.push(2, Who::World, Kind::FaultsStopped);
+        history.push(3, Participant::World, Kind::FaultsStopped);
+        history.push(2, Participant::World, Kind::FaultsStopped);
     }
 }

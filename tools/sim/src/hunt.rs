@@ -14,7 +14,7 @@ use crate::args::Args;
 use crate::report;
 
 /// Runs the simulation for one seed. Returns whether it had no violations.
-pub(crate) fn one(args: &Args, seed: u64) -> Result<bool, String> {
+pub(crate) fn run_one_seed(args: &Args, seed: u64) -> Result<bool, String> {
     let scenario = args.scenario(seed)?;
     println!("{scenario}");
     let keep = args.trace || args.timeline.is_some();
@@ -34,13 +34,13 @@ pub(crate) fn one(args: &Args, seed: u64) -> Result<bool, String> {
     report::print_summary(&outcome);
     report::print_violations(&outcome);
     if !outcome.violations.is_empty() && !args.no_shrink {
-        narrow(&scenario, &outcome);
+        shrink_and_print(&scenario, &outcome);
     }
     Ok(outcome.violations.is_empty())
 }
 
 /// Shrinks a failing scenario and prints the command that reproduces it.
-fn narrow(scenario: &Scenario, outcome: &Outcome) {
+fn shrink_and_print(scenario: &Scenario, outcome: &Outcome) {
     let oracle = outcome.violations.first().map(|violation| violation.oracle);
     let fails = |candidate: &Scenario| {
         let outcome = run(candidate, false);
@@ -53,7 +53,7 @@ fn narrow(scenario: &Scenario, outcome: &Outcome) {
 
 /// The combined results of all runs of a seed search.
 #[derive(Default)]
-struct Sum {
+struct SearchTotals {
     seeds: u64,
     polls: u64,
     acked: u64,
@@ -63,7 +63,7 @@ struct Sum {
     failed: Vec<(Scenario, Outcome)>,
 }
 
-impl Sum {
+impl SearchTotals {
     fn add(&mut self, scenario: Scenario, outcome: Outcome) {
         self.seeds += 1;
         self.polls += outcome.polls;
@@ -92,9 +92,9 @@ impl Sum {
 }
 
 /// A guard that prints the seed if its simulation panics.
-struct NamedIfItPanics(u64);
+struct PrintSeedOnPanic(u64);
 
-impl Drop for NamedIfItPanics {
+impl Drop for PrintSeedOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("the simulation of seed {} panicked", self.0);
@@ -103,14 +103,14 @@ impl Drop for NamedIfItPanics {
 }
 
 /// Runs the simulations for many seeds. Returns whether none of them had a violation.
-pub(crate) fn many(args: &Args) -> Result<bool, String> {
+pub(crate) fn search_seeds(args: &Args) -> Result<bool, String> {
     args.scenario(args.from)?; // Report an invalid flag before any thread starts.
     let started = time::now();
     let next = AtomicU64::new(args.from);
     let enough = AtomicBool::new(false);
     let failures = AtomicU64::new(0);
     let work = || {
-        let mut sum = Sum::default();
+        let mut sum = SearchTotals::default();
         while !enough.load(Ordering::Relaxed) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if args.count().is_some_and(|count| seed - args.from >= count)
@@ -119,7 +119,7 @@ pub(crate) fn many(args: &Args) -> Result<bool, String> {
                 break;
             }
             let Ok(scenario) = args.scenario(seed) else { continue };
-            let named = NamedIfItPanics(seed);
+            let named = PrintSeedOnPanic(seed);
             let outcome = run(&scenario, false);
             drop(named);
             if !outcome.violations.is_empty() {
@@ -131,7 +131,7 @@ pub(crate) fn many(args: &Args) -> Result<bool, String> {
         }
         sum
     };
-    let mut sum = Sum::default();
+    let mut sum = SearchTotals::default();
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..args.threads()).map(|_| scope.spawn(work)).collect();
         for thread in threads {
@@ -144,19 +144,19 @@ pub(crate) fn many(args: &Args) -> Result<bool, String> {
         }
         Ok(())
     })?;
-    print_sum(&sum, time::now().since(started));
+    print_totals(&sum, time::now().since(started));
     for (scenario, outcome) in &sum.failed {
         println!("\n{scenario}");
         report::print_violations(outcome);
         if !args.no_shrink {
-            narrow(scenario, outcome);
+            shrink_and_print(scenario, outcome);
         }
     }
     Ok(sum.failed.is_empty())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the rates are only displayed")]
-fn print_sum(sum: &Sum, took: Duration) {
+fn print_totals(sum: &SearchTotals, took: Duration) {
     let seconds = took.as_secs_f64().max(0.001);
     println!(
         "{} seeds in {seconds:.1} s: {:.1} seeds/s, {:.0} times real time, {} records acknowledged, {} boots, {} polls",

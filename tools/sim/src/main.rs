@@ -14,8 +14,8 @@ use args::Args;
 fn main() -> ExitCode {
     let args = Args::parse();
     let outcome = match args.single() {
-        Some(seed) => hunt::one(&args, seed),
-        None => hunt::many(&args),
+        Some(seed) => hunt::run_one_seed(&args, seed),
+        None => hunt::search_seeds(&args),
     };
     match outcome {
         Ok(true) => ExitCode::SUCCESS,

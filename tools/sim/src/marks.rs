@@ -19,7 +19,7 @@ const BOUND_AT: usize = 40;
 
 /// The contents of an obelisk's directory.
 #[derive(Debug)]
-struct Found {
+struct ObeliskFiles {
     directory: PathBuf,
     stride: u64,
     /// The lower bound that the sidecar attests for the obelisk's value.
@@ -27,7 +27,7 @@ struct Found {
     files: Vec<(PathBuf, u64)>,
 }
 
-impl Found {
+impl ObeliskFiles {
     /// Returns the value that the obelisk's files encode.
     fn value(&self) -> u64 {
         let of_file = |(path, len): &(PathBuf, u64)| number(path).saturating_mul(self.stride) + len;
@@ -37,14 +37,14 @@ impl Found {
 
 /// An obelisk whose files can be rolled back to an older state.
 #[derive(Debug)]
-pub struct Old(Found);
+pub struct ObeliskRollback(ObeliskFiles);
 
-impl Old {
+impl ObeliskRollback {
     /// Chooses an obelisk whose rollback the server must detect, if one exists.
     pub fn choose(rng: &mut Rng) -> Option<Self> {
         let found = [MARKS, COUNTERS].map(obelisks).into_iter().flatten();
         // An obelisk whose sidecar attests more than its files encode is already corrupt.
-        let is_sound = |found: &Found| (1..=found.value()).contains(&found.bound);
+        let is_sound = |found: &ObeliskFiles| (1..=found.value()).contains(&found.bound);
         let mut noted: Vec<_> = found.filter(is_sound).collect();
         (!noted.is_empty()).then(|| Self(noted.swap_remove(below(rng, noted.len()))))
     }
@@ -56,8 +56,8 @@ impl Old {
     }
 
     /// Replaces the obelisk's files with one that encodes less than the sidecar attests, or with no file at all.
-    pub fn bring_back(&self, rng: &mut Rng) {
-        let Found { directory, stride, bound, files } = &self.0;
+    pub fn roll_back(&self, rng: &mut Rng) {
+        let ObeliskFiles { directory, stride, bound, files } = &self.0;
         for (path, _) in files {
             blocking::remove_file(path).ok(); // On a disk error the file remains, which is acceptable.
         }
@@ -75,7 +75,7 @@ impl Old {
 /// Returns the highest id high-water mark, in milliseconds since the Scarab epoch.
 #[must_use]
 pub fn highest() -> u64 {
-    obelisks(MARKS).iter().map(Found::value).max().unwrap_or(0)
+    obelisks(MARKS).iter().map(ObeliskFiles::value).max().unwrap_or(0)
 }
 
 /// Removes all id high-water marks. The caller must configure the time at which ids resume.
@@ -90,20 +90,20 @@ pub fn remove() {
 }
 
 /// Reads all obelisks in the directory `folder`.
-fn obelisks(folder: &str) -> Vec<Found> {
+fn obelisks(folder: &str) -> Vec<ObeliskFiles> {
     let entries = blocking::list_dir(Path::new(folder)).unwrap_or_default();
     let directories = entries.into_iter().filter(|entry| entry.is_dir);
-    directories.map(|entry| look(Path::new(folder).join(entry.name))).collect()
+    directories.map(|entry| read_obelisk(Path::new(folder).join(entry.name))).collect()
 }
 
-fn look(directory: PathBuf) -> Found {
+fn read_obelisk(directory: PathBuf) -> ObeliskFiles {
     let sidecar = blocking::read_start(&directory.join("sidecar"), 64).unwrap_or_default();
     let bound = sidecar.get(BOUND_AT..BOUND_AT + 8).and_then(|bytes| bytes.try_into().ok());
     let stride = sidecar.get(STRIDE_AT).copied().filter(|power| (32..=43).contains(power));
     let entries = blocking::list_dir(&directory).unwrap_or_default().into_iter();
     let files = entries.filter(|entry| entry.name.ends_with(".obelisk"));
     let files = files.map(|entry| (directory.join(entry.name), entry.len)).collect();
-    Found {
+    ObeliskFiles {
         stride: 1 << stride.unwrap_or(43),
         bound: bound.map_or(0, u64::from_le_bytes),
         files,

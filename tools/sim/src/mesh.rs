@@ -15,7 +15,7 @@ use pyralog_runtime::{spawn, time};
 pub(crate) type Job<P> = Box<dyn FnOnce(&Rc<P>) -> Pin<Box<dyn Future<Output = ()>>>>;
 
 /// The maximum time in milliseconds until a sender notices a lost message, as it would notice a broken connection.
-const LOSS_NOTICED: u64 = 100;
+const LOSS_DETECTION_MS_MAX: u64 = 100;
 
 /// The lossy transport between nodes. `P` is the state of a node's process.
 pub(crate) struct Mesh<P> {
@@ -40,12 +40,12 @@ impl<P: 'static> Mesh<P> {
     }
 
     /// Returns whether fault injection has stopped.
-    pub(crate) fn is_calm(&self) -> bool {
+    pub(crate) fn is_fault_free(&self) -> bool {
         self.is_calm.get()
     }
 
     /// Stops losing messages.
-    pub(crate) fn calm_down(&self) {
+    pub(crate) fn stop_faults(&self) {
         self.is_calm.set(true);
     }
 
@@ -57,11 +57,11 @@ impl<P: 'static> Mesh<P> {
     }
 
     fn is_lost(&self) -> bool {
-        !self.is_calm() && self.below(self.loss) == 0
+        !self.is_fault_free() && self.below(self.loss) == 0
     }
 
     /// Runs `call` in the process of node `at`. Returns `None` if the call did not run or its outcome is unknown.
-    pub(crate) async fn ask<T, F>(
+    pub(crate) async fn call_node<T, F>(
         &self,
         at: usize,
         call: impl FnOnce(&Rc<P>) -> F + 'static,
@@ -86,7 +86,7 @@ impl<P: 'static> Mesh<P> {
                 return Some(answer);
             }
         }
-        time::sleep(Duration::from_millis(self.below(LOSS_NOTICED))).await;
+        time::sleep(Duration::from_millis(self.below(LOSS_DETECTION_MS_MAX))).await;
         None
     }
 }

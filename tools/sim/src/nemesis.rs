@@ -13,9 +13,9 @@ use pyralog_runtime::sim::{
     Crash, DiskFault, DiskFaults, Misplaced, NetFaults, NodeId, Simulation,
 };
 
-use crate::files::{self, Duty, class};
-use crate::history::{End, Kind, Target};
-use crate::scenario::{Fault, Scenario, World, below};
+use crate::files::{self, FaultGuarantee, class};
+use crate::history::{Kind, ProcessExit, Target};
+use crate::scenario::{Fault, Scenario, Topology, below};
 use crate::server::{Server, State, record};
 use crate::steps::Step;
 use crate::store::StoreFaults;
@@ -64,7 +64,7 @@ impl Nemesis {
             full_until: BTreeMap::new(),
             limited_until: BTreeMap::new(),
             has_lost: false,
-            rotten: (scenario.world == World::Cluster)
+            rotten: (scenario.world == Topology::Cluster)
                 .then(|| below(&mut Rng::with_seed(scenario.seed), servers.len())),
         }
     }
@@ -121,34 +121,39 @@ impl Nemesis {
     /// Ends expired faults, restarts servers that are due, and may inject a new fault.
     pub fn act(&mut self, servers: &mut [Server]) {
         let now = self.sim.now();
-        self.end_what_is_over(now);
+        self.end_expired_faults(now);
         for server in servers.iter_mut().filter(|server| server.state() == State::Down) {
-            self.start_again(now, server);
+            self.restart_if_due(now, server);
         }
         if self.rng.below(2) > 0 {
             return;
         }
-        let faults: Vec<_> =
-            self.scenario.faults.iter().copied().filter(|fault| is_a_strike(*fault)).collect();
+        let faults: Vec<_> = self
+            .scenario
+            .faults
+            .iter()
+            .copied()
+            .filter(|fault| is_injected_actively(*fault))
+            .collect();
         if faults.is_empty() {
             return;
         }
         let fault = faults[self.index(faults.len())];
         let server = if servers.len() > 1 { self.index(servers.len()) } else { 0 };
         let server = self.rotten.filter(|_| fault == Fault::BitRot).unwrap_or(server);
-        self.strike(now, fault, &mut servers[server]);
+        self.inject_fault(now, fault, &mut servers[server]);
         // Simulate a correlated failure: the nodes of a cluster may be in the same building.
         let is_wide = matches!(fault, Fault::Kill | Fault::PowerLoss);
-        if is_wide && self.scenario.world == World::Cluster && self.rng.below(4) == 0 {
+        if is_wide && self.scenario.world == Topology::Cluster && self.rng.below(4) == 0 {
             for other in servers {
                 if self.rng.below(4) > 0 {
-                    self.strike(now, fault, other);
+                    self.inject_fault(now, fault, other);
                 }
             }
         }
     }
 
-    fn end_what_is_over(&mut self, now: Duration) {
+    fn end_expired_faults(&mut self, now: Duration) {
         let over: Vec<_> = self.cuts.iter().copied().filter(|cut| cut.2 <= now).collect();
         self.cuts.retain(|cut| cut.2 > now);
         for (from, to, _) in over {
@@ -164,7 +169,7 @@ impl Nemesis {
         }
     }
 
-    fn start_again(&mut self, now: Duration, server: &mut Server) {
+    fn restart_if_due(&mut self, now: Duration, server: &mut Server) {
         let rng = &mut self.rng;
         let pause = || now + Duration::from_millis(rng.below(150));
         if now >= *self.boot_at.entry(server.id()).or_insert_with(pause) {
@@ -175,7 +180,7 @@ impl Nemesis {
                 self.rot(server);
             }
             if self.rng.below(2) == 0 {
-                server.answer_for_marks();
+                server.repair_id_marks();
             }
             let shards = self.shards();
             server.boot(shards);
@@ -187,22 +192,24 @@ impl Nemesis {
         if self.scenario.has(Fault::OtherShards) { 1 + self.index(4) } else { self.scenario.shards }
     }
 
-    fn strike(&mut self, now: Duration, fault: Fault, server: &mut Server) {
+    fn inject_fault(&mut self, now: Duration, fault: Fault, server: &mut Server) {
         if server.lost().is_some() {
             return; // The node was lost and has no replacement yet.
         }
         match fault {
             Fault::Kill => server.kill(),
             Fault::PowerLoss => server.lose_power(),
-            Fault::PowerLossBetweenCalls => server.die_after(self.rng.below(60), End::Power),
-            Fault::KillBetweenCalls => server.die_after(self.rng.below(60), End::Process),
-            Fault::DeathInStep => self.strike_step(server),
+            Fault::PowerLossBetweenCalls => {
+                server.die_after(self.rng.below(60), ProcessExit::Power)
+            }
+            Fault::KillBetweenCalls => server.die_after(self.rng.below(60), ProcessExit::Process),
+            Fault::DeathInStep => self.schedule_step_crash(server),
             Fault::PowerLossAfterMessage => server.die_after_messages(self.rng.below(60)),
             Fault::Restart | Fault::OtherShards => server.stop(),
             Fault::Wipe => {
                 // A cluster can replace one lost node, which takes time. Early in a run, the other nodes may not have
                 // discovered each other yet.
-                let is_node = self.scenario.world == World::Cluster;
+                let is_node = self.scenario.world == Topology::Cluster;
                 let is_young = now < Duration::from_secs(1);
                 if self.rng.below(3) == 0 && !(is_node && (self.has_lost || is_young)) {
                     self.has_lost = true;
@@ -210,27 +217,27 @@ impl Nemesis {
                 }
             }
             Fault::Pause => {
-                let pause = self.a_while(3_000);
+                let pause = self.random_duration(3_000);
                 self.sim.pause(server.id(), pause);
             }
             Fault::PauseClient => {
                 let client = self.client();
-                let pause = self.a_while(5_000);
+                let pause = self.random_duration(5_000);
                 self.sim.pause(client, pause);
             }
             Fault::ClockJump | Fault::ClockLeap | Fault::OtherHost | Fault::TakeOver => {
-                self.strike_clock(fault, server);
+                self.inject_clock_fault(fault, server);
             }
             Fault::CameBackShorter => {
                 if self.rng.below(2) == 0 {
                     server.kill();
                 }
-                server.bring_back_shorter(&mut self.rng);
+                server.roll_back_obelisk(&mut self.rng);
             }
             Fault::StoreAway => {
-                let until = now + self.a_while(3_000);
+                let until = now + self.random_duration(3_000);
                 if let Some(store) = server.store() {
-                    store.go_away(until);
+                    store.make_unavailable(until);
                 }
             }
             Fault::StoreRots => {
@@ -238,13 +245,13 @@ impl Nemesis {
                     server.rot_object(&mut self.rng);
                 }
             }
-            Fault::NetCut => self.cut(now, server.id()),
+            Fault::NetCut => self.partition_network(now, server.id()),
             Fault::NoSpace => {
                 // The server preallocates blocks, so the free space must be small for it to run out soon.
                 let room = self.rng.below(2) * self.rng.below(2 << 20);
                 let used = self.sim.used_space(server.id());
                 self.sim.set_disk_capacity(server.id(), Some(used + room));
-                let until = now + self.a_while(2_000);
+                let until = now + self.random_duration(2_000);
                 self.full_until.insert(server.id(), until);
             }
             Fault::FileTooLarge => {
@@ -252,7 +259,7 @@ impl Nemesis {
                 let most = if self.rng.below(2) == 0 { 16 } else { 400 };
                 let limit = 4096 * (1 + self.rng.below(most));
                 self.sim.set_file_size_limit(server.id(), Some(limit));
-                let until = now + self.a_while(1_000);
+                let until = now + self.random_duration(1_000);
                 self.limited_until.insert(server.id(), until);
             }
             Fault::BitRot if self.rotten.is_some() || self.rng.below(3) == 0 => self.rot(server),
@@ -263,17 +270,17 @@ impl Nemesis {
     }
 
     /// Schedules a crash during an operation that consists of several disk calls.
-    fn strike_step(&mut self, server: &mut Server) {
-        let end = if self.rng.below(2) == 0 { End::Power } else { End::Process };
+    fn schedule_step_crash(&mut self, server: &mut Server) {
+        let end = if self.rng.below(2) == 0 { ProcessExit::Power } else { ProcessExit::Process };
         let step = self.step();
         if self.rng.below(4) == 0 {
-            server.live_on(); // The pending crash may be waiting for a step that never occurs.
+            server.cancel_step_crash(); // The pending crash may be waiting for a step that never occurs.
         }
-        server.die_in(step, self.rng.below(8), end);
+        server.crash_in_step(step, self.rng.below(8), end);
     }
 
     /// Injects a clock fault: the wall clock jumps, or the server moves to a host with a different clock.
-    fn strike_clock(&mut self, fault: Fault, server: &mut Server) {
+    fn inject_clock_fault(&mut self, fault: Fault, server: &mut Server) {
         match fault {
             Fault::ClockJump => {
                 let at = self.index(1 + self.clients.len());
@@ -317,16 +324,16 @@ impl Nemesis {
             1 => 3_000 + self.rng.below(60_000),
             _ => self.rng.below(7_200_000),
         };
-        self.either_way(ms)
+        self.with_random_sign(ms)
     }
 
     /// Returns a random clock jump of up to 45 days in either direction, in microseconds.
     fn days(&mut self) -> i64 {
         let ms = self.rng.below(45 * 86_400_000);
-        self.either_way(ms)
+        self.with_random_sign(ms)
     }
 
-    fn either_way(&mut self, ms: u64) -> i64 {
+    fn with_random_sign(&mut self, ms: u64) -> i64 {
         let us = i64::try_from(ms * 1_000).expect("a jump of a few weeks fits in an i64");
         if self.rng.below(2) == 0 { us } else { -us }
     }
@@ -335,14 +342,14 @@ impl Nemesis {
     /// segments. Corruption there looks like a torn write, and the records are lost if the only other replica that has
     /// them is unavailable (docs/internals/replication.md).
     fn rot(&self, server: &mut Server) {
-        server.look_at_manifests();
+        server.refresh_corrupt_manifests();
         let newest = self.rotten.map(|_| self.sim.on_node(server.id(), stored::newest_segments));
         let is_spared = |path: &Path, newest: &BTreeSet<PathBuf>| {
             newest.contains(path) || !matches!(files::target(path), Target::Partition(_))
         };
         let may = |path: &Path| {
             let is_spared = newest.as_ref().is_some_and(|newest| is_spared(path, newest));
-            class(path).silent != Duty::Exempt && server.may_rot(path) && !is_spared
+            class(path).silent != FaultGuarantee::Exempt && server.may_rot(path) && !is_spared
         };
         if let Some((path, bytes)) = self.sim.corrupt(server.id(), &may) {
             server.rotted(&path, &bytes);
@@ -360,9 +367,9 @@ impl Nemesis {
     }
 
     /// Partitions the network between a server and other nodes for a random time, in one direction or both.
-    fn cut(&mut self, now: Duration, server: NodeId) {
+    fn partition_network(&mut self, now: Duration, server: NodeId) {
         let (inside, outside) = self.sides(server);
-        let until = now + self.a_while(4_000);
+        let until = now + self.random_duration(4_000);
         let way = self.rng.below(3);
         for (one, other) in inside.iter().flat_map(|one| outside.iter().map(|other| (*one, *other)))
         {
@@ -380,7 +387,7 @@ impl Nemesis {
     /// Chooses the two sides of a network partition: a server and one client or other server. In a cluster, the sides
     /// may also be one node and all others, or two random subsets of the nodes.
     fn sides(&mut self, server: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
-        let shape = if self.scenario.world == World::Cluster { self.rng.below(4) } else { 0 };
+        let shape = if self.scenario.world == Topology::Cluster { self.rng.below(4) } else { 0 };
         let (servers, rng) = (self.servers.clone(), &mut self.rng);
         match shape {
             0 => {
@@ -394,7 +401,7 @@ impl Nemesis {
     }
 
     fn step(&mut self) -> Step {
-        let is_node = self.scenario.world == World::Cluster;
+        let is_node = self.scenario.world == Topology::Cluster;
         let steps = if is_node { &Step::OF_NODES[..] } else { &Step::ALL };
         steps[self.index(steps.len())]
     }
@@ -409,7 +416,7 @@ impl Nemesis {
     }
 
     /// Returns a random duration of up to `most` milliseconds, usually much shorter.
-    fn a_while(&mut self, most: u64) -> Duration {
+    fn random_duration(&mut self, most: u64) -> Duration {
         let bound = if self.rng.below(3) == 0 { most } else { most / 20 + 1 };
         Duration::from_millis(1 + self.rng.below(bound))
     }
@@ -432,7 +439,7 @@ impl Nemesis {
                 store.heal();
             }
             // Cancel any scheduled crash that has not happened yet.
-            server.live_on();
+            server.cancel_step_crash();
             self.sim.crash_after_calls(server.id(), u64::MAX, Crash::Process);
             self.sim.crash_after_messages(server.id(), u64::MAX, Crash::Process);
         }
@@ -463,7 +470,7 @@ fn misplaced(segment: &[u8], rng: &mut Rng) -> Option<Misplaced> {
 
 /// Returns whether the nemesis injects `fault` actively. The other faults are enabled at the start and occur on their
 /// own.
-fn is_a_strike(fault: Fault) -> bool {
+fn is_injected_actively(fault: Fault) -> bool {
     !matches!(
         fault,
         Fault::ClockSkew

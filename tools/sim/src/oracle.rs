@@ -84,32 +84,32 @@ impl fmt::Display for Violation {
 
 /// All oracles, ordered by the severity of their violations, most severe first.
 const ALL: &[fn(&Evidence<'_>) -> Vec<Violation>] = &[
-    panics::judge,
-    content::judge,
-    durability::judge,
-    offsets::judge,
-    replicas::judge,
-    unique_ids::judge,
-    unique_numbers::judge,
-    duplicates::judge,
-    atomicity::judge,
-    honesty::judge,
-    damage::judge,
-    reads::judge,
-    compaction::judge,
-    checkpoints::judge,
-    self::object_store::judge,
-    low_watermark::judge,
-    high_watermark::judge,
-    memory_budget::judge,
-    catalog::judge,
-    record_ids::judge,
-    id_order::judge,
-    number_order::judge,
-    number_gaps::judge,
-    counter_states::judge,
-    clock_astray::judge,
-    progress::judge,
+    panics::find_violations,
+    content::find_violations,
+    durability::find_violations,
+    offsets::find_violations,
+    replicas::find_violations,
+    unique_ids::find_violations,
+    unique_numbers::find_violations,
+    duplicates::find_violations,
+    atomicity::find_violations,
+    honesty::find_violations,
+    damage::find_violations,
+    reads::find_violations,
+    compaction::find_violations,
+    checkpoints::find_violations,
+    self::object_store::find_violations,
+    low_watermark::find_violations,
+    high_watermark::find_violations,
+    memory_budget::find_violations,
+    catalog::find_violations,
+    record_ids::find_violations,
+    id_order::find_violations,
+    number_order::find_violations,
+    number_gaps::find_violations,
+    counter_states::find_violations,
+    clock_astray::find_violations,
+    progress::find_violations,
 ];
 
 /// Checks a history against all properties and returns the violations, grouped by oracle. Violations of the recording
@@ -117,7 +117,7 @@ const ALL: &[fn(&Evidence<'_>) -> Vec<Violation>] = &[
 ///
 /// The running time is O(n log n) in the number of events and records.
 #[must_use]
-pub fn judge(history: &History) -> Vec<Violation> {
+pub fn check_history(history: &History) -> Vec<Violation> {
     let evidence = Evidence::of(history);
     let malformed = evidence.malformed.iter().cloned();
     malformed.chain(ALL.iter().flat_map(|judge| judge(&evidence))).collect()
@@ -125,9 +125,9 @@ pub fn judge(history: &History) -> Vec<Violation> {
 
 /// Checks only the properties that need no native clients: no node panics, replicas agree, and every probe succeeds.
 #[must_use]
-pub fn judge_nodes(history: &History) -> Vec<Violation> {
+pub fn check_node_properties(history: &History) -> Vec<Violation> {
     let evidence = Evidence::of(history);
-    [panics::judge, replicas::judge, progress::judge_probes]
+    [panics::find_violations, replicas::find_violations, progress::check_probes]
         .iter()
         .flat_map(|judge| judge(&evidence))
         .collect()

@@ -31,7 +31,7 @@ const KEY_PREFIX: &str = "key-";
 
 /// The reason why a record is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wrong {
+pub enum RecordValueError {
     /// The value is shorter than any value that clients write.
     Short {
         /// The length in bytes.
@@ -52,7 +52,7 @@ pub enum Wrong {
     },
 }
 
-impl fmt::Display for Wrong {
+impl fmt::Display for RecordValueError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Short { len } => {
@@ -71,7 +71,7 @@ impl fmt::Display for Wrong {
     }
 }
 
-impl std::error::Error for Wrong {}
+impl std::error::Error for RecordValueError {}
 
 /// The distribution of value lengths.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -100,14 +100,14 @@ impl From<Lengths> for Recipe {
 
 /// A generated record: its key, and its value or tombstone header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Made {
+pub struct GeneratedRecord {
     /// The record's compaction key, if it has one.
     pub key: Option<Key>,
     name: Option<String>,
     bytes: Vec<u8>,
 }
 
-impl Made {
+impl GeneratedRecord {
     /// Generates a random record from `recipe`. If the recipe has keys, some records are tombstones and a few still
     /// have no key.
     #[must_use]
@@ -155,7 +155,7 @@ pub fn read(
     key: Option<&[u8]>,
     value: Option<&[u8]>,
     header: Option<&[u8]>,
-) -> Result<RecordId, Wrong> {
+) -> Result<RecordId, RecordValueError> {
     let number = key.map(|key| {
         let name = std::str::from_utf8(key).ok()?.strip_prefix(KEY_PREFIX)?;
         name.parse().ok()
@@ -163,7 +163,7 @@ pub fn read(
     let number = match number {
         None => None,
         Some(Some(number)) => Some(number),
-        Some(None) => return Err(Wrong::Key),
+        Some(None) => return Err(RecordValueError::Key),
     };
     match (value, header, number) {
         (Some(value), None, number) => {
@@ -172,7 +172,7 @@ pub fn read(
         (None, Some(header), Some(number)) => {
             decode_keyed(header, Some(Key { number, is_tombstone: true }))
         }
-        _ => Err(Wrong::Missing),
+        _ => Err(RecordValueError::Missing),
     }
 }
 
@@ -210,16 +210,16 @@ fn encode_keyed(id: RecordId, len: usize, key: Option<Key>) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the bytes are not a valid value of any record.
-pub fn decode(value: &[u8]) -> Result<RecordId, Wrong> {
+pub fn decode(value: &[u8]) -> Result<RecordId, RecordValueError> {
     decode_keyed(value, None)
 }
 
-fn decode_keyed(value: &[u8], key: Option<Key>) -> Result<RecordId, Wrong> {
+fn decode_keyed(value: &[u8], key: Option<Key>) -> Result<RecordId, RecordValueError> {
     let len = value.len();
-    let (client, rest) = value.split_first_chunk::<4>().ok_or(Wrong::Short { len })?;
-    let (sequence, body) = rest.split_first_chunk::<8>().ok_or(Wrong::Short { len })?;
+    let (client, rest) = value.split_first_chunk::<4>().ok_or(RecordValueError::Short { len })?;
+    let (sequence, body) = rest.split_first_chunk::<8>().ok_or(RecordValueError::Short { len })?;
     if len < VALUE_BYTES_MIN {
-        return Err(Wrong::Short { len });
+        return Err(RecordValueError::Short { len });
     }
     let claims =
         RecordId { client: u32::from_le_bytes(*client), sequence: u64::from_le_bytes(*sequence) };
@@ -230,7 +230,7 @@ fn decode_keyed(value: &[u8], key: Option<Key>) -> Result<RecordId, Wrong> {
         return Ok(claims);
     }
     let same = body.iter().zip(&expected).take_while(|(found, expected)| found == expected);
-    Err(Wrong::Body { claims, len, at: ID_BYTES + same.count() })
+    Err(RecordValueError::Body { claims, len, at: ID_BYTES + same.count() })
 }
 
 /// Returns the generator for the body of a value of `len` bytes.
@@ -291,7 +291,7 @@ mod tests {
         let (mut tombstones, mut without) = (0, 0);
         for sequence in 0..300 {
             let id = id(2, sequence);
-            let made = Made::draw(id, recipe, &mut rng);
+            let made = GeneratedRecord::draw(id, recipe, &mut rng);
             let headers = made.headers();
             let header = headers.first().and_then(|(_, value)| *value);
             assert_eq!(read(made.name(), made.value(), header), Ok(id));
@@ -299,11 +299,11 @@ mod tests {
             if made.key.is_some() {
                 assert!(read(None, made.value(), header).is_err());
                 assert!(read(Some(b"key-9"), made.value(), header).is_err());
-                assert_eq!(read(Some(b"kex"), made.value(), header), Err(Wrong::Key));
+                assert_eq!(read(Some(b"kex"), made.value(), header), Err(RecordValueError::Key));
             }
             if made.is_tombstone() {
                 tombstones += 1;
-                assert_eq!(read(made.name(), None, None), Err(Wrong::Missing));
+                assert_eq!(read(made.name(), None, None), Err(RecordValueError::Missing));
                 assert!(read(made.name(), header, None).is_err());
             }
         }
@@ -336,6 +336,6 @@ mod tests {
         let (mut one, other) = (encode_to(id(1, 2), 64), encode_to(id(1, 3), 64));
         one[32..].copy_from_slice(&other[32..]);
         let found = decode(&one);
-        assert_eq!(found, Err(Wrong::Body { claims: id(1, 2), len: 64, at: 32 }));
+        assert_eq!(found, Err(RecordValueError::Body { claims: id(1, 2), len: 64, at: 32 }));
     }
 }

@@ -32,7 +32,7 @@ use pyralog_log::partition::{
 use pyralog_log::partition_file::Partition;
 use pyralog_replication::epochs::Epochs;
 use pyralog_replication::ids::PartitionKey;
-use pyralog_replication::leader::Leading;
+use pyralog_replication::leader::LeaderHandle;
 use pyralog_runtime::MachineConfig;
 use pyralog_runtime::channel::Receiver;
 use pyralog_runtime::rng::Rng;
@@ -48,7 +48,7 @@ const REPLICAS: usize = 4;
 /// The replicated partition.
 const PARTITION: PartitionKey = PartitionKey { log: LogId::new(7), partition: PartitionId::new(1) };
 /// The time limit for all replicas to converge after fault injection stops.
-const CALM_WAIT: Duration = Duration::from_mins(2);
+const REPLICA_CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The faults that may be injected into replicas.
 pub(crate) const FAULTS: [Fault; 7] = [
@@ -65,7 +65,7 @@ pub(crate) const FAULTS: [Fault; 7] = [
 struct Process {
     /// The handle of the partition. A truncation replaces it with a new handle.
     partition: RefCell<Partition>,
-    leading: RefCell<Option<(Epoch, Leading)>>,
+    leading: RefCell<Option<(Epoch, LeaderHandle)>>,
 }
 
 impl Process {
@@ -87,9 +87,9 @@ struct Cluster {
 }
 
 /// Receives the results of a leader's appends and records them in the model.
-struct Answers(Rc<Cluster>);
+struct AppendCompletions(Rc<Cluster>);
 
-impl Completions for Answers {
+impl Completions for AppendCompletions {
     fn completed(&self, Ticket(number, _): Ticket, outcome: Result<Appended, AppendError>) {
         let mut model = self.0.model.borrow_mut();
         let value = model.pending.remove(&number);
@@ -130,11 +130,11 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
         if !sim.is_running(nodes[at]) {
             cluster.boot(&sim, nodes[at], at);
         } else if rng.below(3) == 0 {
-            strike(&sim, scenario, &nodes, at, &mut rng);
+            inject_node_fault(&sim, scenario, &nodes, at, &mut rng);
         }
         sim.run_for(Duration::from_micros(1 + rng.below(30_000)));
     }
-    cluster.mesh.calm_down();
+    cluster.mesh.stop_faults();
     for (at, node) in nodes.iter().enumerate() {
         // A replica needs a restart to recover from a failed write.
         sim.set_disk_faults(*node, DiskFaults::default());
@@ -142,12 +142,12 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
         sim.crash(*node, Crash::Power);
         cluster.boot(&sim, *node, at);
     }
-    if !sim.run_until(CALM_WAIT, || cluster.finished.get()) {
+    if !sim.run_until(REPLICA_CONVERGENCE_TIMEOUT, || cluster.finished.get()) {
         let what = "the replicas did not converge on the same log".to_owned();
-        cluster.model.borrow_mut().complain(what);
+        cluster.model.borrow_mut().record_violation(what);
     }
     for (node, _, message) in sim.panics() {
-        cluster.model.borrow_mut().complain(format!("{}: {message}", sim.name(node)));
+        cluster.model.borrow_mut().record_violation(format!("{}: {message}", sim.name(node)));
     }
     let model = cluster.model.borrow();
     let counts = [("epochs", model.epochs), ("epochs served", model.served), ("cuts", model.cuts)];
@@ -166,7 +166,7 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
 
 /// Injects one of the scenario's faults into a node, except faults that occur on their own. A power failure sometimes
 /// affects all nodes.
-pub(crate) fn strike(
+pub(crate) fn inject_node_fault(
     sim: &Simulation,
     scenario: &Scenario,
     nodes: &[NodeId],
@@ -193,7 +193,7 @@ pub(crate) fn strike(
 impl Cluster {
     /// Returns the partitioned node, if any. Returns `None` after fault injection has stopped.
     fn cut_off(&self) -> Option<usize> {
-        self.cut_off.get().filter(|_| !self.mesh.is_calm())
+        self.cut_off.get().filter(|_| !self.mesh.is_fault_free())
     }
 
     /// Starts the process of a replica, unless it is already running.
@@ -203,22 +203,22 @@ impl Cluster {
         }
         let receiver = Cell::new(Some(self.mesh.connect(at)));
         sim.boot(node, &MachineConfig::default(), |_core| {
-            Rc::clone(self).live(at, receiver.take().expect("one core"))
+            Rc::clone(self).run_replica(at, receiver.take().expect("one core"))
         });
     }
 
     /// Runs the process of a replica, which opens the partition and executes the jobs that it receives.
-    async fn live(self: Rc<Self>, at: usize, jobs: Receiver<Job<Process>>) {
+    async fn run_replica(self: Rc<Self>, at: usize, jobs: Receiver<Job<Process>>) {
         let (dir, recycle) = ("/data/partition".into(), "/data/recycle".into());
         let storage = Storage::Durable { dir, recycle };
         let mut config = PartitionConfig::new(PARTITION.log, PARTITION.partition, storage);
         (config.segment_bytes, config.is_replica) = (SEGMENT_BYTES_MIN, true);
-        let answers: Rc<dyn Completions> = Rc::new(Answers(Rc::clone(&self)));
+        let answers: Rc<dyn Completions> = Rc::new(AppendCompletions(Rc::clone(&self)));
         // If a file operation fails, the process exits and the next one tries again.
         let Ok((partition, report)) = Partition::open(config, answers).await else { return };
         if !report.damaged.is_empty() {
             let what = format!("replica {at} reports corruption at {:?}", report.damaged);
-            self.model.borrow_mut().complain(what);
+            self.model.borrow_mut().record_violation(what);
         }
         let (partition, leading) = (RefCell::new(partition), RefCell::new(None));
         mesh::serve(Rc::new(Process { partition, leading }), jobs).await;

@@ -8,7 +8,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use pyralog_runtime::sim::TraceEvent;
-use pyralog_sim::history::{History, Kind, Seen, StoredBatch};
+use pyralog_sim::history::{History, Kind, SeenRecord, StoredBatch};
 use pyralog_sim::oracle::Violation;
 use pyralog_sim::run::Outcome;
 
@@ -95,11 +95,11 @@ fn history_line(outcome: &Outcome, server: usize, index: usize) -> String {
         return format!("{:>14} {index:>6} is not in the history", "");
     };
     let who = event.who.to_string();
-    format!("{:>14} {index:>6} {who:<10} {}", millis(event.at), words(&event.kind))
+    format!("{:>14} {index:>6} {who:<10} {}", millis(event.at), format_event(&event.kind))
 }
 
 /// Formats an event on one line like `{:?}`, but condenses its records into runs.
-fn words(kind: &Kind) -> String {
+fn format_event(kind: &Kind) -> String {
     if let Kind::Stored { place, batches } = kind {
         let of = |epoch: &[StoredBatch]| {
             let (first, last) = (epoch[0], epoch[epoch.len() - 1]);
@@ -112,7 +112,7 @@ fn words(kind: &Kind) -> String {
     let records = match &mut rest {
         Kind::AppendBegun { records, .. } => {
             let records = std::mem::take(records).into_iter();
-            (0..).zip(records).map(|(offset, id)| Seen { offset, content: Ok(id) }).collect()
+            (0..).zip(records).map(|(offset, id)| SeenRecord { offset, content: Ok(id) }).collect()
         }
         Kind::Read(read) => std::mem::take(&mut read.records),
         Kind::FinalRead(read) => std::mem::take(&mut read.records),
@@ -122,14 +122,14 @@ fn words(kind: &Kind) -> String {
 }
 
 /// Formats records as runs of consecutive offsets and consecutive sequence numbers of one client: `10..13=c1#4`.
-fn runs(records: &[Seen]) -> String {
-    let goes_on = |a: &Seen, b: &Seen| match (&a.content, &b.content) {
+fn runs(records: &[SeenRecord]) -> String {
+    let goes_on = |a: &SeenRecord, b: &SeenRecord| match (&a.content, &b.content) {
         (Ok(one), Ok(next)) => {
             (a.offset + 1, one.client, one.sequence + 1) == (b.offset, next.client, next.sequence)
         }
         _ => false,
     };
-    let run = |run: &[Seen]| match &run[0].content {
+    let run = |run: &[SeenRecord]| match &run[0].content {
         Ok(id) => format!("{}..{}={id}", run[0].offset, run[0].offset + run.len() as u64),
         Err(wrong) => format!("{}=WRONG: {wrong}", run[0].offset),
     };
@@ -161,17 +161,17 @@ fn violations(outcome: &Outcome) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pyralog_sim::history::{FinalRead, Mark, Place, RecordId};
+    use pyralog_sim::history::{FinalRead, LogPartition, Mark, RecordId};
 
     #[test]
     fn records_are_shown_as_runs_and_wrong_ones_by_themselves() {
         let seen =
-            |offset, sequence| Seen { offset, content: Ok(RecordId { client: 1, sequence }) };
-        let wrong = Seen { offset: 7, content: Err("torn".to_owned()) };
+            |offset, sequence| SeenRecord { offset, content: Ok(RecordId { client: 1, sequence }) };
+        let wrong = SeenRecord { offset: 7, content: Err("torn".to_owned()) };
         let records = vec![seen(4, 1), seen(5, 2), seen(6, 9), wrong, seen(8, 10)];
-        let (begun, place) = (Mark(0), Place { log: 3, partition: 1 });
+        let (begun, place) = (Mark(0), LogPartition { log: 3, partition: 1 });
         let read = FinalRead { begun, place, low: 4, high: 9, records, damaged: Vec::new() };
-        let line = words(&Kind::FinalRead(read));
+        let line = format_event(&Kind::FinalRead(read));
         assert!(
             line.ends_with("5 records: 4..6=c1#1 6..7=c1#9 7=WRONG: torn 8..9=c1#10"),
             "{line}"

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::scenario::{Scenario, World};
+use crate::scenario::{Scenario, Topology};
 
 /// Returns a shell command that reproduces `scenario` when it is run from the root of the repository.
 #[must_use]
@@ -10,28 +10,28 @@ pub fn line(scenario: &Scenario) -> String {
     let mut line = format!("cargo run --release -p pyralog-sim -- --seed {}", scenario.seed);
     let mut drawn = Scenario::draw(scenario.seed);
     match scenario.world {
-        World::Replicas if drawn.world != World::Replicas => {
+        Topology::Replicas if drawn.world != Topology::Replicas => {
             drawn = Scenario::of_replicas(scenario.seed);
             line.push_str(" --replicas");
         }
-        World::Groups if drawn.world != World::Groups => {
+        Topology::Groups if drawn.world != Topology::Groups => {
             drawn = Scenario::of_groups(scenario.seed);
             line.push_str(" --groups");
         }
-        World::Cluster if let Some(plan) = &scenario.protocols => {
+        Topology::Cluster if let Some(plan) = &scenario.protocols => {
             drawn = Scenario::of_protocols(scenario.seed);
             let names: Vec<_> =
                 plan.workloads.iter().map(|it| format!("{it:?}").to_lowercase()).collect();
             put(&mut line, format_args!(" --protocols --workloads {}", names.join(",")));
         }
-        World::Cluster if drawn.world != World::Cluster => {
+        Topology::Cluster if drawn.world != Topology::Cluster => {
             drawn = Scenario::of_cluster(scenario.seed);
             line.push_str(" --cluster");
         }
         _ => {}
     }
-    let is_other = scenario.servers != drawn.servers || drawn.world != World::Servers;
-    if scenario.world == World::Servers && is_other {
+    let is_other = scenario.servers != drawn.servers || drawn.world != Topology::Servers;
+    if scenario.world == Topology::Servers && is_other {
         drawn = Scenario::of_servers(scenario.seed, scenario.servers);
         put(&mut line, format_args!(" --servers {}", scenario.servers));
     }

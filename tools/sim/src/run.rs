@@ -24,7 +24,7 @@ use crate::nemesis::Nemesis;
 use crate::oracle::{self, Violation};
 use crate::protocols::{Clients, PASSWORD, ROOT, Workload};
 use crate::replicas;
-use crate::scenario::{Fault, Scenario, World};
+use crate::scenario::{Fault, Scenario, Topology};
 use crate::server::{Server, State, record};
 use crate::store::Store;
 use crate::workload::{self, Shared, Task};
@@ -38,7 +38,7 @@ const CHECK_WAIT: Duration = Duration::from_mins(5);
 /// The virtual time within which orphaned objects and the objects of deleted logs must be removed.
 const SWEEP_WAIT: Duration = Duration::from_secs(10);
 /// The interval at which the object store is checked while waiting for the sweep.
-const SWEEP_GLANCE: Duration = Duration::from_millis(250);
+const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The clock jump in microseconds that makes every object older than the sweep's grace period.
 const GRACE_US: i64 = 2 * 3_600 * 1_000_000;
 /// The virtual time within which a server must shut down cleanly.
@@ -100,17 +100,17 @@ pub fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
 
 fn run_here(scenario: &Scenario, keep_trace: bool) -> Outcome {
     match scenario.world {
-        World::Replicas => return replicas::run(scenario, keep_trace),
-        World::Groups => return groups::run(scenario, keep_trace),
-        World::Servers | World::Cluster => {}
+        Topology::Replicas => return replicas::run(scenario, keep_trace),
+        Topology::Groups => return groups::run(scenario, keep_trace),
+        Topology::Servers | Topology::Cluster => {}
     }
     let sim = Rc::new(Simulation::new(scenario.seed));
     if keep_trace {
         sim.keep_trace();
     }
     let mut run = Run::new(&sim, scenario);
-    run.live();
-    let outcome = run.judge();
+    run.run_phases();
+    let outcome = run.check_histories();
     drop(run);
     outcome
 }
@@ -148,7 +148,7 @@ impl Run {
         // too.
         let server = |number| Server::new(sim, scenario, number, &Rc::default());
         let mut servers: Vec<_> = (0..scenario.servers).map(server).collect();
-        let shared = if scenario.world == World::Cluster {
+        let shared = if scenario.world == Topology::Cluster {
             let addresses = servers.iter().map(Server::address).collect();
             let (history, store) = (Rc::default(), servers[0].store().cloned());
             for server in &mut servers {
@@ -178,8 +178,8 @@ impl Run {
         }
     }
 
-    fn live(&mut self) {
-        if self.scenario.world == World::Cluster {
+    fn run_phases(&mut self) {
+        if self.scenario.world == Topology::Cluster {
             self.form();
         } else {
             for server in &mut self.servers {
@@ -211,7 +211,7 @@ impl Run {
         let end = self.sim.now() + self.scenario.safety;
         while self.sim.now() < end {
             let pause = self.nemesis.pause().min(end.saturating_sub(self.sim.now()));
-            self.pass(pause, |_| false);
+            self.advance_until(pause, |_| false);
             self.nemesis.act(&mut self.servers);
         }
     }
@@ -227,9 +227,9 @@ impl Run {
         // Permanent failures require a restart, as their error messages state. So does a node that lost a file to a
         // full disk.
         if self.scenario.faults.iter().any(|fault| wants_restart(*fault)) {
-            all.clone().for_each(|at| self.stop_in_order(at));
+            all.clone().for_each(|at| self.shut_down_cleanly(at));
         }
-        let is_cluster = self.scenario.world == World::Cluster;
+        let is_cluster = self.scenario.world == Topology::Cluster;
         if is_cluster {
             self.serve_together();
         } else {
@@ -237,39 +237,40 @@ impl Run {
         }
         self.shared.iter().for_each(|shared| shared.finishing.set(true));
         let clients = self.clients.clone();
-        let finished =
-            self.pass(FINISH_WAIT, |run| clients.iter().all(|client| !run.sim.is_running(*client)));
+        let finished = self.advance_until(FINISH_WAIT, |run| {
+            clients.iter().all(|client| !run.sim.is_running(*client))
+        });
         for at in 0..self.shared.len() {
             self.probe(at, "clients get an outcome for every request", finished);
             if is_cluster {
-                self.outlast_together();
+                self.check_cluster_after_restart();
             } else {
-                self.outlast(at);
+                self.check_after_restart(at);
             }
         }
     }
 
     /// Checks that a server's guaranteed data survives one more process exit, of a kind that no client could
     /// anticipate.
-    fn outlast(&mut self, at: usize) {
+    fn check_after_restart(&mut self, at: usize) {
         match self.rng.below(4) {
             0 => {}
-            1 => self.stop_in_order(at),
+            1 => self.shut_down_cleanly(at),
             2 => self.servers[at].kill(),
             _ => self.servers[at].lose_power(),
         }
         self.serve(at);
         self.check(at, 0);
-        self.stop_in_order(at);
+        self.shut_down_cleanly(at);
         self.serve(at);
         self.check(at, 1);
-        self.stop_in_order(at);
-        self.look_at_store(at);
+        self.shut_down_cleanly(at);
+        self.check_object_store(at);
     }
 
     /// Ages the orphaned objects past the grace period, lets the server sweep, and compares the object store with the
     /// disk.
-    fn look_at_store(&mut self, at: usize) {
+    fn check_object_store(&mut self, at: usize) {
         let Some(store) = self.servers[at].store().cloned() else { return };
         let grown = store.now();
         self.servers[at].set_clock_right();
@@ -279,7 +280,7 @@ impl Run {
         // is therefore enough.
         let end = self.sim.now() + SWEEP_WAIT;
         let compared = loop {
-            self.pass(SWEEP_GLANCE, |_| false);
+            self.advance_until(SWEEP_POLL_INTERVAL, |_| false);
             let compared = self.servers[at].compare(Some(grown));
             if self.sim.now() >= end || is_clean(&compared) {
                 break compared;
@@ -288,7 +289,7 @@ impl Run {
         if self.servers[at].state() == State::Serving {
             record(self.servers[at].history(), compared);
         }
-        self.stop_in_order(at);
+        self.shut_down_cleanly(at);
     }
 
     /// Runs the checker on its own node. It reads all data and probes all operations.
@@ -298,7 +299,7 @@ impl Run {
         }
         let checker = self.checker;
         self.boot_client(checker, at, Task::Checker(round));
-        let done = self.pass(CHECK_WAIT, |run| !run.sim.is_running(checker));
+        let done = self.advance_until(CHECK_WAIT, |run| !run.sim.is_running(checker));
         self.probe(at, "the checker reads all data", done);
         if !done {
             self.sim.crash(checker, Crash::Process);
@@ -308,7 +309,7 @@ impl Run {
     /// Starts a server if it is down, and waits until it serves requests.
     fn serve(&mut self, at: usize) {
         let mut tried = false;
-        let started = self.pass(BOOT_WAIT, |run| {
+        let started = self.advance_until(BOOT_WAIT, |run| {
             let server = &mut run.servers[at];
             if server.lost().is_some() {
                 return false; // Another node is about to replace this one.
@@ -316,7 +317,7 @@ impl Run {
             // Try only once: a server that refuses to start reports the reason, and would refuse again.
             if server.state() == State::Down && !tried {
                 tried = true;
-                server.answer_for_marks();
+                server.repair_id_marks();
                 server.boot(run.scenario.shards);
             }
             // If the nemesis has requested a shutdown, wait for it to complete first.
@@ -326,12 +327,12 @@ impl Run {
         self.probe(at, "the server starts serving", serves);
     }
 
-    fn stop_in_order(&mut self, at: usize) {
+    fn shut_down_cleanly(&mut self, at: usize) {
         if self.servers[at].state() == State::Down {
             return;
         }
         self.servers[at].stop();
-        let stopped = self.pass(STOP_WAIT, |run| run.servers[at].state() == State::Down);
+        let stopped = self.advance_until(STOP_WAIT, |run| run.servers[at].state() == State::Down);
         self.probe(at, "the server shuts down cleanly", stopped);
         if !stopped {
             self.servers[at].kill();
@@ -345,7 +346,7 @@ impl Run {
 
     /// Runs the simulation for at most `most` until `done` is true, polling the servers after each step. Returns
     /// whether `done` became true.
-    fn pass(&mut self, most: Duration, mut done: impl FnMut(&mut Self) -> bool) -> bool {
+    fn advance_until(&mut self, most: Duration, mut done: impl FnMut(&mut Self) -> bool) -> bool {
         let sim = Rc::clone(&self.sim);
         let finished = sim.run_until(most, || {
             self.servers.iter_mut().for_each(Server::poll);
@@ -355,7 +356,7 @@ impl Run {
         finished && self.sim.polls() <= POLLS_MAX
     }
 
-    fn judge(&mut self) -> Outcome {
+    fn check_histories(&mut self) -> Outcome {
         for (node, durable, message) in self.sim.panics() {
             let name = durable.map(|name| format!(" (task {name:?})")).unwrap_or_default();
             let message = format!("{}{name}: {message}", self.sim.name(node));
@@ -364,12 +365,16 @@ impl Run {
             let shared = self.shared(node.0 % self.servers.len());
             record(&shared.history, Kind::Panicked { message });
         }
-        let (struck, boots) = (self.struck(), self.boots());
+        let (struck, boots) = (self.fault_counts(), self.boots());
         let histories: Vec<History> =
             self.shared.iter().map(|shared| shared.history.take()).collect();
         let (mut violations, acked) =
             self.protocols.as_deref().map(Clients::check).unwrap_or_default();
-        let judge = if self.protocols.is_some() { oracle::judge_nodes } else { oracle::judge };
+        let judge = if self.protocols.is_some() {
+            oracle::check_node_properties
+        } else {
+            oracle::check_history
+        };
         for (server, history) in histories.iter().enumerate() {
             let found = judge(history).into_iter();
             violations.extend(found.map(|violation| Violation { server, ..violation }));
@@ -400,20 +405,20 @@ impl Run {
     }
 
     /// Returns the number of times that each fault occurred, by name.
-    fn struck(&self) -> BTreeMap<String, u64> {
+    fn fault_counts(&self) -> BTreeMap<String, u64> {
         let mut struck = BTreeMap::new();
         let mut add = |what: String, count: u64| *struck.entry(what).or_default() += count;
-        for (fault, count) in self.sim.disk_faults_struck() {
+        for (fault, count) in self.sim.disk_fault_counts() {
             add(format!("disk: {fault}"), count);
         }
-        for (fault, count) in self.sim.net_faults_struck() {
+        for (fault, count) in self.sim.net_fault_counts() {
             add(format!("net: {fault}"), count);
         }
         for server in &self.servers {
             for (step, count) in server.interrupted() {
                 add(format!("interrupted: {step}"), *count);
             }
-            for (what, count) in server.store().map(Store::struck).unwrap_or_default() {
+            for (what, count) in server.store().map(Store::event_counts).unwrap_or_default() {
                 add(format!("store: {what}"), count);
             }
         }

@@ -207,7 +207,7 @@ pub struct CounterPlan {
 
 /// The kind of system under test.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum World {
+pub enum Topology {
     /// Independent servers, each a separate database with its own clients.
     Servers,
     /// Servers that form one cluster. See `cluster`.
@@ -225,7 +225,7 @@ pub struct Scenario {
     /// The seed from which all randomness of the run is derived.
     pub seed: u64,
     /// The kind of system under test.
-    pub world: World,
+    pub world: Topology,
     /// The number of servers.
     pub servers: usize,
     /// The number of cores at each server's first start.
@@ -277,13 +277,13 @@ impl Scenario {
     pub fn of_replicas(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed ^ 0x6661_756c_7473);
         let faults = FAULTS.into_iter().filter(|_| rng.below(4) > 0).collect();
-        Self { world: World::Replicas, faults, ..Self::of_servers(seed, 0) }
+        Self { world: Topology::Replicas, faults, ..Self::of_servers(seed, 0) }
     }
 
     /// Returns the scenario for `seed` with the members of a Raft group.
     #[must_use]
     pub fn of_groups(seed: u64) -> Self {
-        Self { world: World::Groups, ..Self::of_replicas(seed) }
+        Self { world: Topology::Groups, ..Self::of_replicas(seed) }
     }
 
     /// Returns the scenario for `seed` with `servers` independent servers.
@@ -296,7 +296,7 @@ impl Scenario {
         let logs = (0..=rng.below(3)).map(|number| draw_log(&mut rng, number, kind)).collect();
         let mut scenario = Self {
             seed,
-            world: World::Servers,
+            world: Topology::Servers,
             servers,
             shards: 1 + below(&mut rng, 3),
             memory_only,
@@ -396,7 +396,7 @@ fn draw_log(rng: &mut Rng, number: u64, kind: ServerKind) -> LogPlan {
             },
             storage: LogStorage::Durable,
             segment_bytes: pyralog_log::limits::SEGMENT_BYTES_MIN,
-            ..if store { draw_tiered_life(rng) } else { draw_life(rng) }
+            ..if store { draw_tiered_lifecycle(rng) } else { draw_lifecycle(rng) }
         }
     };
     let lengths = if rng.below(5) == 0 { Lengths::Large } else { Lengths::Mixed };
@@ -407,7 +407,7 @@ fn draw_log(rng: &mut Rng, number: u64, kind: ServerKind) -> LogPlan {
 }
 
 /// Returns random lifecycle settings for a durable log. The times are very short, so that a run covers many events.
-pub(crate) fn draw_life(rng: &mut Rng) -> LogConfig {
+pub(crate) fn draw_lifecycle(rng: &mut Rng) -> LogConfig {
     let some = |rng: &mut Rng, one_in: u64, most: u64| {
         if rng.below(one_in) == 0 { 1 + rng.below(most) } else { 0 }
     };
@@ -437,10 +437,10 @@ pub(crate) fn draw_life(rng: &mut Rng) -> LogConfig {
     }
 }
 
-/// Returns settings like [`draw_life`] for a server with an object store. They usually enable tiering with a short
+/// Returns settings like [`draw_lifecycle`] for a server with an object store. They usually enable tiering with a short
 /// local retention.
-pub(crate) fn draw_tiered_life(rng: &mut Rng) -> LogConfig {
-    let life = draw_life(rng);
+pub(crate) fn draw_tiered_lifecycle(rng: &mut Rng) -> LogConfig {
+    let life = draw_lifecycle(rng);
     if rng.below(4) == 0 {
         return life;
     }
@@ -469,16 +469,16 @@ fn draw_counter(rng: &mut Rng, number: u64, memory_only: bool) -> CounterPlan {
 
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let World::Replicas | World::Groups = self.world {
+        if let Topology::Replicas | Topology::Groups = self.world {
             let what = match self.world {
-                World::Groups => "members of a Raft group",
+                Topology::Groups => "members of a Raft group",
                 _ => "replicas of a partition",
             };
             write!(f, "seed {}: {what}, {:?} of", self.seed, self.safety)?;
             return write!(f, " faults: {:?}", self.faults);
         }
         let kind = match self.world {
-            World::Cluster => "nodes",
+            Topology::Cluster => "nodes",
             _ if self.memory_only => "memory-only server(s)",
             _ => "server(s)",
         };

@@ -21,7 +21,7 @@ use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_shard::Node;
 
 use crate::files;
-use crate::history::{End, Event, History, Kind, Target, Who};
+use crate::history::{Event, History, Kind, Participant, ProcessExit, Target};
 use crate::marks;
 use crate::protocols::ProtocolPlan;
 use crate::scenario::Scenario;
@@ -50,7 +50,7 @@ pub struct Server {
     sim: Rc<Simulation>,
     id: NodeId,
     /// The server's identity in the history.
-    who: Who,
+    who: Participant,
     memory_only: bool,
     history: Rc<RefCell<History>>,
     state: State,
@@ -69,7 +69,7 @@ pub struct Server {
     clock_off_us: i64,
     interrupted: BTreeMap<Step, u64>,
     /// The scheduled crash: its step, the number of calls before it, and its kind.
-    ordered: Option<(Step, u64, End)>,
+    ordered: Option<(Step, u64, ProcessExit)>,
     /// The interval of background maintenance on partitions.
     housekeeping: Duration,
     /// The interval at which signed checkpoints are published.
@@ -101,18 +101,18 @@ impl Server {
         number: usize,
         history: &Rc<RefCell<History>>,
     ) -> Self {
-        let who = Who::Server(number);
+        let who = Participant::Server(number);
         let id = sim.add_node(&who.to_string());
         let recorded = Rc::clone(history);
         let hurt = Rc::new(RefCell::new(BTreeSet::new()));
         let struck = Rc::clone(&hurt);
         // This callback runs when a fault is injected, so the event is recorded before any reader can encounter the
         // corruption.
-        sim.set_shield(
+        sim.set_fault_filter(
             id,
             Rc::new(move |path: &Path, fault: DiskFault| {
-                if !files::may_strike(path, fault)
-                    || files::is_silent(fault) && !takes_damage(&struck, path)
+                if !files::may_inject_fault(path, fault)
+                    || files::is_silent(fault) && !admit_corruption(&struck, path)
                 {
                     return false;
                 }
@@ -193,14 +193,14 @@ impl Server {
     }
 
     /// Returns the id of the cluster node that was lost with this disk, until a new node [replaces
-    /// it](Self::take_place).
+    /// it](Self::mark_replaced).
     #[must_use]
     pub const fn lost(&self) -> Option<u64> {
         self.lost
     }
 
     /// Records that the new disk now belongs to a new node of the cluster.
-    pub fn take_place(&mut self) {
+    pub fn mark_replaced(&mut self) {
         self.lost = None;
     }
 
@@ -217,7 +217,7 @@ impl Server {
         self.shards = shards;
         let config = self.config();
         if let Some(store) = &self.store {
-            store.is_asked_for();
+            store.register_for_boot();
         }
         match self.sim.on_node(self.id, || Node::open_with(config, Store::of_core)) {
             Ok(mut node) => {
@@ -233,7 +233,7 @@ impl Server {
                 });
                 (self.node, self.stopper) = (Some(node), Some(stopper));
                 (self.state, self.stopping) = (State::Starting, false);
-                self.aim();
+                self.arm_step_crash();
             }
             Err(error) => self.failed(&error.to_string()),
         }
@@ -253,10 +253,10 @@ impl Server {
     /// Updates the state of the process and records its starts and exits. Call this after every simulation step.
     pub fn poll(&mut self) {
         if let (Some(store), Some((_, _, end))) = (&self.store, self.ordered)
-            && store.takes_its_life()
+            && store.take_due_crash()
             && self.state != State::Down
         {
-            let crash = if end == End::Power { Crash::Power } else { Crash::Process };
+            let crash = if end == ProcessExit::Power { Crash::Power } else { Crash::Process };
             self.sim.crash(self.id, crash);
         }
         let died = !self.sim.is_running(self.id) && self.sim.crashed(self.id).is_some();
@@ -279,26 +279,26 @@ impl Server {
         }
         if self.state != State::Down && !self.sim.is_running(self.id) {
             let end = match self.sim.crashed(self.id) {
-                Some(Crash::Power) => End::Power,
+                Some(Crash::Power) => ProcessExit::Power,
                 // A process that was stopped before it served requests does not guarantee a clean shutdown.
-                None if self.stopping && self.state == State::Serving => End::Stopped,
+                None if self.stopping && self.state == State::Serving => ProcessExit::Stopped,
                 // The process was killed, or its start failed.
-                _ => End::Process,
+                _ => ProcessExit::Process,
             };
             self.ended(end);
         }
     }
 
     /// Records the exit of the process.
-    fn ended(&mut self, end: End) {
-        if end != End::Stopped
+    fn ended(&mut self, end: ProcessExit) {
+        if end != ProcessExit::Stopped
             && let Some(step) = Step::of(&self.sim.last_changed(self.id))
         {
             self.ordered = self.ordered.filter(|(ordered, ..)| *ordered != step);
             *self.interrupted.entry(step).or_default() += 1;
         }
         for step in self.store.iter().flat_map(Store::interrupted) {
-            if end != End::Stopped {
+            if end != ProcessExit::Stopped {
                 self.ordered = self.ordered.filter(|(ordered, ..)| *ordered != step);
                 *self.interrupted.entry(step).or_default() += 1;
             }
@@ -375,19 +375,19 @@ impl Server {
         let highest_ms =
             self.sim.on_node(self.id, marks::highest).max(self.damaged_at_ms.unwrap_or(0));
         self.wipe();
-        self.go_on_after(highest_ms);
+        self.resume_ids_after(highest_ms);
         self.record(Kind::SlotsTakenOver);
     }
 
     /// Rolls back the file of a counter or an id high-water mark, if the process is down and such a file exists.
-    pub fn bring_back_shorter(&mut self, rng: &mut Rng) {
+    pub fn roll_back_obelisk(&mut self, rng: &mut Rng) {
         if self.state != State::Down {
             return;
         }
         // Cancel any scheduled crash, which would otherwise interrupt the file operations below.
         self.sim.crash_after_calls(self.id, u64::MAX, Crash::Process);
         let (old, highest_ms) =
-            self.sim.on_node(self.id, || (marks::Old::choose(rng), marks::highest()));
+            self.sim.on_node(self.id, || (marks::ObeliskRollback::choose(rng), marks::highest()));
         let Some(old) = old else { return };
         let target = files::target(old.path());
         if target == Target::Marks {
@@ -395,12 +395,12 @@ impl Server {
         }
         self.record(Kind::Struck { target, fault: files::OLD_FILE });
         note(format!("{} is rolled back to an older state", old.path().display()));
-        self.sim.on_node(self.id, || old.bring_back(rng));
+        self.sim.on_node(self.id, || old.roll_back(rng));
     }
 
     /// Repairs corrupt id high-water marks as an operator would, if the process is down. Removes the marks, and makes
     /// ids resume above all ids that may have been issued.
-    pub fn answer_for_marks(&mut self) {
+    pub fn repair_id_marks(&mut self) {
         let damaged =
             |event: &Event| matches!(event.kind, Kind::Struck { target: Target::Marks, .. });
         let is_damaged = self.history.borrow().events().iter().skip(self.answered).any(damaged);
@@ -415,10 +415,10 @@ impl Server {
             highest_ms
         });
         let highest_ms = highest_ms.max(self.damaged_at_ms.take().unwrap_or(0));
-        self.go_on_after(highest_ms);
+        self.resume_ids_after(highest_ms);
     }
 
-    fn go_on_after(&mut self, highest_ms: u64) {
+    fn resume_ids_after(&mut self, highest_ms: u64) {
         let not_before = EPOCH_UNIX_MS + highest_ms + 1;
         self.not_before_unix_ms = self.not_before_unix_ms.max(not_before);
     }
@@ -432,7 +432,7 @@ impl Server {
     }
 
     /// Marks the manifests that have two valid copies again as intact.
-    pub fn look_at_manifests(&self) {
+    pub fn refresh_corrupt_manifests(&self) {
         self.sim.on_node(self.id, || self.hurt.borrow_mut().retain(|path| !is_whole(path)));
     }
 
@@ -445,7 +445,7 @@ impl Server {
 
     /// Records that bit rot was injected into a file.
     pub fn rotted(&self, path: &Path, bytes: &Range<u64>) {
-        takes_damage(&self.hurt, path);
+        admit_corruption(&self.hurt, path);
         let fault = if bytes.end - bytes.start == 1 { files::ROT } else { files::WIDE_ROT };
         let target = files::target(path);
         if let (Some(history), Target::Partition(place)) = (&self.of_cluster, target) {
@@ -466,20 +466,20 @@ impl Server {
     pub fn kill(&mut self) {
         if self.state != State::Down {
             self.sim.crash(self.id, Crash::Process);
-            self.ended(End::Process);
+            self.ended(ProcessExit::Process);
         }
     }
 
     /// Injects a power failure on the host, whether or not the process is running.
     pub fn lose_power(&mut self) {
         self.sim.crash(self.id, Crash::Power);
-        self.ended(End::Power);
+        self.ended(ProcessExit::Power);
     }
 
     /// Schedules a process crash or a power failure after `calls` more calls that modify the disk.
-    pub fn die_after(&mut self, calls: u64, end: End) {
+    pub fn die_after(&mut self, calls: u64, end: ProcessExit) {
         if !self.memory_only && self.state != State::Down {
-            let crash = if end == End::Power { Crash::Power } else { Crash::Process };
+            let crash = if end == ProcessExit::Power { Crash::Power } else { Crash::Process };
             self.sim.crash_after_calls(self.id, calls, crash);
         }
     }
@@ -493,31 +493,31 @@ impl Server {
 
     /// Schedules a process crash or a power failure `calls` calls after `step` next begins, even if the process
     /// restarts first. A crash that is already scheduled takes precedence.
-    pub fn die_in(&mut self, step: Step, calls: u64, end: End) {
+    pub fn crash_in_step(&mut self, step: Step, calls: u64, end: ProcessExit) {
         self.ordered.get_or_insert((step, calls, end));
-        self.aim();
+        self.arm_step_crash();
     }
 
     /// Cancels the crash that is scheduled in a step.
-    pub fn live_on(&mut self) {
+    pub fn cancel_step_crash(&mut self) {
         self.ordered = None;
         if let Some(store) = &self.store {
-            store.call_off();
+            store.cancel_crash();
         }
     }
 
-    fn aim(&self) {
+    fn arm_step_crash(&self) {
         if let Some((step, calls, end)) = self.ordered
             && !self.memory_only
             && self.state != State::Down
         {
             if step.is_remote() {
                 if let Some(store) = &self.store {
-                    store.order_death(step, calls);
+                    store.schedule_crash(step, calls);
                 }
                 return;
             }
-            let crash = if end == End::Power { Crash::Power } else { Crash::Process };
+            let crash = if end == ProcessExit::Power { Crash::Power } else { Crash::Process };
             let aim = move |path: &Path| Step::of(path) == Some(step);
             self.sim.crash_after_calls_to(self.id, aim, calls + 1, crash);
         }
@@ -534,7 +534,7 @@ impl Server {
     pub fn wipe(&mut self) {
         self.sim.crash(self.id, Crash::Power);
         self.sim.wipe(self.id);
-        self.record(Kind::Ended { end: End::Power, wiped: true });
+        self.record(Kind::Ended { end: ProcessExit::Power, wiped: true });
         self.lost = self.of_cluster.as_ref().map(|_| self.member);
         let (id, node) = (self.id, self.node.take());
         self.sim.on_node(id, || drop(node));
@@ -550,17 +550,17 @@ fn is_whole(path: &Path) -> bool {
 
 /// Returns whether a file may be silently corrupted. A manifest qualifies only if both of its copies are valid, and is
 /// then added to `hurt`.
-fn takes_damage(hurt: &RefCell<BTreeSet<PathBuf>>, path: &Path) -> bool {
+fn admit_corruption(hurt: &RefCell<BTreeSet<PathBuf>>, path: &Path) -> bool {
     let is_manifest = files::class(path).name == "manifest";
     !is_manifest || hurt.borrow_mut().insert(path.to_owned())
 }
 
 /// Adds an event of the simulator itself to a history.
 pub fn record(history: &Rc<RefCell<History>>, kind: Kind) {
-    push(history, Who::World, kind);
+    push(history, Participant::World, kind);
 }
 
-fn push(history: &Rc<RefCell<History>>, who: Who, kind: Kind) {
+fn push(history: &Rc<RefCell<History>>, who: Participant, kind: Kind) {
     let at = u64::try_from(elapsed().unwrap_or_default().as_nanos()).unwrap_or(u64::MAX);
     history.borrow_mut().push(at, who, kind);
 }

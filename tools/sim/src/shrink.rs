@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::scenario::{Fault, Scenario, World};
+use crate::scenario::{Fault, Scenario, Topology};
 
 /// The maximum number of runs for shrinking one scenario.
 pub const RUNS_MAX: usize = 150;
@@ -48,7 +48,7 @@ fn candidates(from: &Scenario) -> Vec<Scenario> {
         offer(&|candidate| candidate.safety /= 2);
         offer(&|candidate| candidate.safety = candidate.safety * 3 / 4);
     }
-    if from.world == World::Servers {
+    if from.world == Topology::Servers {
         offer(&|candidate| candidate.servers = candidate.servers.min(1));
     }
     for workload in from.protocols.iter().flat_map(|plan| &plan.workloads) {

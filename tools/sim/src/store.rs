@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use pyralog_log::ids::Timestamp;
 use pyralog_log::manifest::{MANIFEST_NAME, Manifest};
-use pyralog_log::remote::memory::{Fate, MemoryStore};
+use pyralog_log::remote::memory::{CallBehaviour, MemoryStore};
 use pyralog_log::remote::{Operation, RemoteErrorKind, RemoteStore};
 use pyralog_log::tier;
 use pyralog_runtime::Core;
@@ -21,16 +21,16 @@ use pyralog_runtime::file::blocking;
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{elapsed, note};
 
-use crate::history::{Kind, Orphan, Place};
+use crate::history::{Kind, LogPartition, Orphan};
 use crate::scenario::below;
 use crate::steps::Step;
 use crate::stored::{self, SMALL_FILE_BYTES_MAX};
 
 /// The minimum time between two incorrect results for the same object, so that an immediate retry gets the correct one.
-const LIES_APART: Duration = Duration::from_secs(2);
+const WRONG_RESULT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The latency of a correct result that replaces a suppressed incorrect one.
-const TRUTH_TAKES: Duration = Duration::from_millis(1);
+const CORRECT_RESULT_LATENCY: Duration = Duration::from_millis(1);
 
 thread_local! {
     /// The store of this thread's simulation. It is thread-local because the factory for a core's store can capture
@@ -93,7 +93,7 @@ impl Store {
         let (memory, deciding) = (MemoryStore::new(), Rc::clone(&shared));
         memory.set_faults(move |_, operation, key| deciding.fate(operation, key));
         memory.set_clock(move || {
-            let passed = i64::try_from(world_time().as_micros()).unwrap_or(i64::MAX);
+            let passed = i64::try_from(virtual_time().as_micros()).unwrap_or(i64::MAX);
             Timestamp::new(now.get().saturating_add(passed))
         });
         Self { memory, shared }
@@ -106,11 +106,11 @@ impl Store {
     }
 
     /// Registers this store as the one that the cores of the next booted server receive.
-    pub fn is_asked_for(&self) {
+    pub fn register_for_boot(&self) {
         STORE.with(|store| store.borrow_mut().replace(self.memory.clone()));
     }
 
-    /// Returns a core's handle to the store that was [registered](Store::is_asked_for) last.
+    /// Returns a core's handle to the store that was [registered](Store::register_for_boot) last.
     ///
     /// # Panics
     /// Panics if no store has been registered on this thread.
@@ -126,7 +126,7 @@ impl Store {
     }
 
     /// Makes every call fail until the virtual time `until`.
-    pub fn go_away(&self, until: Duration) {
+    pub fn make_unavailable(&self, until: Duration) {
         note("the object store is unavailable");
         self.shared.count("away");
         self.shared.away_until.set(until);
@@ -135,11 +135,11 @@ impl Store {
     /// Flips a bit in a random object. Returns the partition whose records may be lost as a result. Returns `None` if
     /// the store is empty, or if the object is an index, which can be rebuilt.
     #[must_use]
-    pub fn rot(&self, rng: &mut Rng) -> Option<Place> {
+    pub fn rot(&self, rng: &mut Rng) -> Option<LogPartition> {
         let keys = self.memory.keys();
         let key = keys.get(below(rng, keys.len().max(1)))?;
         let (at, bit) = (rng.next_u64(), rng.below(8));
-        self.memory.rot(key, |bytes| {
+        self.memory.corrupt_object(key, |bytes| {
             let at = usize::try_from(at % bytes.len().max(1) as u64).unwrap_or(0);
             if let Some(byte) = bytes.get_mut(at) {
                 *byte ^= 1 << bit;
@@ -149,7 +149,7 @@ impl Store {
         self.shared.count("rot");
         self.shared.rotted.borrow_mut().insert(key.clone());
         let is_index = Path::new(key).extension().is_some_and(|name| name == "idx");
-        (!is_index).then(|| place_of(key))
+        (!is_index).then(|| partition_of_object(key))
     }
 
     /// Stops injecting faults into calls, and lowers their latency.
@@ -160,33 +160,33 @@ impl Store {
     }
 
     /// Schedules a server crash in `step`, after `calls` more calls of that step.
-    pub fn order_death(&self, step: Step, calls: u64) {
+    pub fn schedule_crash(&self, step: Step, calls: u64) {
         self.shared.ordered.set(Some((step, calls)));
     }
 
     /// Cancels the scheduled crash.
-    pub fn call_off(&self) {
+    pub fn cancel_crash(&self) {
         self.shared.ordered.set(None);
         self.shared.is_deadly.set(false);
     }
 
     /// Returns whether the server must crash now, and clears that flag.
     #[must_use]
-    pub fn takes_its_life(&self) -> bool {
+    pub fn take_due_crash(&self) -> bool {
         self.shared.is_deadly.take()
     }
 
     /// Returns the steps that had a call in flight. Call this when the process has exited.
     #[must_use]
     pub fn interrupted(&self) -> Vec<Step> {
-        let now = world_time();
+        let now = virtual_time();
         let under_way = self.shared.under_way.take().into_iter();
         under_way.filter(|(_, until)| *until > now).map(|(step, _)| step).collect()
     }
 
     /// Returns the counts of injected faults and of completed operations, by name.
     #[must_use]
-    pub fn struck(&self) -> BTreeMap<&'static str, u64> {
+    pub fn event_counts(&self) -> BTreeMap<&'static str, u64> {
         let stats = self.memory.stats();
         let mut struck = self.shared.struck.borrow().clone();
         struck.insert("objects", stats.finished);
@@ -227,7 +227,7 @@ impl Store {
         let keys = self.memory.keys().into_iter();
         let left = keys.filter(|key| key.starts_with(&ours) && !named.contains(key) && is_old(key));
         let orphans = left.map(|key| {
-            let place = place_of(&key);
+            let place = partition_of_object(&key);
             Orphan { key, place }
         });
         Kind::StoreCompared { missing, orphans: orphans.collect() }
@@ -235,15 +235,15 @@ impl Store {
 }
 
 /// Returns the partition that an object belongs to.
-fn place_of(key: &str) -> Place {
+fn partition_of_object(key: &str) -> LogPartition {
     let mut parts = key.split('/').skip(1);
     let mut number = || parts.next().and_then(|part| part.parse().ok()).unwrap_or(u64::MAX);
-    Place { log: number(), partition: u32::try_from(number()).unwrap_or(u32::MAX) }
+    LogPartition { log: number(), partition: u32::try_from(number()).unwrap_or(u32::MAX) }
 }
 
 /// Returns the manifests of all partitions. Skips unreadable manifests, which their partitions report.
 fn manifests() -> Vec<Manifest> {
-    let read = |(_, dir): (Place, PathBuf)| {
+    let read = |(_, dir): (LogPartition, PathBuf)| {
         let bytes = blocking::read_start(&dir.join(MANIFEST_NAME), SMALL_FILE_BYTES_MAX);
         Manifest::read(&bytes.unwrap_or_default())
     };
@@ -251,7 +251,7 @@ fn manifests() -> Vec<Manifest> {
 }
 
 /// Returns the virtual time of the simulation.
-fn world_time() -> Duration {
+fn virtual_time() -> Duration {
     elapsed().unwrap_or_default()
 }
 
@@ -261,8 +261,8 @@ impl Shared {
     }
 
     /// Decides which fault or delay applies to a call.
-    fn fate(&self, operation: Operation, key: &str) -> Fate {
-        let (step, now) = (Step::of_call(operation), world_time());
+    fn fate(&self, operation: Operation, key: &str) -> CallBehaviour {
+        let (step, now) = (Step::of_call(operation), virtual_time());
         if let Some((ordered, calls)) =
             self.ordered.get().filter(|(ordered, _)| Some(*ordered) == step)
         {
@@ -271,22 +271,32 @@ impl Shared {
                 note(format!("the server crashes while it is {} {key}", operation.name()));
                 self.is_deadly.set(true);
                 self.under_way.borrow_mut().insert(ordered, Duration::MAX);
-                return if self.rng.borrow_mut().below(2) == 0 { Fate::Silent } else { Fate::Mute };
+                return if self.rng.borrow_mut().below(2) == 0 {
+                    CallBehaviour::Silent
+                } else {
+                    CallBehaviour::Mute
+                };
             }
         }
         if now < self.away_until.get() {
-            return Fate::Fails(RemoteErrorKind::Away);
+            return CallBehaviour::Fails(RemoteErrorKind::Away);
         }
         let (fate, name) = match self.draw() {
-            (Fate::Lies, _) if !self.may_lie(key, now) => (Fate::Late(TRUTH_TAKES), None),
+            (CallBehaviour::Lies, _) if !self.may_lie(key, now) => {
+                (CallBehaviour::Late(CORRECT_RESULT_LATENCY), None)
+            }
             drawn => drawn,
         };
         if let Some(name) = name {
             note(format!("object store fault while {} {key}: {name}", operation.name()));
             self.count(name);
         }
-        if let (Some(step), Fate::Late(until) | Fate::Answers(until) | Fate::Breaks(until)) =
-            (step, &fate)
+        if let (
+            Some(step),
+            CallBehaviour::Late(until)
+            | CallBehaviour::Answers(until)
+            | CallBehaviour::Breaks(until),
+        ) = (step, &fate)
         {
             let mut under_way = self.under_way.borrow_mut();
             let known = under_way.entry(step).or_default();
@@ -301,12 +311,12 @@ impl Shared {
         let mut lied = self.lied.borrow_mut();
         let may = lied.get(key).is_none_or(|again| *again <= now);
         if may {
-            lied.insert(key.to_owned(), now + LIES_APART);
+            lied.insert(key.to_owned(), now + WRONG_RESULT_INTERVAL);
         }
         may
     }
 
-    fn draw(&self) -> (Fate, Option<&'static str>) {
+    fn draw(&self) -> (CallBehaviour, Option<&'static str>) {
         let (mut rng, faults) = (self.rng.borrow_mut(), self.faults.get());
         let mut strikes = |rate: u32| rng.below(1_000_000) < u64::from(rate);
         let (fails, lies) = (strikes(faults.errors), strikes(faults.lies));
@@ -314,14 +324,14 @@ impl Shared {
         let usual =
             Duration::from_micros(50 + rng.below(if self.is_well.get() { 500 } else { 20_000 }));
         match rng.below(6) {
-            0 if fails => (Fate::Unheard, Some("unheard")),
-            1 if fails => (Fate::Breaks(seconds), Some("breaks")),
-            2 if fails => (Fate::Late(seconds), Some("late")),
-            3 if fails => (Fate::Answers(seconds), Some("answers late")),
-            _ if fails => (Fate::Fails(RemoteErrorKind::Away), Some("fails")),
-            _ if lies => (Fate::Lies, Some("lies")),
-            0..3 => (Fate::Late(usual), None),
-            _ => (Fate::Answers(usual), None),
+            0 if fails => (CallBehaviour::Unheard, Some("unheard")),
+            1 if fails => (CallBehaviour::Breaks(seconds), Some("breaks")),
+            2 if fails => (CallBehaviour::Late(seconds), Some("late")),
+            3 if fails => (CallBehaviour::Answers(seconds), Some("answers late")),
+            _ if fails => (CallBehaviour::Fails(RemoteErrorKind::Away), Some("fails")),
+            _ if lies => (CallBehaviour::Lies, Some("lies")),
+            0..3 => (CallBehaviour::Late(usual), None),
+            _ => (CallBehaviour::Answers(usual), None),
         }
     }
 }

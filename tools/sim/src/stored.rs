@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use pyralog_log::checkpoint::{CHECKPOINT_NAME, DAMAGED_NAME};
-use pyralog_log::inspect::{PartitionFacts, Seen, SegmentFound};
+use pyralog_log::inspect::{PartitionMetadataFiles, SegmentFileInfo, SegmentScanItem};
 use pyralog_log::manifest::MANIFEST_NAME;
 use pyralog_log::segment::{SEGMENT_HEADER_BYTES, parse_segment_name, segment_name};
 use pyralog_runtime::file::blocking;
 
-use crate::history::{Place, StoredBatch};
+use crate::history::{LogPartition, StoredBatch};
 
 /// The directory that contains the partitions.
 const LOGS: &str = "/data/logs";
@@ -23,14 +23,14 @@ pub(crate) const SMALL_FILE_BYTES_MAX: usize = 1 << 20;
 const FIRST_BYTES: usize = 64 << 10;
 
 /// Returns the directories of all partitions, except those of deleted logs.
-pub(crate) fn partitions() -> Vec<(Place, PathBuf)> {
+pub(crate) fn partitions() -> Vec<(LogPartition, PathBuf)> {
     let deleted = blocking::list_dir(Path::new(DELETED)).unwrap_or_default();
     let is_deleted = |log: u64| deleted.iter().any(|it| it.name == format!("{log}.deleted"));
     let mut found = Vec::new();
     for log in numbers(Path::new(LOGS)).into_iter().filter(|log| !is_deleted(*log)) {
         let folder = Path::new(LOGS).join(log.to_string());
         found.extend(numbers(&folder).into_iter().filter_map(|partition| {
-            let place = Place { log, partition: u32::try_from(partition).ok()? };
+            let place = LogPartition { log, partition: u32::try_from(partition).ok()? };
             Some((place, folder.join(partition.to_string())))
         }));
     }
@@ -40,7 +40,7 @@ pub(crate) fn partitions() -> Vec<(Place, PathBuf)> {
 /// Returns the newest segment of each partition. Later data confirms the older segments, but nothing confirms the end
 /// of the newest one yet.
 pub(crate) fn newest_segments() -> BTreeSet<PathBuf> {
-    let newest = |(_, dir): (Place, PathBuf)| {
+    let newest = |(_, dir): (LogPartition, PathBuf)| {
         let entries = blocking::list_dir(&dir).unwrap_or_default();
         let base = entries.iter().filter_map(|entry| parse_segment_name(&entry.name)).max()?;
         Some(dir.join(segment_name(base)))
@@ -61,8 +61,11 @@ fn numbers(folder: &Path) -> Vec<u64> {
 pub(crate) fn batches(dir: &Path) -> Vec<StoredBatch> {
     let small = |name| blocking::read_start(&dir.join(name), SMALL_FILE_BYTES_MAX).ok();
     let [checkpoint, damaged, manifest] = [CHECKPOINT_NAME, DAMAGED_NAME, MANIFEST_NAME].map(small);
-    let facts =
-        PartitionFacts::read(checkpoint.as_deref(), damaged.as_deref(), manifest.as_deref());
+    let facts = PartitionMetadataFiles::read(
+        checkpoint.as_deref(),
+        damaged.as_deref(),
+        manifest.as_deref(),
+    );
     let entries = blocking::list_dir(dir).unwrap_or_default();
     let named = entries.iter().filter_map(|it| Some((parse_segment_name(&it.name)?, it.len)));
     let mut segments: Vec<_> = named.filter(|(base, _)| !facts.is_merged(*base)).collect();
@@ -70,7 +73,7 @@ pub(crate) fn batches(dir: &Path) -> Vec<StoredBatch> {
     let nexts = segments.iter().skip(1).map(|(base, _)| Some(*base)).chain([None]);
     let mut batches = Vec::new();
     for ((base, len), next) in segments.iter().zip(nexts) {
-        let found = SegmentFound { base: *base, len: *len, next };
+        let found = SegmentFileInfo { base: *base, len: *len, next };
         read_segment(&dir.join(segment_name(*base)), found, &facts, &mut batches);
     }
     batches
@@ -78,8 +81,8 @@ pub(crate) fn batches(dir: &Path) -> Vec<StoredBatch> {
 
 fn read_segment(
     path: &Path,
-    found: SegmentFound,
-    facts: &PartitionFacts,
+    found: SegmentFileInfo,
+    facts: &PartitionMetadataFiles,
     batches: &mut Vec<StoredBatch>,
 ) {
     let read = |most| blocking::read_start(path, most).unwrap_or_default();
@@ -93,7 +96,7 @@ fn read_segment(
         }
         let end = end.min(bytes.len());
         scan.supply(&bytes[start.min(end)..end], &mut |seen| {
-            if let Seen::Batch { header, .. } = seen
+            if let SegmentScanItem::Batch { header, .. } = seen
                 && (header.removed, header.gap_before) == (0, 0)
             {
                 batches.push(StoredBatch {

@@ -29,7 +29,7 @@ use crate::history::{History, Kind, Outcome};
 use crate::scenario::{CounterPlan, LogPlan};
 
 /// The interval at which a workload checks whether the run is finishing.
-const GLANCE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The checker's client number in the history.
 const CHECKER: u32 = 1_000;
 
@@ -114,7 +114,7 @@ impl Shared {
             if number < CHECKER && self.is_finishing() {
                 return None;
             }
-            time::sleep(GLANCE).await;
+            time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -198,7 +198,7 @@ async fn client(shared: Rc<Shared>, number: u32) {
     let rng = shared.rng(number, 3_000);
     working.push(spawn(churn::run(Rc::clone(&shared), client.clone(), number, rng)));
     while !shared.is_finishing() {
-        time::sleep(GLANCE).await;
+        time::sleep(POLL_INTERVAL).await;
     }
     // Cancel the readers, which would otherwise wait at the tail forever.
     drop(reading);
@@ -222,7 +222,7 @@ pub(crate) async fn create_log(shared: &Shared, client: &SimClient, log: usize) 
         match client.create_log(&plan.name, plan.config).await {
             Ok(_) => return,
             Err(error) if error.code() == Some(ErrorCode::LogExists) => return,
-            Err(_) => time::sleep(GLANCE).await,
+            Err(_) => time::sleep(POLL_INTERVAL).await,
         }
     }
 }

@@ -17,7 +17,7 @@ const SEEDS: std::ops::Range<u64> = 1_000_000..1_000_150;
 
 /// Regression seeds that exposed a bug in the database or in an oracle. Each lists the faults to inject; an empty list
 /// means the faults that the seed selects.
-const FOUND: &[(u64, &[Fault])] = &[
+const REGRESSION_SEEDS: &[(u64, &[Fault])] = &[
     // A producer session was restored from the recovery checkpoint although its batch was lost, so the retry was
     // treated as a duplicate.
     (135, &[]),
@@ -99,7 +99,7 @@ fn cluster(seed: u64) -> Scenario {
 
 #[test]
 fn what_is_promised_holds_in_every_world() {
-    let found = FOUND.iter().map(|(seed, forced)| {
+    let found = REGRESSION_SEEDS.iter().map(|(seed, forced)| {
         let mut scenario = Scenario::of_servers(*seed, 1);
         if !forced.is_empty() {
             scenario.faults = forced.iter().copied().collect();

@@ -11,7 +11,7 @@ use crate::output::{Output, Tone, plain};
 use crate::quantity::size_exact;
 use crate::session::Session;
 
-const OPEN: &str = "the server has no accounts, so every client has full access: run `pyralog user add NAME` to \
+const NO_ACCOUNTS_NOTICE: &str = "the server has no accounts, so every client has full access: run `pyralog user add NAME` to \
      require authentication";
 
 /// Runs `whoami`.
@@ -20,15 +20,15 @@ pub(crate) fn whoami(session: &Session, args: &ClientArgs) -> Result<(), Failure
     let output = session.output;
     if output.json() {
         let account = Some(&rights.account).filter(|name| !name.is_empty());
-        let grants = words(&rights.grants, &[]);
+        let grants = format_grants(&rights.grants, &[]);
         return output
             .document(&json!({ "account": account, "roles": rights.roles, "grants": grants }));
     }
     if rights.account.is_empty() {
-        return output.line(OPEN);
+        return output.line(NO_ACCOUNTS_NOTICE);
     }
     output.line(&output.paint(Tone::Strong, &rights.account))?;
-    words(&rights.grants, &rights.roles)
+    format_grants(&rights.grants, &rights.roles)
         .iter()
         .try_for_each(|it| output.line(&format!("  {}", plain(it))))
 }
@@ -40,12 +40,12 @@ pub(super) fn list(session: &Session, args: &ClientArgs) -> Result<(), Failure> 
         return output.document(&accounts.iter().map(document).collect());
     }
     if !accounts.iter().any(|account| account.kind == AccountKind::User) {
-        output.note(OPEN);
+        output.note(NO_ACCOUNTS_NOTICE);
     }
     if accounts.is_empty() { Ok(()) } else { table(output, &accounts) }
 }
 
-pub(super) fn one(output: Output, account: &Account) -> Result<(), Failure> {
+pub(super) fn print_account(output: Output, account: &Account) -> Result<(), Failure> {
     if output.json() {
         output.document(&document(account))
     } else {
@@ -62,7 +62,7 @@ pub(super) fn kind(kind: AccountKind) -> &'static str {
 }
 
 /// Formats `time` as RFC 3339, truncated to whole seconds.
-pub(super) fn moment(time: Timestamp) -> String {
+pub(super) fn format_timestamp_seconds(time: Timestamp) -> String {
     let text = rfc3339(time.get());
     text.split_once('.').map_or_else(|| text.clone(), |(seconds, _)| format!("{seconds}Z"))
 }
@@ -71,8 +71,9 @@ pub(super) fn moment(time: Timestamp) -> String {
 fn table(output: Output, accounts: &[Account]) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for account in accounts {
-        let (grants, limits) = (words(&account.grants, &account.roles), limits(account.quota));
-        let expires = account.expires.map(moment).unwrap_or_default();
+        let (grants, limits) =
+            (format_grants(&account.grants, &account.roles), limits(account.quota));
+        let expires = account.expires.map(format_timestamp_seconds).unwrap_or_default();
         let mut first = [account.name.clone(), kind(account.kind).to_owned(), expires];
         for line in 0..grants.len().max(limits.len()).max(1) {
             let [name, kind, expires] = std::mem::take(&mut first);
@@ -88,9 +89,9 @@ fn document(account: &Account) -> Value {
     json!({
         "name": account.name,
         "kind": kind(account.kind),
-        "grants": words(&account.grants, &[]),
+        "grants": format_grants(&account.grants, &[]),
         "roles": account.roles,
-        "expires": account.expires.map(moment),
+        "expires": account.expires.map(format_timestamp_seconds),
         "bytes_per_second": quota.bytes_per_second,
         "requests_per_second": quota.requests_per_second,
         "connections": quota.connections,
@@ -99,7 +100,7 @@ fn document(account: &Account) -> Value {
 }
 
 /// Formats roles and grants in command-line syntax.
-fn words(grants: &[Grant], roles: &[String]) -> Vec<String> {
+fn format_grants(grants: &[Grant], roles: &[String]) -> Vec<String> {
     roles
         .iter()
         .map(|role| format!("role:{role}"))

@@ -29,7 +29,7 @@ pub(crate) enum OutputFormat {
 
 /// Options that select the consistency level of reads.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct NewnessArgs {
+pub(crate) struct ReadConsistencyArgs {
     /// Consistency level of reads in a cluster
     #[arg(long, value_name = "LEVEL", value_enum, default_value_t)]
     read_level: ReadLevelArg,
@@ -49,8 +49,8 @@ enum ReadLevelArg {
     Eventual,
 }
 
-impl From<NewnessArgs> for ReadLevel {
-    fn from(args: NewnessArgs) -> Self {
+impl From<ReadConsistencyArgs> for ReadLevel {
+    fn from(args: ReadConsistencyArgs) -> Self {
         match (args.after, args.read_level) {
             (Some(token), _) => Self::Session(token),
             (None, ReadLevelArg::Committed) => Self::Committed,
@@ -133,7 +133,7 @@ pub(crate) struct ConsumeArgs {
     pub(crate) max_staleness: Option<Duration>,
     /// The consistency level of reads.
     #[command(flatten)]
-    pub(crate) newness: NewnessArgs,
+    pub(crate) newness: ReadConsistencyArgs,
     /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,

@@ -8,7 +8,7 @@ use crate::quantity::parse_size;
 
 /// Retention, compaction and tiering options of `log create` and `log alter`.
 #[derive(Args, Debug, Default)]
-pub(crate) struct LifeArgs {
+pub(crate) struct LifecycleArgs {
     /// Close a segment when it reaches this age, regardless of its size
     #[arg(long, value_name = "DURATION|none", value_parser = millis_or_none)]
     pub(crate) segment_age: Option<u64>,
@@ -59,9 +59,9 @@ impl From<IntegrityArg> for Integrity {
     }
 }
 
-impl LifeArgs {
+impl LifecycleArgs {
     /// Returns `changes` with the lifecycle fields set from these arguments.
-    pub(crate) fn changing(&self, changes: LogChanges) -> LogChanges {
+    pub(crate) fn apply_to_changes(&self, changes: LogChanges) -> LogChanges {
         let on = |switch: Option<Switch>| switch.map(|switch| switch == Switch::On);
         LogChanges {
             segment_age_ms: self.segment_age,

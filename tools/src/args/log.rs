@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::life::{IntegrityArg, LifeArgs};
-use super::{ClientArgs, DurabilityArg, NewnessArgs};
+use super::life::{IntegrityArg, LifecycleArgs};
+use super::{ClientArgs, DurabilityArg, ReadConsistencyArgs};
 use crate::quantity::{parse_duration, parse_size};
 
 /// Subcommands of `log`.
@@ -71,7 +71,7 @@ pub(crate) struct CreateArgs {
     pub(crate) replicas: ReplicaArgs,
     /// Retention, compaction and tiering options.
     #[command(flatten, next_help_heading = "Record lifecycle")]
-    pub(crate) life: LifeArgs,
+    pub(crate) life: LifecycleArgs,
     /// Integrity level, which determines the proofs available for the records; cannot be changed later
     #[arg(
         long,
@@ -156,7 +156,7 @@ pub(crate) struct GetArgs {
     pub(crate) partition: Option<u32>,
     /// The consistency level of the read.
     #[command(flatten)]
-    pub(crate) newness: NewnessArgs,
+    pub(crate) newness: ReadConsistencyArgs,
     /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,
@@ -215,7 +215,7 @@ pub(crate) struct AlterArgs {
     pub(crate) replicas: ReplicaArgs,
     /// Retention, compaction and tiering options.
     #[command(flatten, next_help_heading = "Record lifecycle")]
-    pub(crate) life: LifeArgs,
+    pub(crate) life: LifecycleArgs,
     /// Options for connecting to a server.
     #[command(flatten)]
     pub(crate) client: ClientArgs,

@@ -19,7 +19,7 @@ pub(crate) enum TlsCommand {
 
 /// The data directory of the server that a `tls` command applies to.
 #[derive(Args, Debug)]
-pub(crate) struct TlsPlaceArgs {
+pub(crate) struct TlsDataDirArgs {
     /// Data directory of the server, which may be running [setting server.data_dir]
     #[arg(long, alias = "data", value_name = "DIR")]
     pub(crate) data_dir: Option<String>,
@@ -46,7 +46,7 @@ pub(crate) struct TlsInitArgs {
     pub(crate) days: u64,
     /// The server's data directory.
     #[command(flatten)]
-    pub(crate) place: TlsPlaceArgs,
+    pub(crate) place: TlsDataDirArgs,
 }
 
 /// Arguments of `tls issue`.
@@ -68,7 +68,7 @@ pub(crate) struct TlsIssueArgs {
     pub(crate) days: u64,
     /// The server's data directory.
     #[command(flatten)]
-    pub(crate) place: TlsPlaceArgs,
+    pub(crate) place: TlsDataDirArgs,
 }
 
 /// Arguments of `tls show`.
@@ -80,5 +80,5 @@ Examples:
 pub(crate) struct TlsShowArgs {
     /// The server's data directory.
     #[command(flatten)]
-    pub(crate) place: TlsPlaceArgs,
+    pub(crate) place: TlsDataDirArgs,
 }

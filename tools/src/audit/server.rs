@@ -15,7 +15,7 @@ use crate::exit::Failure;
 
 /// Reads batches, checkpoints and proofs of one partition from a server.
 #[derive(Debug)]
-pub(super) struct Served<'c> {
+pub(super) struct ServerPartitionSource<'c> {
     client: &'c Client,
     log: &'c str,
     partition: PartitionId,
@@ -24,7 +24,7 @@ pub(super) struct Served<'c> {
     pub(super) fault: Option<String>,
 }
 
-impl<'c> Served<'c> {
+impl<'c> ServerPartitionSource<'c> {
     /// Opens a reader for `partition` of `log`.
     ///
     /// # Errors
@@ -40,7 +40,7 @@ impl<'c> Served<'c> {
     }
 }
 
-impl Source for Served<'_> {
+impl Source for ServerPartitionSource<'_> {
     type Error = Failure;
 
     fn checkpoint(&mut self) -> Result<Option<SignedCheckpoint>, Failure> {

@@ -41,7 +41,7 @@ struct StateFile {
 
 /// The saved audit state of one partition.
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct PartitionAuditState {
     entries: PathBuf,
     file: PathBuf,
     log: String,
@@ -52,11 +52,11 @@ pub(super) struct State {
 }
 
 /// The last checkpoint, and the entries of the batches that it covers.
-type Remembered = (SignedCheckpoint, Vec<Entry>);
+type SavedAuditProgress = (SignedCheckpoint, Vec<Entry>);
 
 /// A previously audited partition.
 #[derive(Clone, Debug)]
-pub(super) struct Audited {
+pub(super) struct AuditedPartition {
     /// The cluster, log and partition of the saved checkpoint.
     pub(super) subject: Subject,
     /// The name of the log at the time of the audit.
@@ -87,7 +87,7 @@ pub(super) fn lock(directory: &Path) -> Result<FileLock, Failure> {
 ///
 /// # Errors
 /// Fails if the directory cannot be read or a state file is corrupt.
-pub(super) fn audited(directory: &Path) -> Result<Vec<Audited>, Failure> {
+pub(super) fn list_audited_partitions(directory: &Path) -> Result<Vec<AuditedPartition>, Failure> {
     let entries = blocking::list_dir(directory).map_err(|error| failed(directory, &error))?;
     let mut found = Vec::new();
     for entry in entries.iter().filter(|entry| is_state(&entry.name)) {
@@ -95,7 +95,7 @@ pub(super) fn audited(directory: &Path) -> Result<Vec<Audited>, Failure> {
         let Some((log, _, checkpoint)) = read_state(&path)? else { continue };
         let (subject, end) =
             (Subject::of(checkpoint.checkpoint()), checkpoint.checkpoint().end_offset);
-        found.push(Audited { subject, log, end, file: path });
+        found.push(AuditedPartition { subject, log, end, file: path });
     }
     Ok(found)
 }
@@ -109,12 +109,12 @@ fn is_state(name: &str) -> bool {
 /// Reads the log name, batch count and checkpoint from a state file. Returns `None` if the file does not exist.
 fn read_state(path: &Path) -> Result<Option<(String, u64, SignedCheckpoint)>, Failure> {
     let Some(text) = read_small(path)? else { return Ok(None) };
-    let file: StateFile = serde_json::from_str(&text).map_err(|_| damaged(path))?;
-    let checkpoint = decode(&file.checkpoint).ok_or_else(|| damaged(path))?;
+    let file: StateFile = serde_json::from_str(&text).map_err(|_| corrupt_state_error(path))?;
+    let checkpoint = decode(&file.checkpoint).ok_or_else(|| corrupt_state_error(path))?;
     Ok(Some((file.log, file.batches, checkpoint)))
 }
 
-impl State {
+impl PartitionAuditState {
     /// Opens the state of a partition in `directory`, and returns it with the saved checkpoint and entries, if any.
     ///
     /// # Errors
@@ -123,7 +123,7 @@ impl State {
         directory: &Path,
         subject: Subject,
         log: &str,
-    ) -> Result<(Self, Option<Remembered>), Failure> {
+    ) -> Result<(Self, Option<SavedAuditProgress>), Failure> {
         let name = format!("{}-{}-{}", subject.cluster, subject.log, subject.partition);
         let mut state = Self {
             entries: directory.join(format!("{name}.entries")),
@@ -135,7 +135,7 @@ impl State {
         let Some((_, batches, checkpoint)) = read_state(&state.file)? else {
             return Ok((state, None));
         };
-        let damaged = || damaged(&state.file);
+        let damaged = || corrupt_state_error(&state.file);
         let entries = read_entries(&state.entries, batches)?.ok_or_else(damaged)?;
         if checkpoint.checkpoint().tree_size != batches
             || Subject::of(checkpoint.checkpoint()) != subject
@@ -262,7 +262,7 @@ fn replace(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
 }
 
 /// Returns the error for a corrupt state file.
-pub(super) fn damaged(path: &Path) -> Failure {
+pub(super) fn corrupt_state_error(path: &Path) -> Failure {
     Failure::failed(format!("{} is corrupt", path.display()))
         .hint("restore the file from a backup, or start a new audit in another --state directory")
 }

@@ -19,7 +19,7 @@ use crate::exit::Failure;
 use crate::limits::READ_BYTES;
 
 /// Returns the directory of a partition in a backup.
-pub(crate) fn folder(dir: &Path, log: u64, partition: u32) -> PathBuf {
+pub(crate) fn backup_partition_dir(dir: &Path, log: u64, partition: u32) -> PathBuf {
     dir.join("logs").join(log.to_string()).join(partition.to_string())
 }
 
@@ -49,14 +49,14 @@ pub(super) fn part_name(first: u64) -> String {
 }
 
 /// Reads and verifies the batches of a file in order.
-pub(crate) struct Batches {
+pub(crate) struct BatchFileReader {
     path: PathBuf,
     file: BufReader<File>,
     bytes: Vec<u8>,
 }
 
 /// The result of reading the next batch from a file.
-pub(crate) enum Found<'a> {
+pub(crate) enum BatchReadResult<'a> {
     /// A valid batch.
     Batch(BatchHeader, &'a [u8]),
     /// The file ends at a batch boundary.
@@ -65,7 +65,7 @@ pub(crate) enum Found<'a> {
     Broken(String),
 }
 
-impl Batches {
+impl BatchFileReader {
     /// Opens the batch file at `path`.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let file = OpenOptions::new()
@@ -77,26 +77,32 @@ impl Batches {
     }
 
     /// Reads and verifies the next batch.
-    pub(crate) fn next(&mut self) -> Result<Found<'_>, Failure> {
+    pub(crate) fn next(&mut self) -> Result<BatchReadResult<'_>, Failure> {
         match self.fill(0, HEADER_BYTES)? {
-            0 => return Ok(Found::End),
+            0 => return Ok(BatchReadResult::End),
             HEADER_BYTES => {}
-            _ => return Ok(Found::Broken("the file ends in the middle of a batch".to_owned())),
+            _ => {
+                return Ok(BatchReadResult::Broken(
+                    "the file ends in the middle of a batch".to_owned(),
+                ));
+            }
         }
         let total = match BatchHeader::parse(&self.bytes) {
             Ok(header) => header.total_len(),
-            Err(error) => return Ok(Found::Broken(error.to_string())),
+            Err(error) => return Ok(BatchReadResult::Broken(error.to_string())),
         };
         assert!(total <= BATCH_BYTES_MAX, "a parsed header is within the limit");
         if self.fill(HEADER_BYTES, total)? < total {
-            return Ok(Found::Broken("the file ends in the middle of a batch".to_owned()));
+            return Ok(BatchReadResult::Broken(
+                "the file ends in the middle of a batch".to_owned(),
+            ));
         }
         match Batch::parse(&self.bytes).and_then(Batch::verify) {
             Ok(batch) if batch.header().header_crc != 0 => {
-                Ok(Found::Batch(*batch.header(), &self.bytes))
+                Ok(BatchReadResult::Batch(*batch.header(), &self.bytes))
             }
-            Ok(_) => Ok(Found::Broken("the batch is not sealed".to_owned())),
-            Err(error) => Ok(Found::Broken(error.to_string())),
+            Ok(_) => Ok(BatchReadResult::Broken("the batch is not sealed".to_owned())),
+            Err(error) => Ok(BatchReadResult::Broken(error.to_string())),
         }
     }
 
@@ -118,14 +124,14 @@ impl Batches {
 }
 
 /// A summary of a batch file, up to its end or its first error.
-pub(super) struct Walked {
+pub(super) struct BatchFileScan {
     pub(super) file: BatchFile,
     pub(super) last: Option<String>,
     pub(super) fault: Option<String>,
 }
 
 /// Scans and verifies a batch file whose first batch covers the offsets from `first`.
-pub(super) fn walk(path: &Path, first: u64) -> Result<Walked, Failure> {
+pub(super) fn walk(path: &Path, first: u64) -> Result<BatchFileScan, Failure> {
     walk_each(path, first, &mut |_, _| {})
 }
 
@@ -134,26 +140,26 @@ pub(super) fn walk_each(
     path: &Path,
     first: u64,
     each: &mut dyn FnMut(&BatchHeader, &[u8]),
-) -> Result<Walked, Failure> {
-    let mut gathered = Gathered::new(first);
-    let mut batches = Batches::open(path)?;
+) -> Result<BatchFileScan, Failure> {
+    let mut gathered = BatchFileTotals::new(first);
+    let mut batches = BatchFileReader::open(path)?;
     let fault = loop {
         match batches.next()? {
-            Found::End => break None,
-            Found::Broken(why) => break Some(why),
-            Found::Batch(header, bytes) => {
+            BatchReadResult::End => break None,
+            BatchReadResult::Broken(why) => break Some(why),
+            BatchReadResult::Batch(header, bytes) => {
                 if !continues(&header, gathered.next) {
                     break Some(format!(
                         "a batch starts at offset {}, but offset {} was expected",
                         header.owner.base_offset, gathered.next
                     ));
                 }
-                gathered.note(&header, bytes);
+                gathered.add_batch(&header, bytes);
                 each(&header, bytes);
             }
         }
     };
-    Ok(Walked { file: gathered.file(), last: gathered.last.clone(), fault })
+    Ok(BatchFileScan { file: gathered.file(), last: gathered.last.clone(), fault })
 }
 
 /// Returns whether a batch directly follows a file that covers all offsets before `next`. A compacted batch may also
@@ -164,7 +170,7 @@ pub(super) fn continues(header: &BatchHeader, next: u64) -> bool {
 
 /// The running totals and hash of the batches in a file.
 #[derive(Debug)]
-struct Gathered {
+struct BatchFileTotals {
     first: u64,
     next: u64,
     bytes: u64,
@@ -173,13 +179,13 @@ struct Gathered {
     last: Option<String>,
 }
 
-impl Gathered {
+impl BatchFileTotals {
     fn new(first: u64) -> Self {
         let hash = Box::new(blake3::Hasher::new());
         Self { first, next: first, bytes: 0, records: 0, hash, last: None }
     }
 
-    fn note(&mut self, header: &BatchHeader, bytes: &[u8]) {
+    fn add_batch(&mut self, header: &BatchHeader, bytes: &[u8]) {
         self.next = header.next_offset().get();
         self.bytes += bytes.len() as u64;
         self.records += u64::from(header.record_count);
@@ -201,33 +207,33 @@ impl Gathered {
 
 /// A batch file that is being written.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct PartialBatchFile {
     folder: PathBuf,
     path: PathBuf,
     file: File,
-    gathered: Gathered,
+    gathered: BatchFileTotals,
 }
 
-impl Part {
+impl PartialBatchFile {
     /// Creates a file whose first batch covers the offsets from `first`.
     pub(super) fn create(folder: &Path, first: u64) -> Result<Self, Failure> {
         let path = folder.join(part_name(first));
         let file =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = file.map_err(|error| failed("write", &path, &error))?;
-        Ok(Self { folder: folder.to_owned(), path, file, gathered: Gathered::new(first) })
+        Ok(Self { folder: folder.to_owned(), path, file, gathered: BatchFileTotals::new(first) })
     }
 
     /// Reopens the file of an interrupted backup, and truncates it after its last complete batch.
     pub(super) fn resume(folder: &Path, first: u64) -> Result<Self, Failure> {
         let path = folder.join(part_name(first));
-        let mut gathered = Gathered::new(first);
-        let mut batches = Batches::open(&path)?;
-        while let Found::Batch(header, bytes) = batches.next()? {
+        let mut gathered = BatchFileTotals::new(first);
+        let mut batches = BatchFileReader::open(&path)?;
+        while let BatchReadResult::Batch(header, bytes) = batches.next()? {
             if !continues(&header, gathered.next) {
                 break;
             }
-            gathered.note(&header, bytes);
+            gathered.add_batch(&header, bytes);
         }
         let file = OpenOptions::new().append(true).open(&path);
         let file = file.map_err(|error| failed("write", &path, &error))?;
@@ -263,7 +269,7 @@ impl Part {
     /// Appends a batch to the file.
     pub(super) fn push(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), Failure> {
         self.file.write_all(bytes).map_err(|error| failed("write", &self.path, &error))?;
-        self.gathered.note(header, bytes);
+        self.gathered.add_batch(header, bytes);
         Ok(())
     }
 

@@ -28,7 +28,7 @@ use crate::stopwatch::{Stopwatch, pause};
 const DESCRIBE_RETRY: Duration = Duration::from_millis(20);
 
 /// The server to back up, as seen by the account that runs the backup.
-pub(super) struct Source<'c> {
+pub(super) struct BackupSource<'c> {
     pub(super) connected: &'c Connected,
     pub(super) rights: Rights,
     /// The exported list of all logs. `None` if the server is too old to export it, or the account may read only some
@@ -86,7 +86,7 @@ pub(super) fn require_grants(client: &Client, args: &BackupArgs) -> Result<Right
     }))
 }
 
-impl<'c> Source<'c> {
+impl<'c> BackupSource<'c> {
     pub(super) fn open(connected: &'c Connected, rights: Rights) -> Result<Self, Failure> {
         let mut source = Self { connected, rights, exported: None };
         if source.rights.allow(Permission::Read, Scope::Log, "*") {
@@ -123,9 +123,12 @@ impl<'c> Source<'c> {
                 logs.get(logs.binary_search_by_key(&&name, |log| &log.description.name).ok()?)
             });
             let log = if self.is_isolated() {
-                exported.map(|log| self.local(log)).transpose().map_err(|error| explain(&error))?
+                exported
+                    .map(|log| self.log_from_local_replicas(log))
+                    .transpose()
+                    .map_err(|error| explain(&error))?
             } else {
-                self.describe(&name)?.map(|log| self.led(log, exported)).transpose()?
+                self.describe(&name)?.map(|log| self.log_from_leaders(log, exported)).transpose()?
             };
             if log.is_none() && !wanted.is_empty() {
                 return Err(explain(&ClientError::UnknownLog { name }));
@@ -136,7 +139,7 @@ impl<'c> Source<'c> {
     }
 
     /// Builds a `SourceLog` from the description that the log's leaders returned.
-    fn led(
+    fn log_from_leaders(
         &self,
         log: LogDescription,
         exported: Option<&ExportedLog>,
@@ -154,7 +157,7 @@ impl<'c> Source<'c> {
         }
         let (space, replication) = match exported.filter(|it| it.description.id == log.id) {
             Some(it) => (it.space, Replication::of(it.replicas, it.quorum)),
-            None => self.look_up(&log).map_err(|error| explain(&error))?,
+            None => self.fetch_space_and_replication(&log).map_err(|error| explain(&error))?,
         };
         let watermarks = if log.partitions.is_empty() && is_durable {
             self.available_watermarks(&log).map_err(|error| explain(&error))?
@@ -165,7 +168,7 @@ impl<'c> Source<'c> {
     }
 
     /// Requests the space configuration and the replica count of a log that was not exported.
-    fn look_up(
+    fn fetch_space_and_replication(
         &self,
         log: &LogDescription,
     ) -> Result<(Option<SpaceConfig>, Option<Replication>), ClientError> {
@@ -194,7 +197,7 @@ impl<'c> Source<'c> {
     }
 
     /// Requests the watermarks of a log from the remaining replicas.
-    fn local(&self, log: &ExportedLog) -> Result<SourceLog, ClientError> {
+    fn log_from_local_replicas(&self, log: &ExportedLog) -> Result<SourceLog, ClientError> {
         let (client, description) =
             (self.connected.client.with_read_level(ReadLevel::Eventual), log.description.clone());
         let (mut watermarks, mut unconfirmed) = (Vec::new(), 0);

@@ -12,7 +12,8 @@ use pyralog_runtime::file::blocking;
 use pyralog_seq::scarab::ScarabId;
 
 use super::files::{
-    Part, continues, failed, folder, name, offset, parse_name, part_name, walk, walk_each,
+    PartialBatchFile, backup_partition_dir, continues, failed, name, offset, parse_name, part_name,
+    walk, walk_each,
 };
 use super::manifest::{BatchFile, PartitionBackup, from_hex};
 use crate::connect::explain;
@@ -22,7 +23,7 @@ use crate::progress::Progress;
 
 /// A partition to back up, with its watermarks at the start of the backup.
 #[derive(Clone, Debug)]
-pub(super) struct Target {
+pub(super) struct BackupTarget {
     pub(super) log: u64,
     pub(super) name: String,
     pub(super) partition: u32,
@@ -38,7 +39,7 @@ pub(super) struct Target {
 
 /// Totals of the data copied from all partitions.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Copied {
+pub(super) struct CopyTotals {
     pub(super) records: u64,
     pub(super) bytes: u64,
     /// Number of records that the backup already contained.
@@ -48,20 +49,20 @@ pub(super) struct Copied {
 }
 
 /// The running totals of a backup and its progress display.
-pub(super) struct Tally {
-    pub(super) copied: Copied,
+pub(super) struct BackupProgress {
+    pub(super) copied: CopyTotals,
     pub(super) progress: Progress,
 }
 
 /// The state of copying one partition.
-struct Copying<'a> {
-    target: &'a Target,
+struct PartitionCopier<'a> {
+    target: &'a BackupTarget,
     folder: PathBuf,
     reader: StoredReader,
     backup: PartitionBackup,
     /// The offset ranges of the previous backup's files, which must not change until the next manifest is written.
     named: Vec<(u64, u64)>,
-    part: Option<Part>,
+    part: Option<PartialBatchFile>,
     /// The next offset to copy. Every earlier offset is in a file, in a hole, or below the low watermark.
     position: u64,
 }
@@ -69,15 +70,15 @@ struct Copying<'a> {
 /// Copies the records of a partition that the backup does not have yet.
 pub(super) fn partition(
     client: &Client,
-    target: &Target,
+    target: &BackupTarget,
     dir: &std::path::Path,
     known: Option<&PartitionBackup>,
-    tally: &mut Tally,
+    tally: &mut BackupProgress,
 ) -> Result<PartitionBackup, Failure> {
-    let folder = folder(dir, target.log, target.partition);
+    let folder = backup_partition_dir(dir, target.log, target.partition);
     blocking::create_dir_all(&folder).map_err(|error| failed("make", &folder, &error))?;
-    let (backup, part) = found(&folder, known)?;
-    let end = part.as_ref().map(Part::next).or(backup.end());
+    let (backup, part) = scan_existing_files(&folder, known)?;
+    let end = part.as_ref().map(PartialBatchFile::next).or(backup.end());
     let number = PartitionId::new(target.partition);
     let mut reader =
         client.stored(&target.name, number, offset(target.low)).map_err(|error| explain(&error))?;
@@ -97,14 +98,15 @@ pub(super) fn partition(
     }
     let files = known.into_iter().flat_map(|known| &known.files);
     let named = files.map(|file| (file.first, file.next)).collect();
-    let mut copying = Copying { target, folder, reader, backup, named, part, position: target.low };
-    copying.go_on_from(end)?;
-    let Tally { copied, progress } = tally;
+    let mut copying =
+        PartitionCopier { target, folder, reader, backup, named, part, position: target.low };
+    copying.resume_from(end)?;
+    let BackupProgress { copied, progress } = tally;
     copied.kept += copying.position.saturating_sub(target.low);
     while copying.position < target.high {
         copying.step(copied)?;
         let done = copied.kept + copied.records;
-        progress.at(done, copied.records, copied.bytes);
+        progress.update_progress(done, copied.records, copied.bytes);
     }
     copying.finish()
 }
@@ -119,10 +121,10 @@ impl PartitionBackup {
 
 /// Scans a partition's backup directory. Returns the files in the manifest, the later files that an interrupted backup
 /// completed, and the partial file that it was writing.
-fn found(
+fn scan_existing_files(
     folder: &std::path::Path,
     known: Option<&PartitionBackup>,
-) -> Result<(PartitionBackup, Option<Part>), Failure> {
+) -> Result<(PartitionBackup, Option<PartialBatchFile>), Failure> {
     let entries = blocking::list_dir(folder).map_err(|error| failed("read", folder, &error))?;
     // The Merkle tree is copied separately from the records.
     let mut backup = PartitionBackup { tree: None, ..known.cloned().unwrap_or_default() };
@@ -164,7 +166,7 @@ fn found(
     let mut part = None;
     for first in parts {
         if part.is_none() && backup.end().is_none_or(|end| end == first) {
-            part = Some(Part::resume(folder, first)?);
+            part = Some(PartialBatchFile::resume(folder, first)?);
             continue;
         }
         let path = folder.join(part_name(first));
@@ -173,27 +175,27 @@ fn found(
     Ok((backup, part))
 }
 
-impl Copying<'_> {
+impl PartitionCopier<'_> {
     /// Resumes after the existing backup if it has the same history as the server's log. If it cannot be continued,
     /// starts at the low watermark.
-    fn go_on_from(&mut self, end: Option<u64>) -> Result<(), Failure> {
+    fn resume_from(&mut self, end: Option<u64>) -> Result<(), Failure> {
         let Some(end) = end else { return Ok(()) };
         if end > self.target.high {
-            return Err(self.differs(&format!(
+            return Err(self.history_mismatch_error(&format!(
                 "the backup has records up to offset {end}, the server only up to {}",
                 self.target.high
             )));
         }
         if end <= self.target.low {
             // The server has deleted every record in the backup, and possibly later ones.
-            return self.begin_anew(self.target.low);
+            return self.restart_at(self.target.low);
         }
         let has_common = match self.last_header()? {
             Some(last) => self.compare(last)?,
             None => true,
         };
         if !has_common || self.target.is_copied_whole && end < self.target.high {
-            return self.begin_anew(self.target.low);
+            return self.restart_at(self.target.low);
         }
         self.position = end;
         self.reader.seek(offset(end));
@@ -202,7 +204,7 @@ impl Copying<'_> {
 
     /// Discards the copied data and restarts at `low`, because records between the backup and the server's remaining
     /// data were deleted.
-    fn begin_anew(&mut self, low: u64) -> Result<(), Failure> {
+    fn restart_at(&mut self, low: u64) -> Result<(), Failure> {
         if let Some(part) = self.part.take() {
             part.finish()?; // No manifest will list this file.
         }
@@ -215,7 +217,8 @@ impl Copying<'_> {
 
     /// Returns the header of the last copied batch.
     fn last_header(&self) -> Result<Option<BatchHeader>, Failure> {
-        let last = self.part.as_ref().and_then(Part::last).or(self.backup.last.as_deref());
+        let last =
+            self.part.as_ref().and_then(PartialBatchFile::last).or(self.backup.last.as_deref());
         let Some(last) = last else { return Ok(None) };
         let bytes = from_hex(last).filter(|bytes| bytes.len() == HEADER_BYTES);
         let header = bytes.and_then(|bytes| BatchHeader::parse(&bytes).ok());
@@ -245,8 +248,11 @@ impl Copying<'_> {
                 let header = *batch.ok()?.header();
                 (header.next_offset().get() > at).then_some(header)
             });
-            let other =
-                || self.differs(&format!("offset {at} holds a different record on the server"));
+            let other = || {
+                self.history_mismatch_error(&format!(
+                    "offset {at} holds a different record on the server"
+                ))
+            };
             let theirs = theirs.ok_or_else(other)?;
             if theirs.owner.base_offset.get() <= at {
                 let is_same = identity(&theirs, at) == identity(&ours, at);
@@ -277,7 +283,7 @@ impl Copying<'_> {
         Ok(found)
     }
 
-    fn differs(&self, how: &str) -> Failure {
+    fn history_mismatch_error(&self, how: &str) -> Failure {
         Failure::failed(format!(
             "the history of {} partition {} differs from the backup: {how}",
             self.target.name, self.target.partition
@@ -286,19 +292,19 @@ impl Copying<'_> {
     }
 
     /// Reads and processes the server's next response.
-    fn step(&mut self, copied: &mut Copied) -> Result<(), Failure> {
+    fn step(&mut self, copied: &mut CopyTotals) -> Result<(), Failure> {
         match self.reader.next().map_err(|error| explain(&error))? {
             Stored::Batches(stored) => {
                 for item in Items::new(&stored.bytes) {
                     let item = item.map_err(|error| Failure::failed(error.to_string()))?;
                     if let Item::Batch(batch) = item {
-                        self.take(&batch, copied)?;
+                        self.copy_batch(&batch, copied)?;
                     }
                 }
                 Ok(())
             }
             Stored::Damaged { next, .. } if next.get() <= self.position => {
-                let Target { name, partition, .. } = self.target;
+                let BackupTarget { name, partition, .. } = self.target;
                 Err(Failure::failed(format!(
                     "{name} partition {partition} cannot be read from offset {}, and the server \
                      does not report where the corruption ends",
@@ -316,18 +322,20 @@ impl Copying<'_> {
             }
             Stored::OutOfRange { low, high } if low.get() > self.position => {
                 // Retention has overtaken the backup, so the server no longer has any of the copied records.
-                self.begin_anew(low.min(high).get())
+                self.restart_at(low.min(high).get())
             }
             Stored::OutOfRange { high, .. } => {
-                Err(self.differs(&format!("the partition now ends at offset {high}")))
+                Err(self
+                    .history_mismatch_error(&format!("the partition now ends at offset {high}")))
             }
-            Stored::End => {
-                Err(self.differs(&format!("the partition now ends at offset {}", self.position)))
-            }
+            Stored::End => Err(self.history_mismatch_error(&format!(
+                "the partition now ends at offset {}",
+                self.position
+            ))),
         }
     }
 
-    fn take(&mut self, batch: &Batch<'_>, copied: &mut Copied) -> Result<(), Failure> {
+    fn copy_batch(&mut self, batch: &Batch<'_>, copied: &mut CopyTotals) -> Result<(), Failure> {
         let header = *batch.header();
         let next = header.next_offset().get();
         // The first batch of a response may already be copied, and the last batches may have been appended after the
@@ -335,7 +343,7 @@ impl Copying<'_> {
         if next <= self.position || self.position >= self.target.high {
             return Ok(());
         }
-        let is_long = |part: &Part| {
+        let is_long = |part: &PartialBatchFile| {
             part.bytes() >= BACKUP_FILE_BYTES && !self.named.contains(&(part.first(), part.next()))
         };
         if self.part.as_ref().is_some_and(is_long) {
@@ -351,7 +359,9 @@ impl Copying<'_> {
         }
         let part = match &mut self.part {
             Some(part) => part,
-            None => self.part.insert(Part::create(&self.folder, self.position.min(base))?),
+            None => {
+                self.part.insert(PartialBatchFile::create(&self.folder, self.position.min(base))?)
+            }
         };
         part.push(&header, batch.bytes())?;
         self.position = next;
@@ -472,7 +482,7 @@ mod tests {
         let now = make(&client);
         let copy = |log| {
             let name = "events".to_owned();
-            let target = Target {
+            let target = BackupTarget {
                 log,
                 name,
                 partition: 0,
@@ -484,7 +494,7 @@ mod tests {
             };
             let output = Output::new(false, ColorWhen::Never);
             let progress = Progress::start(output, "backup", None, true);
-            let mut tally = Tally { copied: Copied::default(), progress };
+            let mut tally = BackupProgress { copied: CopyTotals::default(), progress };
             partition(&client, &target, place.path(), None, &mut tally)
         };
         assert_eq!(copy(now).unwrap().high, 1);

@@ -21,7 +21,7 @@ use pyralog_runtime::file::blocking;
 
 use super::files::{failed, parse_range};
 use super::manifest::{NodeFile, TreeBackup, to_hex};
-use super::take::Target;
+use super::take::BackupTarget;
 use crate::connect::explain;
 use crate::exit::Failure;
 use crate::limits::READ_BYTES;
@@ -40,12 +40,12 @@ pub(super) fn is_name(name: &str) -> bool {
 }
 
 /// The server's checkpoint of the Merkle tree whose nodes are to be copied.
-pub(super) struct Stated {
+pub(super) struct ServerCheckpoint {
     checkpoint: Checkpoint,
     bytes: Vec<u8>,
 }
 
-impl Stated {
+impl ServerCheckpoint {
     /// Returns the newest checkpoint, and the reason why the tree has stalled, if it has.
     pub(super) fn of(state: TreeState) -> (Option<Self>, Option<String>) {
         let stated = state.checkpoint.map(|checkpoint| {
@@ -58,7 +58,7 @@ impl Stated {
 
     /// Returns whether the checkpoint belongs to `log`. The name alone is not enough, because another log may have
     /// reused it.
-    pub(super) fn is_about(&self, log: &LogDescription, cluster: u64) -> bool {
+    pub(super) fn belongs_to_log(&self, log: &LogDescription, cluster: u64) -> bool {
         (self.checkpoint.cluster, self.checkpoint.log) == (cluster, log.id)
     }
 
@@ -73,12 +73,12 @@ impl Stated {
 /// # Errors
 /// Fails if the nodes do not extend the backed-up tree to the checkpoint's tree, the server does not send them, or they
 /// cannot be written.
-pub(super) fn take(
+pub(super) fn copy_tree_nodes(
     client: &Client,
-    target: &Target,
+    target: &BackupTarget,
     folder: &Path,
     known: Option<&TreeBackup>,
-    stated: &Stated,
+    stated: &ServerCheckpoint,
 ) -> Result<TreeBackup, Failure> {
     let mut files = known.map_or_else(Vec::new, |known| known.files.clone());
     remove_unnamed(folder, &files)?;
@@ -101,7 +101,7 @@ pub(super) fn take(
     }
     let mut growth = Regrowth::behind(frontier(folder, &files, before)?);
     let (first, next) = (nodes_before(before), nodes_before(size));
-    let mut writer = Writer::create(folder)?;
+    let mut writer = NodeFileWriter::create(folder)?;
     let partition = PartitionId::new(target.partition);
     while growth.next_number() < next {
         let at = growth.next_number();
@@ -168,13 +168,13 @@ fn frontier(folder: &Path, files: &[NodeFile], size: u64) -> Result<Frontier, Fa
 }
 
 /// A node file that is being written.
-struct Writer {
+struct NodeFileWriter {
     path: PathBuf,
     file: BufWriter<std::fs::File>,
     hash: blake3::Hasher,
 }
 
-impl Writer {
+impl NodeFileWriter {
     fn create(folder: &Path) -> Result<Self, Failure> {
         let path = folder.join(STAGED_NAME);
         let file =
@@ -204,7 +204,7 @@ impl Writer {
 }
 
 /// Verifies a partition's backed-up Merkle tree against its batches, reading the nodes once from first to last.
-pub(super) struct Check {
+pub(super) struct BackupTreeVerifier {
     folder: PathBuf,
     checkpoint: Checkpoint,
     /// The unread node files, in reverse order.
@@ -215,10 +215,10 @@ pub(super) struct Check {
 }
 
 /// A verification error: the path of the affected file and a description.
-pub(super) type Fault = (PathBuf, String);
+pub(super) type BackupFileError = (PathBuf, String);
 
-impl Check {
-    pub(super) fn new(folder: PathBuf, tree: &TreeBackup) -> Result<Self, Fault> {
+impl BackupTreeVerifier {
+    pub(super) fn new(folder: PathBuf, tree: &TreeBackup) -> Result<Self, BackupFileError> {
         let checkpoint = tree.checkpoint().map_err(|problem| (folder.clone(), problem))?;
         let files = tree.files.iter().rev().cloned().collect();
         let growth = Regrowth::default();
@@ -227,7 +227,11 @@ impl Check {
 
     /// Checks that a batch matches its leaf in the tree. Batches after the end of the tree have no leaf yet and are
     /// accepted.
-    pub(super) fn batch(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), Fault> {
+    pub(super) fn batch(
+        &mut self,
+        header: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<(), BackupFileError> {
         let (base, next) = (header.owner.base_offset, header.next_offset());
         // The tree covers the decrypted batches that readers receive, and only the server can decrypt.
         if base >= self.checkpoint.end_offset || header.body_kind == BodyKind::Encrypted {
@@ -250,7 +254,7 @@ impl Check {
     }
 
     /// Reads the remaining nodes and compares the root with the checkpoint.
-    pub(super) fn finish(mut self) -> Result<(), Fault> {
+    pub(super) fn finish(mut self) -> Result<(), BackupFileError> {
         while self.advance()? {}
         let folder = self.folder;
         let grown = self.growth.finish().map_err(|error| (folder.clone(), error.to_string()))?;
@@ -261,7 +265,7 @@ impl Check {
     }
 
     /// Reads nodes up to the next leaf. Returns `false` at the end of the tree.
-    fn advance(&mut self) -> Result<bool, Fault> {
+    fn advance(&mut self) -> Result<bool, BackupFileError> {
         while let Some(node) = self.next()? {
             let taken = self.growth.take(node);
             let taken = taken.map_err(|error| (self.folder.clone(), format!("a node: {error}")))?;
@@ -273,7 +277,7 @@ impl Check {
         Ok(false)
     }
 
-    fn next(&mut self) -> Result<Option<Node>, Fault> {
+    fn next(&mut self) -> Result<Option<Node>, BackupFileError> {
         loop {
             let Some((file, reader, hash)) = &mut self.reading else {
                 let Some(file) = self.files.pop() else { return Ok(None) };

@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use pyralog_http::moment::rfc3339;
 use serde_json::json;
 
-use super::files::{Walked, folder, name, walk_each};
+use super::files::{BatchFileScan, backup_partition_dir, name, walk_each};
 use super::manifest::{BatchFile, Manifest, PartitionBackup};
-use super::tree::{Check, Fault};
+use super::tree::{BackupFileError, BackupTreeVerifier};
 use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
 use crate::quantity::{bytes_human, counted};
 
 /// A corrupt file: its log, partition, path and a description of the problem.
-type Problem = (String, u32, PathBuf, String);
+type CorruptBackupFile = (String, u32, PathBuf, String);
 
 /// Runs `backup verify`.
 ///
@@ -53,9 +53,9 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
             manifest.cluster
         ))?;
     } else {
-        name_problems(output, &problems)?;
+        print_corrupt_files(output, &problems)?;
     }
-    verdict(&problems)?;
+    fail_if_corrupt(&problems)?;
     super::require_all_partitions(&manifest)
 }
 
@@ -66,12 +66,12 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
 pub(crate) fn verified(output: Output, dir: &Path) -> Result<Manifest, Failure> {
     let (manifest, problems) = read(dir)?;
     if !output.json() {
-        name_problems(output, &problems)?;
+        print_corrupt_files(output, &problems)?;
     }
-    verdict(&problems).map(|()| manifest)
+    fail_if_corrupt(&problems).map(|()| manifest)
 }
 
-fn read(dir: &Path) -> Result<(Manifest, Vec<Problem>), Failure> {
+fn read(dir: &Path) -> Result<(Manifest, Vec<CorruptBackupFile>), Failure> {
     let Some(manifest) = Manifest::read(dir)? else {
         return Err(Failure::failed(format!("{} holds no complete backup", dir.display()))
             .hint("run `pyralog backup DIR` to resume an interrupted backup"));
@@ -79,7 +79,7 @@ fn read(dir: &Path) -> Result<(Manifest, Vec<Problem>), Failure> {
     let mut problems = Vec::new();
     for log in &manifest.logs {
         for partition in &log.partitions {
-            let folder = folder(dir, log.id, partition.partition);
+            let folder = backup_partition_dir(dir, log.id, partition.partition);
             let faults = check_partition(&folder, partition);
             problems.extend(
                 faults
@@ -91,7 +91,7 @@ fn read(dir: &Path) -> Result<(Manifest, Vec<Problem>), Failure> {
     Ok((manifest, problems))
 }
 
-fn name_problems(output: Output, problems: &[Problem]) -> Result<(), Failure> {
+fn print_corrupt_files(output: Output, problems: &[CorruptBackupFile]) -> Result<(), Failure> {
     for (log, partition, path, problem) in problems {
         let word = output.paint(Tone::Bad, "damaged");
         output
@@ -100,7 +100,7 @@ fn name_problems(output: Output, problems: &[Problem]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn verdict(problems: &[Problem]) -> Result<(), Failure> {
+fn fail_if_corrupt(problems: &[CorruptBackupFile]) -> Result<(), Failure> {
     if problems.is_empty() {
         return Ok(());
     }
@@ -113,9 +113,10 @@ fn verdict(problems: &[Problem]) -> Result<(), Failure> {
 
 /// Returns the problems in a partition's files: changed content, invalid batches, or a Merkle tree that does not match
 /// its checkpoint or the batches. At most one problem is reported for the tree.
-fn check_partition(folder: &Path, partition: &PartitionBackup) -> Vec<Fault> {
+fn check_partition(folder: &Path, partition: &PartitionBackup) -> Vec<BackupFileError> {
     let mut faults = Vec::new();
-    let mut tree = partition.tree.as_ref().map(|tree| Check::new(folder.to_owned(), tree));
+    let mut tree =
+        partition.tree.as_ref().map(|tree| BackupTreeVerifier::new(folder.to_owned(), tree));
     for file in &partition.files {
         let path = folder.join(name(file.first, file.next));
         let walked = walk_each(&path, file.first, &mut |header, bytes| {
@@ -133,13 +134,13 @@ fn check_partition(folder: &Path, partition: &PartitionBackup) -> Vec<Fault> {
         }
     }
     if let Some(tree) = tree {
-        faults.extend(tree.and_then(Check::finish).err());
+        faults.extend(tree.and_then(BackupTreeVerifier::finish).err());
     }
     faults
 }
 
 /// Checks that a scanned file matches its manifest entry.
-fn compare(walked: &Walked, file: &BatchFile) -> Result<(), String> {
+fn compare(walked: &BatchFileScan, file: &BatchFile) -> Result<(), String> {
     match &walked.fault {
         Some(fault) => Err(format!("after offset {}: {fault}", walked.file.next)),
         None if walked.file != *file => Err("the content does not match the manifest".to_owned()),

@@ -20,7 +20,7 @@ use crate::stopwatch::Stopwatch;
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A consumer's membership in its consumer group.
-pub(super) struct Member {
+pub(super) struct OffsetCommitter {
     inner: GroupMember,
     /// For each partition, the offset up to which records were successfully written to the output.
     written: BTreeMap<PartitionId, Offset>,
@@ -30,7 +30,7 @@ pub(super) struct Member {
     output: Output,
 }
 
-impl Member {
+impl OffsetCommitter {
     /// Wraps a joined member, and prints a note if the log was replaced, the group was taken over, or its offsets were
     /// set back.
     pub(super) fn new(inner: GroupMember, log: &str, output: Output) -> Self {
@@ -101,7 +101,7 @@ pub(super) fn uncommitted(error: &ClientError) -> Failure {
 
 /// Installs signal handlers. The first Ctrl-C or SIGTERM sets `interrupted`, so that the written offsets can be
 /// committed. The second terminates the process.
-pub(super) fn take_interrupts(interrupted: &Arc<AtomicBool>) -> Result<(), Failure> {
+pub(super) fn install_interrupt_handlers(interrupted: &Arc<AtomicBool>) -> Result<(), Failure> {
     let failed = |error| Failure::failed(format!("cannot handle signals: {error}"));
     for signal in [SIGINT, SIGTERM] {
         let again = Arc::clone(interrupted);

@@ -6,13 +6,13 @@ use std::time::Duration;
 use pyralog_client::blocking::{Consumer, GroupConsumer};
 use pyralog_client::{ClientError, FetchedBatch, PartitionId, StartFrom};
 
-pub(super) enum Source {
+pub(super) enum ConsumeSource {
     Chosen(Box<Consumer>),
     /// A group consumer. Requesting a batch commits all earlier batches, so they must be written first.
     Assigned(Box<GroupConsumer>),
 }
 
-impl Source {
+impl ConsumeSource {
     /// Returns the next batch, or `None` at the end.
     pub(super) fn next(&mut self, wait: Duration) -> Result<Option<FetchedBatch>, ClientError> {
         match self {

@@ -32,14 +32,14 @@ const FIELDS: [(&str, Field); 8] = [
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Part {
+enum TemplatePart {
     Text(String),
     Field(Field),
 }
 
 /// A parsed template.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Template(Vec<Part>);
+pub(crate) struct Template(Vec<TemplatePart>);
 
 impl FromStr for Template {
     type Err = String;
@@ -59,8 +59,8 @@ impl FromStr for Template {
                     let rest = chars.as_str();
                     let end =
                         rest.find('}').ok_or("a `{` has no `}`; write {{ for a literal brace")?;
-                    parts.push(Part::Text(std::mem::take(&mut plain)));
-                    parts.push(Part::Field(field(&rest[..end])?));
+                    parts.push(TemplatePart::Text(std::mem::take(&mut plain)));
+                    parts.push(TemplatePart::Field(field(&rest[..end])?));
                     chars = rest[end + 1..].chars();
                 }
                 '}' => {
@@ -73,8 +73,8 @@ impl FromStr for Template {
                 c => plain.push(c),
             }
         }
-        parts.push(Part::Text(plain));
-        parts.retain(|part| *part != Part::Text(String::new()));
+        parts.push(TemplatePart::Text(plain));
+        parts.retain(|part| *part != TemplatePart::Text(String::new()));
         Ok(Self(parts))
     }
 }
@@ -84,12 +84,16 @@ impl Template {
     pub(super) fn write(&self, record: &OutRecord<'_>, out: &mut Vec<u8>) {
         for part in &self.0 {
             match part {
-                Part::Text(text) => out.extend_from_slice(text.as_bytes()),
-                Part::Field(Field::Key) => out.extend_from_slice(record.key.unwrap_or_default()),
-                Part::Field(Field::Value) => {
+                TemplatePart::Text(text) => out.extend_from_slice(text.as_bytes()),
+                TemplatePart::Field(Field::Key) => {
+                    out.extend_from_slice(record.key.unwrap_or_default())
+                }
+                TemplatePart::Field(Field::Value) => {
                     out.extend_from_slice(record.value.unwrap_or_default());
                 }
-                Part::Field(field) => out.extend_from_slice(text_field(*field, record).as_bytes()),
+                TemplatePart::Field(field) => {
+                    out.extend_from_slice(text_field(*field, record).as_bytes())
+                }
             }
         }
     }

@@ -11,12 +11,12 @@ use pyralog_shard::{DataConfig, KafkaConfig};
 
 use super::probe::{WriteProbe, write_probe};
 use crate::inspect;
-use crate::marks::{self, Mark};
+use crate::marks::{self, IdHighWaterMark};
 use crate::settings::Settings;
 
 /// The collected system information. An `Err` string explains why a value is unknown.
 #[derive(Debug)]
-pub(super) struct Facts {
+pub(super) struct SystemFacts {
     pub(super) kernel: Kernel,
     pub(super) uring: Result<UringFeatures, String>,
     pub(super) memlock: ProcessLimit,
@@ -60,19 +60,20 @@ pub(super) struct Storage {
     /// Free disk space, in bytes.
     pub(super) free_bytes: Result<u64, String>,
     /// The high-water marks of the ids issued from this data directory. Empty if no ids were issued.
-    pub(super) marks: Result<Vec<Mark>, String>,
+    pub(super) marks: Result<Vec<IdHighWaterMark>, String>,
     /// The result of the write probe, or `None` if it was skipped.
     pub(super) writes: Option<Result<WriteProbe, String>>,
 }
 
 /// Collects the system information. Unless `read_only` is set, writes a probe file and removes it afterwards.
-pub(super) fn collect(settings: &Settings, read_only: bool) -> Facts {
+pub(super) fn collect(settings: &Settings, read_only: bool) -> SystemFacts {
     let (server, data) = (&settings.server, settings.server.data.path());
     let certificate = Certificate::load(&server.tls, data).transpose();
     // The catalog is read only if the server would be exposed without accounts.
-    let has_accounts = server.exposure(false, false).and(data).is_some_and(inspect::has_accounts);
-    Facts {
-        exposure: server.exposure(has_accounts, certificate.is_some()),
+    let has_accounts =
+        server.exposure_warning(false, false).and(data).is_some_and(inspect::has_accounts);
+    SystemFacts {
+        exposure: server.exposure_warning(has_accounts, certificate.is_some()),
         kernel: probe::kernel(),
         uring: probe::io_uring_features().map_err(|error| probe::explain_no_ring(&error)),
         memlock: probe::memlock_limit(),

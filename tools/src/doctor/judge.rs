@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pyralog_http::moment::rfc3339;
 use pyralog_http::tls::{Certificate, TlsError, date};
-use pyralog_log::partition::Fault;
+use pyralog_log::partition::StorageFault;
 use pyralog_runtime::IoErrorKind;
 use pyralog_runtime::limits::MEMLOCK_BYTES_MIN;
 use pyralog_runtime::probe::{KERNEL_NEEDED, ProcessLimit};
@@ -13,10 +13,10 @@ use pyralog_seq::clock::{BACK_MS_MAX, DOWN_MS_MAX};
 use pyralog_seq::limits::STRIDE_MIN;
 use pyralog_shard::KafkaConfig;
 
-use super::facts::{Clock, Facts, Storage};
+use super::facts::{Clock, Storage, SystemFacts};
 use super::probe::WriteProbe;
 use crate::id_command::unix_ms;
-use crate::marks::Mark;
+use crate::marks::IdHighWaterMark;
 use crate::quantity::{bytes_human, duration_human, size_exact};
 
 /// The severity of a verdict.
@@ -46,14 +46,14 @@ impl Level {
 
 /// The result of one check, which is one line of the report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct DoctorCheckResult {
     pub(super) check: &'static str,
     pub(super) level: Level,
     pub(super) found: String,
     pub(super) advice: Option<String>,
 }
 
-impl Verdict {
+impl DoctorCheckResult {
     fn new(check: &'static str, level: Level, found: impl Into<String>) -> Self {
         Self { check, level, found: found.into(), advice: None }
     }
@@ -75,7 +75,7 @@ const FREE_BYTES_MIN: u64 = 1 << 20;
 const CLOCK_SECONDS_MIN: u64 = 1_767_225_600;
 
 /// Runs all checks and returns the verdicts in print order.
-pub(super) fn all(facts: &Facts) -> Vec<Verdict> {
+pub(super) fn run_all_checks(facts: &SystemFacts) -> Vec<DoctorCheckResult> {
     let mut verdicts = vec![
         kernel(facts),
         io_uring(facts),
@@ -88,7 +88,9 @@ pub(super) fn all(facts: &Facts) -> Vec<Verdict> {
         clock(&facts.clock),
     ];
     verdicts.extend(facts.kafka.as_ref().map(|config| kafka(config, facts.shards)));
-    verdicts.extend(facts.exposure.as_ref().map(|it| Verdict::new("network", Level::Warn, it)));
+    verdicts.extend(
+        facts.exposure.as_ref().map(|it| DoctorCheckResult::new("network", Level::Warn, it)),
+    );
     let now = facts.clock.unix_seconds;
     verdicts.extend(facts.certificate.as_ref().map(|found| certificate(found, now)));
     match &facts.storage {
@@ -96,43 +98,44 @@ pub(super) fn all(facts: &Facts) -> Vec<Verdict> {
             verdicts.push(file_system(storage));
             verdicts.push(free_space(storage, facts.segment_bytes));
             if io_uring_problem(facts).is_some() {
-                let untried = |check| Verdict::new(check, Level::Skip, "needs io_uring");
+                let untried = |check| DoctorCheckResult::new(check, Level::Skip, "needs io_uring");
                 verdicts.extend(["ids", "direct I/O"].map(untried));
             } else {
                 verdicts.push(ids(&storage.marks, facts.clock.unix_seconds));
                 verdicts.extend(writes(storage));
             }
         }
-        None => verdicts.push(Verdict::new("storage", Level::Skip, "memory-only: not needed")),
+        None => {
+            verdicts.push(DoctorCheckResult::new("storage", Level::Skip, "memory-only: not needed"))
+        }
     }
     verdicts
 }
 
-fn certificate(found: &Result<Certificate, TlsError>, now: u64) -> Verdict {
+fn certificate(found: &Result<Certificate, TlsError>, now: u64) -> DoctorCheckResult {
     let certificate = match found {
         Ok(certificate) => certificate,
-        Err(error) => return Verdict::new("certificate", Level::Fail, error.to_string()),
+        Err(error) => return DoctorCheckResult::new("certificate", Level::Fail, error.to_string()),
     };
     let found = format!("until {}, for {}", date(certificate.expires), certificate.names.join(" "));
     let warnings = certificate.warnings(now);
     if warnings.is_empty() {
-        return Verdict::new("certificate", Level::Ok, found);
+        return DoctorCheckResult::new("certificate", Level::Ok, found);
     }
     let level = if certificate.expires < now { Level::Fail } else { Level::Warn };
-    Verdict::new("certificate", level, found).advice(warnings.join("; "))
+    DoctorCheckResult::new("certificate", level, found).advice(warnings.join("; "))
 }
 
-fn kernel(facts: &Facts) -> Verdict {
+fn kernel(facts: &SystemFacts) -> DoctorCheckResult {
     let found = format!("Linux {} on {}", facts.kernel.release, facts.kernel.machine);
     match version(&facts.kernel.release) {
         Some(version) if Some(version) < self::version(KERNEL_NEEDED) => {
-            Verdict::new("kernel", Level::Fail, found)
+            DoctorCheckResult::new("kernel", Level::Fail, found)
                 .advice(format!("Linux {KERNEL_NEEDED} or later is needed"))
         }
-        Some(version) if version < (5, 15) => {
-            Verdict::new("kernel", Level::Warn, found).advice("Linux 5.15 or later is faster")
-        }
-        _ => Verdict::new("kernel", Level::Ok, found),
+        Some(version) if version < (5, 15) => DoctorCheckResult::new("kernel", Level::Warn, found)
+            .advice("Linux 5.15 or later is faster"),
+        _ => DoctorCheckResult::new("kernel", Level::Ok, found),
     }
 }
 
@@ -141,25 +144,27 @@ fn version(release: &str) -> Option<(u32, u32)> {
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
-fn io_uring_problem(facts: &Facts) -> Option<String> {
+fn io_uring_problem(facts: &SystemFacts) -> Option<String> {
     match &facts.uring {
         Ok(features) => features.problem(),
         Err(explained) => Some(explained.clone()),
     }
 }
 
-fn io_uring(facts: &Facts) -> Verdict {
+fn io_uring(facts: &SystemFacts) -> DoctorCheckResult {
     match io_uring_problem(facts) {
-        Some(problem) => Verdict::new("io_uring", Level::Fail, "cannot be used").advice(problem),
-        None => Verdict::new("io_uring", Level::Ok, "all operations are supported"),
+        Some(problem) => {
+            DoctorCheckResult::new("io_uring", Level::Fail, "cannot be used").advice(problem)
+        }
+        None => DoctorCheckResult::new("io_uring", Level::Ok, "all operations are supported"),
     }
 }
 
-fn memlock(limit: ProcessLimit, needed: u64) -> Verdict {
+fn memlock(limit: ProcessLimit, needed: u64) -> DoctorCheckResult {
     let found = format!("{}, up to {}", amount(limit.soft), amount(limit.hard));
     if limit.hard.is_some_and(|hard| hard < MEMLOCK_BYTES_MIN) {
         let least = size_exact(MEMLOCK_BYTES_MIN);
-        return Verdict::new("memlock", Level::Fail, found)
+        return DoctorCheckResult::new("memlock", Level::Fail, found)
             .advice(format!("at least {least} are needed: raise `ulimit -l` or LimitMEMLOCK="));
     }
     if limit.hard.is_some_and(|hard| hard < needed) {
@@ -168,16 +173,16 @@ fn memlock(limit: ProcessLimit, needed: u64) -> Verdict {
              slightly slower: set LimitMEMLOCK=infinity",
             size_exact(needed)
         );
-        return Verdict::new("memlock", Level::Warn, found).advice(advice);
+        return DoctorCheckResult::new("memlock", Level::Warn, found).advice(advice);
     }
-    Verdict::new("memlock", Level::Ok, found)
+    DoctorCheckResult::new("memlock", Level::Ok, found)
 }
 
 /// Checks the hard limit of open files, because the server raises the soft limit to the hard limit.
-fn open_files(limit: ProcessLimit) -> Verdict {
+fn open_files(limit: ProcessLimit) -> DoctorCheckResult {
     let found = |level| {
         let shown = |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |n| n.to_string());
-        Verdict::new("open files", level, shown(limit.hard))
+        DoctorCheckResult::new("open files", level, shown(limit.hard))
     };
     if limit.hard.is_some_and(|hard| hard < OPEN_FILES_WANTED) {
         return found(Level::Warn).advice(format!(
@@ -188,76 +193,82 @@ fn open_files(limit: ProcessLimit) -> Verdict {
     found(Level::Ok)
 }
 
-fn file_size(limit: ProcessLimit, segment_bytes: u64) -> Verdict {
+fn file_size(limit: ProcessLimit, segment_bytes: u64) -> DoctorCheckResult {
     let found = amount(limit.soft);
     if limit.soft.is_some_and(|soft| soft < segment_bytes) {
         let segment = size_exact(segment_bytes);
-        return Verdict::new("file size", Level::Fail, found).advice(format!(
+        return DoctorCheckResult::new("file size", Level::Fail, found).advice(format!(
             "segments are {segment}: raise `ulimit -f` or set logs.segment_bytes"
         ));
     }
     if limit.soft.is_some_and(|soft| soft < STRIDE_MIN) {
-        return Verdict::new("file size", Level::Fail, found).advice(format!(
+        return DoctorCheckResult::new("file size", Level::Fail, found).advice(format!(
             "ids and counters are stored as the lengths of sparse files of at least {}: raise \
              `ulimit -f`",
             size_exact(STRIDE_MIN)
         ));
     }
-    Verdict::new("file size", Level::Ok, found)
+    DoctorCheckResult::new("file size", Level::Ok, found)
 }
 
-fn processors(processors: usize, shards: usize) -> Verdict {
+fn processors(processors: usize, shards: usize) -> DoctorCheckResult {
     let found = format!("{processors} for {shards} shards");
     if shards > processors {
-        return Verdict::new("processors", Level::Warn, found)
+        return DoctorCheckResult::new("processors", Level::Warn, found)
             .advice("shards that share a CPU delay each other: lower server.shards");
     }
-    Verdict::new("processors", Level::Ok, found)
+    DoctorCheckResult::new("processors", Level::Ok, found)
 }
 
-fn memory(bytes: Option<u64>) -> Verdict {
+fn memory(bytes: Option<u64>) -> DoctorCheckResult {
     match bytes {
-        None => Verdict::new("memory", Level::Skip, "unknown"),
-        Some(bytes) if bytes < 1 << 30 => Verdict::new("memory", Level::Warn, bytes_human(bytes))
-            .advice("lower the [memory] budgets; `pyralog config validate` checks their sum"),
-        Some(bytes) => Verdict::new("memory", Level::Ok, bytes_human(bytes)),
+        None => DoctorCheckResult::new("memory", Level::Skip, "unknown"),
+        Some(bytes) if bytes < 1 << 30 => {
+            DoctorCheckResult::new("memory", Level::Warn, bytes_human(bytes))
+                .advice("lower the [memory] budgets; `pyralog config validate` checks their sum")
+        }
+        Some(bytes) => DoctorCheckResult::new("memory", Level::Ok, bytes_human(bytes)),
     }
 }
 
 /// Checks that transparent huge pages are available, because direct I/O buffers are allocated in huge pages. See
 /// `IoPages`.
-fn huge_pages(choices: Option<&str>) -> Verdict {
+fn huge_pages(choices: Option<&str>) -> DoctorCheckResult {
     let chosen = choices.and_then(|choices| choices.split(['[', ']']).nth(1));
     match chosen {
-        Some("never") => Verdict::new("huge pages", Level::Warn, "never")
+        Some("never") => DoctorCheckResult::new("huge pages", Level::Warn, "never")
             .advice("disk throughput may be halved: echo madvise > /sys/kernel/mm/transparent_hugepage/enabled"),
-        Some(chosen) => Verdict::new("huge pages", Level::Ok, chosen),
-        None => Verdict::new("huge pages", Level::Skip, "unknown"),
+        Some(chosen) => DoctorCheckResult::new("huge pages", Level::Ok, chosen),
+        None => DoctorCheckResult::new("huge pages", Level::Skip, "unknown"),
     }
 }
 
-fn clock(clock: &Clock) -> Verdict {
+fn clock(clock: &Clock) -> DoctorCheckResult {
     let seconds = i64::try_from(clock.unix_seconds).unwrap_or(i64::MAX / 1_000_000);
     let now = rfc3339(seconds.saturating_mul(1_000_000));
     let source = clock.source.as_deref().unwrap_or("unknown source");
     let found = format!("{}Z from {source}", &now[..now.find('.').unwrap_or(now.len())]);
     if clock.unix_seconds < CLOCK_SECONDS_MIN {
-        return Verdict::new("clock", Level::Fail, found)
+        return DoctorCheckResult::new("clock", Level::Fail, found)
             .advice("records would get wrong timestamps: set the clock, and run chrony or ntpd");
     }
     if matches!(source, "hpet" | "acpi_pm" | "jiffies") {
-        return Verdict::new("clock", Level::Warn, found)
+        return DoctorCheckResult::new("clock", Level::Warn, found)
             .advice("reading this clock is slow: prefer tsc or kvm-clock");
     }
-    Verdict::new("clock", Level::Ok, found)
+    DoctorCheckResult::new("clock", Level::Ok, found)
 }
 
 /// Checks the advertised Kafka address. Clients use it for their second connection, so a wrong address is not noticed
 /// until then.
-fn kafka(config: &KafkaConfig, shards: usize) -> Verdict {
-    let found = format!("clients of {} are directed to {}", config.listen, config.told(shards));
+fn kafka(config: &KafkaConfig, shards: usize) -> DoctorCheckResult {
+    let found = format!(
+        "clients of {} are directed to {}",
+        config.listen,
+        config.describe_advertised(shards)
+    );
     let Some((host, _)) = &config.advertised else {
-        return Verdict::new("Kafka", Level::Ok, found);
+        return DoctorCheckResult::new("Kafka", Level::Ok, found);
     };
     let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
     let is_own = host == "localhost" || ip.is_some_and(|ip| ip.is_loopback());
@@ -267,14 +278,14 @@ fn kafka(config: &KafkaConfig, shards: usize) -> Verdict {
         "clients on other machines would connect to their own host, which works only through a \
          tunnel"
     } else {
-        return Verdict::new("Kafka", Level::Ok, found);
+        return DoctorCheckResult::new("Kafka", Level::Ok, found);
     };
-    Verdict::new("Kafka", Level::Warn, found).advice(format!(
+    DoctorCheckResult::new("Kafka", Level::Warn, found).advice(format!(
         "{problem}: set kafka.advertised to an address that clients can reach, or leave it empty"
     ))
 }
 
-fn file_system(storage: &Storage) -> Verdict {
+fn file_system(storage: &Storage) -> DoctorCheckResult {
     let place = storage.directory.display();
     let (level, found, advice) = match &storage.file_system {
         Err(error) => (Level::Skip, format!("{place}: {error}"), None),
@@ -294,29 +305,30 @@ fn file_system(storage: &Storage) -> Verdict {
             }
         }
     };
-    Verdict { check: "file system", level, found, advice: advice.map(str::to_owned) }
+    DoctorCheckResult { check: "file system", level, found, advice: advice.map(str::to_owned) }
 }
 
-fn free_space(storage: &Storage, segment_bytes: u64) -> Verdict {
+fn free_space(storage: &Storage, segment_bytes: u64) -> DoctorCheckResult {
     match &storage.free_bytes {
-        Err(error) => Verdict::new("free space", Level::Skip, error.as_str()),
+        Err(error) => DoctorCheckResult::new("free space", Level::Skip, error.as_str()),
         Ok(bytes) if *bytes < FREE_BYTES_MIN => {
-            let full = Fault { kind: IoErrorKind::NoSpace, operation: "" };
-            Verdict::new("free space", Level::Fail, bytes_human(*bytes)).advice(full.remedy())
+            let full = StorageFault { kind: IoErrorKind::NoSpace, operation: "" };
+            DoctorCheckResult::new("free space", Level::Fail, bytes_human(*bytes))
+                .advice(full.remedy())
         }
         Ok(bytes) if *bytes < segment_bytes.saturating_mul(2) => {
-            Verdict::new("free space", Level::Warn, bytes_human(*bytes)).advice(format!(
+            DoctorCheckResult::new("free space", Level::Warn, bytes_human(*bytes)).advice(format!(
                 "each partition preallocates its next segment of {}: free some disk space",
                 size_exact(segment_bytes)
             ))
         }
-        Ok(bytes) => Verdict::new("free space", Level::Ok, bytes_human(*bytes)),
+        Ok(bytes) => DoctorCheckResult::new("free space", Level::Ok, bytes_human(*bytes)),
     }
 }
 
 /// Checks the clock against the high-water mark of ids, in the same way as the server does at startup.
-fn ids(marks: &Result<Vec<Mark>, String>, unix_seconds: u64) -> Verdict {
-    let verdict = |level, found: &str| Verdict::new("ids", level, found);
+fn ids(marks: &Result<Vec<IdHighWaterMark>, String>, unix_seconds: u64) -> DoctorCheckResult {
+    let verdict = |level, found: &str| DoctorCheckResult::new("ids", level, found);
     let marks = match marks {
         Ok(marks) if marks.is_empty() => return verdict(Level::Ok, "none were issued here yet"),
         Ok(marks) => marks,
@@ -352,19 +364,21 @@ fn ids(marks: &Result<Vec<Mark>, String>, unix_seconds: u64) -> Verdict {
     verdict(Level::Ok, &found)
 }
 
-fn writes(storage: &Storage) -> Vec<Verdict> {
+fn writes(storage: &Storage) -> Vec<DoctorCheckResult> {
     match &storage.writes {
-        None => vec![Verdict::new("direct I/O", Level::Skip, "--read-only: not tried")],
-        Some(Err(error)) => vec![Verdict::new("direct I/O", Level::Fail, error.as_str()).advice(
-            "the server needs a writable directory on a file system that supports O_DIRECT",
-        )],
+        None => vec![DoctorCheckResult::new("direct I/O", Level::Skip, "--read-only: not tried")],
+        Some(Err(error)) => {
+            vec![DoctorCheckResult::new("direct I/O", Level::Fail, error.as_str()).advice(
+                "the server needs a writable directory on a file system that supports O_DIRECT",
+            )]
+        }
         Some(Ok(probe)) => {
-            vec![Verdict::new("direct I/O", Level::Ok, "works"), sync_latency(probe)]
+            vec![DoctorCheckResult::new("direct I/O", Level::Ok, "works"), sync_latency(probe)]
         }
     }
 }
 
-fn sync_latency(probe: &WriteProbe) -> Verdict {
+fn sync_latency(probe: &WriteProbe) -> DoctorCheckResult {
     let found = format!(
         "p50 {}, p99 {}, max {} over {} synced 4 KiB writes",
         duration_human(probe.p50),
@@ -373,15 +387,15 @@ fn sync_latency(probe: &WriteProbe) -> Verdict {
         probe.samples
     );
     if probe.p50 < Duration::from_micros(10) {
-        return Verdict::new("sync latency", Level::Warn, found)
+        return DoctorCheckResult::new("sync latency", Level::Warn, found)
             .advice("too fast for stable storage: does the disk or hypervisor ignore flushes?");
     }
     if probe.p99 > Duration::from_millis(10) {
-        return Verdict::new("sync latency", Level::Warn, found).advice(
+        return DoctorCheckResult::new("sync latency", Level::Warn, found).advice(
             "every synced acknowledgement incurs this latency: prefer an SSD or NVMe disk",
         );
     }
-    Verdict::new("sync latency", Level::Ok, found)
+    DoctorCheckResult::new("sync latency", Level::Ok, found)
 }
 
 fn amount(bytes: Option<u64>) -> String {

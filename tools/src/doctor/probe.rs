@@ -10,7 +10,7 @@ use pyralog_runtime::file::{DirectFile, Sync};
 use pyralog_runtime::{IoError, MachineConfig, Pin, time};
 
 use crate::limits::{DOCTOR_PROBE_MS_MAX, DOCTOR_PROBE_SAMPLES_MAX};
-use crate::stopwatch::latencies;
+use crate::stopwatch::new_latency_histogram;
 
 /// Size of the probe file and of each write. A write overwrites one previously written block, as the write groups of a
 /// log do.
@@ -81,7 +81,7 @@ async fn measure(path: PathBuf) -> Result<Histogram<u64>, IoError> {
     };
     file.write(0, &block(FILE_BYTES), Sync::Data).await?;
     let small = block(WRITE_BYTES);
-    let mut times = latencies();
+    let mut times = new_latency_histogram();
     let begin = time::now();
     for index in 0..DOCTOR_PROBE_SAMPLES_MAX {
         let position = index * WRITE_BYTES % FILE_BYTES;

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use pyralog_log::ids::{LogId, PartitionId};
-use pyralog_log::inspect::Seen;
+use pyralog_log::inspect::SegmentScanItem;
 use pyralog_log::segment::segment_name;
 use pyralog_shard::catalog::{Catalog, LogEntry};
 use pyralog_shard::data_dir::offline::{CatalogReader, partition_folder};
 use pyralog_shard::data_dir::{Identity, identity_of};
 use pyralog_wire::LogStorage;
 
-use super::files::{Source, list};
-use super::partition::{Depth, PartitionReport, gather};
-use super::{show, verdict};
+use super::files::{ReadAheadFile, list};
+use super::partition::{InspectDepth, PartitionReport, inspect_partition};
+use super::{fail_on_corruption, show};
 use crate::exit::Failure;
 use crate::output::Output;
 
 /// A log in the data directory. `entry` is `None` if the log has a directory but is not in the catalog.
 #[derive(Debug)]
-pub(super) struct LogFound {
+pub(super) struct InspectedLog {
     pub(super) id: LogId,
     pub(super) entry: Option<LogEntry>,
     pub(super) partitions: Vec<PartitionId>,
@@ -33,11 +33,16 @@ pub(super) struct DataReport {
     /// The error that prevented reading the whole catalog, if any.
     pub(super) catalog_problem: Option<String>,
     pub(super) catalog: PartitionReport,
-    pub(super) logs: Vec<(LogFound, Vec<PartitionReport>)>,
+    pub(super) logs: Vec<(InspectedLog, Vec<PartitionReport>)>,
 }
 
 /// Inspects the data directory `dir` and prints the report.
-pub(super) fn run(output: Output, dir: &Path, depth: Depth, batches: bool) -> Result<(), Failure> {
+pub(super) fn run(
+    output: Output,
+    dir: &Path,
+    depth: InspectDepth,
+    batches: bool,
+) -> Result<(), Failure> {
     let (catalog, problem, commands) = read_catalog(dir)?;
     let mut logs = Vec::new();
     for log in logs_of(dir, &catalog)? {
@@ -47,7 +52,12 @@ pub(super) fn run(output: Output, dir: &Path, depth: Depth, batches: bool) -> Re
             if batches {
                 show::title(output, &folder)?;
             }
-            reports.push(gather(&folder, None, depth, &mut show::batches(output, batches))?);
+            reports.push(inspect_partition(
+                &folder,
+                None,
+                depth,
+                &mut show::batches(output, batches),
+            )?);
         }
         logs.push((log, reports));
     }
@@ -55,11 +65,13 @@ pub(super) fn run(output: Output, dir: &Path, depth: Depth, batches: bool) -> Re
     let dir = dir.to_owned();
     let report = DataReport { dir, identity, catalog_problem: problem, catalog: commands, logs };
     show::data(output, &report, depth)?;
-    if let Some(problem) = report.catalog_problem.as_ref().filter(|_| !report.catalog.moves()) {
+    if let Some(problem) =
+        report.catalog_problem.as_ref().filter(|_| !report.catalog.changed_during_read())
+    {
         return Err(Failure::failed(format!("the catalog cannot be read: {problem}")));
     }
     let all = report.logs.iter().flat_map(|(_, reports)| reports).chain([&report.catalog]);
-    verdict(&all.collect::<Vec<_>>())
+    fail_on_corruption(&all.collect::<Vec<_>>())
 }
 
 /// Reads the catalog as far as possible. Returns it with the error that stopped the read, if any, and the report on the
@@ -70,13 +82,15 @@ pub(super) fn read_catalog(
 ) -> Result<(Catalog, Option<String>, PartitionReport), Failure> {
     let dir = data.join("catalog");
     let (mut reader, mut problem) = (CatalogReader::default(), None);
-    let report = gather(&dir, None, Depth::Everything, &mut |found, seen| {
-        let (Seen::Batch { header, position }, None) = (seen, &problem) else { return Ok(()) };
-        let Some(mut source) = Source::open(&dir.join(segment_name(found.base)))? else {
+    let report = inspect_partition(&dir, None, InspectDepth::Everything, &mut |found, seen| {
+        let (SegmentScanItem::Batch { header, position }, None) = (seen, &problem) else {
+            return Ok(());
+        };
+        let Some(mut source) = ReadAheadFile::open(&dir.join(segment_name(found.base)))? else {
             return Ok(());
         };
         let bytes = source.read(position.get(), header.total_len())?;
-        problem = reader.take(bytes).err();
+        problem = reader.replay_batch(bytes).err();
         Ok(())
     })?;
     let lost = report.damages().first().map(|damage| format!("its {damage} are damaged"));
@@ -84,7 +98,7 @@ pub(super) fn read_catalog(
 }
 
 /// Returns the logs that are in the catalog or have a directory, sorted by id.
-pub(super) fn logs_of(data: &Path, catalog: &Catalog) -> Result<Vec<LogFound>, Failure> {
+pub(super) fn logs_of(data: &Path, catalog: &Catalog) -> Result<Vec<InspectedLog>, Failure> {
     let mut logs = BTreeMap::new();
     for entry in catalog.iter() {
         let count = match entry.config.storage {
@@ -92,7 +106,10 @@ pub(super) fn logs_of(data: &Path, catalog: &Catalog) -> Result<Vec<LogFound>, F
             LogStorage::Memory => 0,
         };
         let partitions = (0..count).map(PartitionId::new).collect();
-        logs.insert(entry.id, LogFound { id: entry.id, entry: Some(entry.clone()), partitions });
+        logs.insert(
+            entry.id,
+            InspectedLog { id: entry.id, entry: Some(entry.clone()), partitions },
+        );
     }
     for (name, _) in list(&data.join("logs"))? {
         let Ok(id) = name.parse().map(LogId::new) else { continue };
@@ -101,7 +118,7 @@ pub(super) fn logs_of(data: &Path, catalog: &Catalog) -> Result<Vec<LogFound>, F
         logs.entry(id).or_insert_with(|| {
             let mut partitions: Vec<_> = numbers.map(PartitionId::new).collect();
             partitions.sort_unstable();
-            LogFound { id, entry: None, partitions }
+            InspectedLog { id, entry: None, partitions }
         });
     }
     Ok(logs.into_values().collect())

@@ -12,28 +12,28 @@ use crate::limits::{INSPECT_READ_BYTES, SMALL_FILE_BYTES_MAX};
 
 /// A file reader with a read-ahead buffer.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct ReadAheadFile {
     path: PathBuf,
     file: File,
     start: u64,
     bytes: Vec<u8>,
-    seen: Seen,
+    seen: FileFingerprint,
 }
 
 /// The file metadata that is compared to detect a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Seen {
+struct FileFingerprint {
     len: u64,
     modified: (i64, i64),
     inode: u64,
 }
 
-impl Source {
+impl ReadAheadFile {
     /// Opens the file. Returns `None` if it does not exist.
     pub(super) fn open(path: &Path) -> Result<Option<Self>, Failure> {
         match OpenOptions::new().read(true).open(path) {
             Ok(file) => {
-                let seen = seen(&file, path)?;
+                let seen = file_fingerprint(&file, path)?;
                 Ok(Some(Self { path: path.to_owned(), file, start: 0, bytes: Vec::new(), seen }))
             }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -75,22 +75,22 @@ impl Source {
     }
 
     /// Returns whether the file was modified or replaced since it was opened.
-    pub(super) fn has_moved(&self) -> bool {
-        let now = seen(&self.file, &self.path);
+    pub(super) fn has_changed_on_disk(&self) -> bool {
+        let now = file_fingerprint(&self.file, &self.path);
         let named = OpenOptions::new().read(true).open(&self.path);
-        let named = named.map(|file| seen(&file, &self.path));
+        let named = named.map(|file| file_fingerprint(&file, &self.path));
         now.as_ref() != Ok(&self.seen) || !matches!(named, Ok(Ok(named)) if named == self.seen)
     }
 }
 
-fn seen(file: &File, path: &Path) -> Result<Seen, Failure> {
+fn file_fingerprint(file: &File, path: &Path) -> Result<FileFingerprint, Failure> {
     let found = file.metadata().map_err(|error| unreadable(path, &error))?;
     let modified = (found.mtime(), found.mtime_nsec());
-    Ok(Seen { len: found.len(), modified, inode: found.ino() })
+    Ok(FileFingerprint { len: found.len(), modified, inode: found.ino() })
 }
 
 /// Reads a whole small file. Returns `None` if it does not exist.
-pub(super) fn small(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
+pub(super) fn read_small_file(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     match blocking::read_start(path, SMALL_FILE_BYTES_MAX) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -129,16 +129,16 @@ mod tests {
         let content: Vec<u8> =
             (0..3 * INSPECT_READ_BYTES).map(|at| u8::try_from(at % 251).unwrap()).collect();
         std::fs::write(&path, &content).unwrap();
-        let mut source = Source::open(&path).unwrap().unwrap();
+        let mut source = ReadAheadFile::open(&path).unwrap().unwrap();
         for (start, len) in [(0, 64), (64, 4096), (INSPECT_READ_BYTES - 10, 20), (5, 5)] {
             let end = start + len;
             assert_eq!(source.read(start as u64, len).unwrap(), &content[start..end]);
         }
         let tail = source.read(content.len() as u64 - 7, 64).unwrap();
         assert_eq!(tail.len(), 7);
-        assert!(!source.has_moved());
+        assert!(!source.has_changed_on_disk());
         std::fs::write(&path, b"shorter").unwrap();
-        assert!(source.has_moved());
-        assert!(Source::open(&directory.path().join("y")).unwrap().is_none());
+        assert!(source.has_changed_on_disk());
+        assert!(ReadAheadFile::open(&directory.path().join("y")).unwrap().is_none());
     }
 }

@@ -7,24 +7,26 @@ use pyralog_log::checkpoint::{CHECKPOINT_NAME, DAMAGED_NAME};
 use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_log::index::Index;
 use pyralog_log::index::pphm::Map;
-use pyralog_log::inspect::{CheckpointFacts, PartitionFacts, Seen, SegmentFound, Survey};
+use pyralog_log::inspect::{
+    CheckpointSummary, PartitionMetadataFiles, SegmentFileInfo, SegmentScanItem, SegmentScanReport,
+};
 use pyralog_log::manifest::{MANIFEST_NAME, Manifest};
 use pyralog_log::merkle::{TREE_STATE_NAME, read_published};
-use pyralog_log::partition::Published;
-use pyralog_log::recovery::{Damage, HeaderFound};
+use pyralog_log::partition::PublishedCheckpoint;
+use pyralog_log::recovery::{CorruptRange, SegmentHeaderState};
 use pyralog_log::recovery_file::QUARANTINE_NAME;
 use pyralog_log::segment::{
     FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader, index_name, keys_name, parse_segment_name,
     segment_name,
 };
 
-use super::files::{Source, list, small};
+use super::files::{ReadAheadFile, list, read_small_file};
 use super::root::{Rehash, RootReport};
 use crate::exit::Failure;
 
 /// The amount of data that an inspection reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Depth {
+pub(super) enum InspectDepth {
     /// Only segment headers and small files.
     Summary,
     /// Every byte.
@@ -33,14 +35,14 @@ pub(super) enum Depth {
 
 /// The state of a small metadata file: missing, valid with its decoded content, or unusable with the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Small<T> {
+pub(super) enum MetadataFileState<T> {
     Missing,
     Sound(T),
     Unusable(String),
 }
 
-impl<T> Small<T> {
-    pub(super) const fn sound(&self) -> Option<&T> {
+impl<T> MetadataFileState<T> {
+    pub(super) const fn valid_content(&self) -> Option<&T> {
         match self {
             Self::Sound(value) => Some(value),
             Self::Missing | Self::Unusable(_) => None,
@@ -50,7 +52,7 @@ impl<T> Small<T> {
 
 /// The state of a segment's offset index or key index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Aside {
+pub(super) enum IndexState {
     Missing,
     /// The index belongs to the segment and is valid as far as it was checked. Holds the number of entries or keys.
     Sound(u64),
@@ -63,15 +65,15 @@ pub(super) enum Aside {
 /// The result of inspecting a segment.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentReport {
-    pub(super) found: SegmentFound,
+    pub(super) found: SegmentFileInfo,
     pub(super) header: Option<SegmentHeader>,
-    pub(super) index: Aside,
-    pub(super) keys: Aside,
+    pub(super) index: IndexState,
+    pub(super) keys: IndexState,
     pub(super) root: RootReport,
     /// The offset after the segment's last record, if it is known without a scan.
     pub(super) end: Option<Offset>,
     /// The result of scanning the segment, if it was scanned.
-    pub(super) survey: Option<Survey>,
+    pub(super) survey: Option<SegmentScanReport>,
     /// Whether the file changed while it was read, in which case apparent corruption may not be real.
     pub(super) moving: bool,
     /// Whether the file differs from the one that the recovery checkpoint describes.
@@ -82,64 +84,67 @@ pub(super) struct SegmentReport {
 #[derive(Debug)]
 pub(super) struct PartitionReport {
     pub(super) dir: PathBuf,
-    pub(super) checkpoint: Small<CheckpointFacts>,
-    pub(super) known: Small<Vec<Damage>>,
+    pub(super) checkpoint: MetadataFileState<CheckpointSummary>,
+    pub(super) known: MetadataFileState<Vec<CorruptRange>>,
     pub(super) segments: Vec<SegmentReport>,
     pub(super) quarantined: Vec<(String, u64)>,
-    pub(super) manifest: Small<Manifest>,
+    pub(super) manifest: MetadataFileState<Manifest>,
     /// The published state of the Merkle tree. `Missing` if the log has no proofs or only one segment is inspected.
-    pub(super) tree: Small<Published>,
+    pub(super) tree: MetadataFileState<PublishedCheckpoint>,
     /// The range of records that are missing before the first segment, if any.
-    pub(super) front: Option<Damage>,
+    pub(super) front: Option<CorruptRange>,
     /// Base offsets of segment files that were restored after compaction had merged them into other segments. The next
     /// start quarantines them.
     pub(super) put_back: Vec<Offset>,
 }
 
 /// Inspects the partition in `dir`, or only the segment whose base offset is `only`.
-pub(super) fn gather(
+pub(super) fn inspect_partition(
     dir: &Path,
     only: Option<Offset>,
-    depth: Depth,
-    visit: &mut dyn FnMut(SegmentFound, &Seen) -> Result<(), Failure>,
+    depth: InspectDepth,
+    visit: &mut dyn FnMut(SegmentFileInfo, &SegmentScanItem) -> Result<(), Failure>,
 ) -> Result<PartitionReport, Failure> {
     // The order of these reads matters. Retention records a deletion in the manifest before it removes the files, so
     // the manifest is read after the files are listed.
     let (checkpoint, damaged) =
-        (small(&dir.join(CHECKPOINT_NAME))?, small(&dir.join(DAMAGED_NAME))?);
+        (read_small_file(&dir.join(CHECKPOINT_NAME))?, read_small_file(&dir.join(DAMAGED_NAME))?);
     // The Merkle tree covers the whole partition, so it cannot be compared with a single segment, which may not be the
     // last.
-    let tree = if only.is_none() { small(&dir.join(TREE_STATE_NAME))? } else { None };
+    let tree = if only.is_none() { read_small_file(&dir.join(TREE_STATE_NAME))? } else { None };
     let files = segment_files(dir)?;
-    let manifest = small(&dir.join(MANIFEST_NAME))?;
-    let facts =
-        PartitionFacts::read(checkpoint.as_deref(), damaged.as_deref(), manifest.as_deref());
+    let manifest = read_small_file(&dir.join(MANIFEST_NAME))?;
+    let facts = PartitionMetadataFiles::read(
+        checkpoint.as_deref(),
+        damaged.as_deref(),
+        manifest.as_deref(),
+    );
     let (put_back, files): (Vec<_>, Vec<_>) =
         files.into_iter().partition(|(base, _)| facts.is_merged(*base));
     let found = segments(&files);
     let mut report = PartitionReport {
         dir: dir.to_owned(),
         checkpoint: match facts.checkpoint() {
-            Ok(None) => Small::Missing,
-            Ok(Some(found)) => Small::Sound(found),
-            Err(error) => Small::Unusable(error.to_string()),
+            Ok(None) => MetadataFileState::Missing,
+            Ok(Some(found)) => MetadataFileState::Sound(found),
+            Err(error) => MetadataFileState::Unusable(error.to_string()),
         },
         known: match facts.damages() {
-            Ok(_) if damaged.is_none() => Small::Missing,
-            Ok(found) => Small::Sound(found.to_vec()),
-            Err(error) => Small::Unusable(error.to_string()),
+            Ok(_) if damaged.is_none() => MetadataFileState::Missing,
+            Ok(found) => MetadataFileState::Sound(found.to_vec()),
+            Err(error) => MetadataFileState::Unusable(error.to_string()),
         },
         segments: Vec::new(),
         quarantined: list(&dir.join(QUARANTINE_NAME))?,
         manifest: match facts.manifest() {
-            Ok(None) => Small::Missing,
-            Ok(Some(found)) => Small::Sound(found.clone()),
-            Err(error) => Small::Unusable(error.to_string()),
+            Ok(None) => MetadataFileState::Missing,
+            Ok(Some(found)) => MetadataFileState::Sound(found.clone()),
+            Err(error) => MetadataFileState::Unusable(error.to_string()),
         },
         tree: match tree.as_deref().map(read_published) {
-            None => Small::Missing,
-            Some(Ok(found)) => Small::Sound(found),
-            Some(Err(error)) => Small::Unusable(error.to_string()),
+            None => MetadataFileState::Missing,
+            Some(Ok(found)) => MetadataFileState::Sound(found),
+            Some(Err(error)) => MetadataFileState::Unusable(error.to_string()),
         },
         front: match (only, found.first()) {
             (None, Some(first)) => facts.missing_front(first.base),
@@ -154,7 +159,7 @@ pub(super) fn gather(
         // A segment that retention or a deletion has removed since the directory was listed is skipped.
         if let Some(mut segment) = segment(dir, found, depth, &facts, visit)? {
             if segment.survey.is_none()
-                && let Some(checkpoint) = report.checkpoint.sound()
+                && let Some(checkpoint) = report.checkpoint.valid_content()
                 && let Some((_, end, _)) =
                     checkpoint.closed.iter().find(|(base, ..)| *base == found.base)
             {
@@ -172,34 +177,34 @@ fn segment_files(dir: &Path) -> Result<Vec<(Offset, u64)>, Failure> {
     Ok(names.iter().filter_map(|(name, len)| Some((parse_segment_name(name)?, *len))).collect())
 }
 
-/// Builds a `SegmentFound` for each file, with the base offset of the next segment.
-fn segments(files: &[(Offset, u64)]) -> Vec<SegmentFound> {
+/// Builds a `SegmentFileInfo` for each file, with the base offset of the next segment.
+fn segments(files: &[(Offset, u64)]) -> Vec<SegmentFileInfo> {
     let next = files.iter().skip(1).map(|(base, _)| Some(*base)).chain([None]);
     let segments = files.iter().zip(next);
-    segments.map(|((base, len), next)| SegmentFound { base: *base, len: *len, next }).collect()
+    segments.map(|((base, len), next)| SegmentFileInfo { base: *base, len: *len, next }).collect()
 }
 
 /// Rereads the manifest and the recovery checkpoint, and returns whether the file still differs from the checkpoint. A
 /// server may have compacted the segment in the meantime. The server writes the checkpoint before it removes a swap
 /// from the manifest, so they are read in the opposite order.
 fn is_still_replaced(dir: &Path, base: Offset, block: &[u8]) -> Result<bool, Failure> {
-    let manifest = small(&dir.join(MANIFEST_NAME))?;
-    let checkpoint = small(&dir.join(CHECKPOINT_NAME))?;
-    let facts = PartitionFacts::read(checkpoint.as_deref(), None, manifest.as_deref());
+    let manifest = read_small_file(&dir.join(MANIFEST_NAME))?;
+    let checkpoint = read_small_file(&dir.join(CHECKPOINT_NAME))?;
+    let facts = PartitionMetadataFiles::read(checkpoint.as_deref(), None, manifest.as_deref());
     Ok(facts.is_replaced(base, block))
 }
 
 fn segment(
     dir: &Path,
-    found: SegmentFound,
-    depth: Depth,
-    facts: &PartitionFacts,
-    visit: &mut dyn FnMut(SegmentFound, &Seen) -> Result<(), Failure>,
+    found: SegmentFileInfo,
+    depth: InspectDepth,
+    facts: &PartitionMetadataFiles,
+    visit: &mut dyn FnMut(SegmentFileInfo, &SegmentScanItem) -> Result<(), Failure>,
 ) -> Result<Option<SegmentReport>, Failure> {
-    let Some(mut source) = Source::open(&dir.join(segment_name(found.base)))? else {
+    let Some(mut source) = ReadAheadFile::open(&dir.join(segment_name(found.base)))? else {
         return Ok(None);
     };
-    let found = SegmentFound { len: source.len(), ..found };
+    let found = SegmentFileInfo { len: source.len(), ..found };
     let block = source.read(0, SEGMENT_HEADER_BYTES)?.to_vec();
     let header = SegmentHeader::decode(&block);
     let replaced = facts.is_replaced(found.base, &block);
@@ -207,19 +212,19 @@ fn segment(
     let mut report = SegmentReport {
         found,
         header,
-        index: Aside::Missing,
+        index: IndexState::Missing,
         keys: read_keys(dir, found.base, header.as_ref())?,
         root: RootReport::read(dir, found.base, header.as_ref())?,
-        end: index.sound().map(Index::end_offset),
+        end: index.valid_content().map(Index::end_offset),
         survey: None,
         moving: replaced && !is_still_replaced(dir, found.base, &block)?,
         replaced,
     };
     let mut rebuilt = Index::new(found.base);
-    if depth == Depth::Everything {
-        let mut rehash = report.root.sound().map(|root| Rehash::new(dir, root));
+    if depth == InspectDepth::Everything {
+        let mut rehash = report.root.valid_root().map(|root| Rehash::new(dir, root));
         let survey = walk(&mut source, facts, found, &block, &mut |seen, bytes| {
-            if let Seen::Batch { header, position } = seen {
+            if let SegmentScanItem::Batch { header, position } = seen {
                 rebuilt.observe(header, *position);
                 if let Some(rehash) = &mut rehash {
                     rehash.take(header, *position, bytes);
@@ -227,25 +232,25 @@ fn segment(
             }
             visit(found, seen)
         })?;
-        report.moving |= source.has_moved();
+        report.moving |= source.has_changed_on_disk();
         if let Some(rehash) = rehash.filter(|_| survey.damages.is_empty() && !report.moving) {
             report.root = rehash.finish(&(found.base..survey.end));
         }
         report.end = Some(survey.end);
         report.survey = Some(survey);
     }
-    report.index = judge_index(index, report.survey.as_ref(), &rebuilt);
+    report.index = check_index(index, report.survey.as_ref(), &rebuilt);
     Ok(Some(report))
 }
 
 /// Scans the segment. Calls `visit` for each batch or corrupt range, with the bytes that start at that position.
 fn walk(
-    source: &mut Source,
-    facts: &PartitionFacts,
-    found: SegmentFound,
+    source: &mut ReadAheadFile,
+    facts: &PartitionMetadataFiles,
+    found: SegmentFileInfo,
     block: &[u8],
-    visit: &mut impl FnMut(&Seen, &[u8]) -> Result<(), Failure>,
-) -> Result<Survey, Failure> {
+    visit: &mut impl FnMut(&SegmentScanItem, &[u8]) -> Result<(), Failure>,
+) -> Result<SegmentScanReport, Failure> {
     let mut scan = facts.scan(found, block, owner(source.path()));
     let mut outcome = Ok(());
     while let Some(need) = scan.need() {
@@ -254,8 +259,8 @@ fn walk(
         scan.supply(bytes, &mut |seen| {
             if outcome.is_ok() {
                 let at = match seen {
-                    Seen::Batch { position, .. } => position.get() - need.start,
-                    Seen::Damage(_) => 0,
+                    SegmentScanItem::Batch { position, .. } => position.get() - need.start,
+                    SegmentScanItem::Damage(_) => 0,
                 };
                 let from = usize::try_from(at).ok().and_then(|at| bytes.get(at..));
                 outcome = visit(seen, from.unwrap_or_default());
@@ -281,52 +286,64 @@ fn read_index(
     dir: &Path,
     base: Offset,
     header: Option<&SegmentHeader>,
-) -> Result<Small<Index>, Failure> {
-    let Some(bytes) = small(&dir.join(index_name(base)))? else { return Ok(Small::Missing) };
+) -> Result<MetadataFileState<Index>, Failure> {
+    let Some(bytes) = read_small_file(&dir.join(index_name(base)))? else {
+        return Ok(MetadataFileState::Missing);
+    };
     let generation = header.map_or(0, |header| header.generation);
     Ok(match Index::decode(&bytes, generation, base) {
-        Ok(index) => Small::Sound(index),
-        Err(error) => Small::Unusable(error.to_string()),
+        Ok(index) => MetadataFileState::Sound(index),
+        Err(error) => MetadataFileState::Unusable(error.to_string()),
     })
 }
 
 /// Returns the state of the offset index, comparing it with the scan result if the segment was scanned.
-fn judge_index(index: Small<Index>, survey: Option<&Survey>, rebuilt: &Index) -> Aside {
+fn check_index(
+    index: MetadataFileState<Index>,
+    survey: Option<&SegmentScanReport>,
+    rebuilt: &Index,
+) -> IndexState {
     let index = match index {
-        Small::Missing => return Aside::Missing,
-        Small::Unusable(why) => return Aside::Unusable(why),
-        Small::Sound(index) => index,
+        MetadataFileState::Missing => return IndexState::Missing,
+        MetadataFileState::Unusable(why) => return IndexState::Unusable(why),
+        MetadataFileState::Sound(index) => index,
     };
-    let Some(survey) = survey else { return Aside::Sound(index.len() as u64) };
+    let Some(survey) = survey else { return IndexState::Sound(index.len() as u64) };
     if survey.found.next.is_none() && index.end_offset() < survey.end {
-        return Aside::Behind(index.end_offset());
+        return IndexState::Behind(index.end_offset());
     }
     // An index that was written before the corruption lists more batches than remain.
     if index.agrees_with(rebuilt) || !survey.damages.is_empty() {
-        return Aside::Sound(index.len() as u64);
+        return IndexState::Sound(index.len() as u64);
     }
-    Aside::Unusable("it does not describe the segment".to_owned())
+    IndexState::Unusable("it does not describe the segment".to_owned())
 }
 
-fn read_keys(dir: &Path, base: Offset, header: Option<&SegmentHeader>) -> Result<Aside, Failure> {
-    let Some(bytes) = small(&dir.join(keys_name(base)))? else { return Ok(Aside::Missing) };
+fn read_keys(
+    dir: &Path,
+    base: Offset,
+    header: Option<&SegmentHeader>,
+) -> Result<IndexState, Failure> {
+    let Some(bytes) = read_small_file(&dir.join(keys_name(base)))? else {
+        return Ok(IndexState::Missing);
+    };
     let map = match Map::open(&bytes) {
         Ok(map) => map,
-        Err(error) => return Ok(Aside::Unusable(error.to_string())),
+        Err(error) => return Ok(IndexState::Unusable(error.to_string())),
     };
     let directory = map.directory();
     let generation = header.map_or(0, |header| header.generation).to_le_bytes();
     if directory.header().tag[..8] != generation {
-        return Ok(Aside::Unusable("it belongs to another segment".to_owned()));
+        return Ok(IndexState::Unusable("it belongs to another segment".to_owned()));
     }
-    Ok(Aside::Sound(directory.keys()))
+    Ok(IndexState::Sound(directory.keys()))
 }
 
 impl PartitionReport {
     /// Returns all corrupt ranges, both previously recorded and newly found, in order. New findings in segments that
     /// changed during the read are omitted.
-    pub(super) fn damages(&self) -> Vec<Damage> {
-        let mut all: Vec<Damage> = self.known.sound().cloned().unwrap_or_default();
+    pub(super) fn damages(&self) -> Vec<CorruptRange> {
+        let mut all: Vec<CorruptRange> = self.known.valid_content().cloned().unwrap_or_default();
         all.extend(
             self.front.iter().filter(|front| !all.contains(front)).cloned().collect::<Vec<_>>(),
         );
@@ -334,12 +351,12 @@ impl PartitionReport {
             all.extend_from_slice(segment.root.altered());
             let Some(survey) = &segment.survey else {
                 if header_is_lost(segment) {
-                    all.push(whole(segment));
+                    all.push(whole_segment_range(segment));
                 }
                 continue;
             };
             for damage in &survey.damages {
-                let known = |known: &Damage| {
+                let known = |known: &CorruptRange| {
                     known.offsets.start <= damage.offsets.start
                         && damage.offsets.end <= known.offsets.end
                         && (!damage.offsets.is_empty() || known == damage)
@@ -355,9 +372,10 @@ impl PartitionReport {
 
     /// Counts the invalid auxiliary files: segment roots that do not match their records although no batch is known to
     /// be altered, an unusable manifest or Merkle tree, and restored files of merged segments.
-    pub(super) fn wrong_files(&self) -> usize {
-        let is_manifest_lost = matches!(self.manifest, Small::Unusable(_));
-        let is_tree_lost = matches!(self.tree, Small::Unusable(_)) || self.missing_end().is_some();
+    pub(super) fn invalid_file_count(&self) -> usize {
+        let is_manifest_lost = matches!(self.manifest, MetadataFileState::Unusable(_));
+        let is_tree_lost =
+            matches!(self.tree, MetadataFileState::Unusable(_)) || self.missing_end().is_some();
         let of_nothing = |segment: &&SegmentReport| matches!(&segment.root, RootReport::Differs(_, altered) if altered.is_empty());
         let roots = self.segments.iter().filter(of_nothing).count();
         roots + self.put_back.len() + usize::from(is_manifest_lost) + usize::from(is_tree_lost)
@@ -365,22 +383,22 @@ impl PartitionReport {
 
     /// Returns the offsets that the Merkle tree's checkpoint covers but that are beyond the end of the scanned records.
     pub(super) fn missing_end(&self) -> Option<Range<Offset>> {
-        let covered = self.tree.sound()?.checkpoint.end_offset;
+        let covered = self.tree.valid_content()?.checkpoint.end_offset;
         let end = self.segments.last()?.survey.as_ref()?.end;
-        (end < covered && !self.moves()).then_some(end..covered)
+        (end < covered && !self.changed_during_read()).then_some(end..covered)
     }
 
     /// Returns the offset of the first record on disk.
     pub(super) fn low(&self) -> Option<Offset> {
         let first = self.segments.first().map(|segment| segment.found.base);
-        first.max(self.manifest.sound().map(|manifest| manifest.low))
+        first.max(self.manifest.valid_content().map(|manifest| manifest.low))
     }
 
     /// Returns the offset after the last record that is known to exist.
     pub(super) fn end(&self) -> Option<Offset> {
         let read = self.segments.last().and_then(|segment| segment.survey.as_ref());
         let read = read.map(|survey| survey.end);
-        let known = self.checkpoint.sound().map(|checkpoint| checkpoint.offset);
+        let known = self.checkpoint.valid_content().map(|checkpoint| checkpoint.offset);
         let index = self.segments.last().and_then(|segment| segment.end);
         read.or(known.max(index))
     }
@@ -391,7 +409,7 @@ impl PartitionReport {
     }
 
     /// Returns whether any segment changed while it was read.
-    pub(super) fn moves(&self) -> bool {
+    pub(super) fn changed_during_read(&self) -> bool {
         self.segments.iter().any(|segment| segment.moving)
     }
 }
@@ -402,9 +420,9 @@ fn header_is_lost(segment: &SegmentReport) -> bool {
     segment.header.is_none() || segment.replaced
 }
 
-fn whole(segment: &SegmentReport) -> Damage {
+fn whole_segment_range(segment: &SegmentReport) -> CorruptRange {
     let found = segment.found;
-    Damage {
+    CorruptRange {
         segment: found.base,
         positions: FilePosition::new(0)..FilePosition::new(found.len),
         offsets: found.base..found.next.or(segment.end).unwrap_or(found.base).max(found.base),
@@ -412,12 +430,12 @@ fn whole(segment: &SegmentReport) -> Damage {
 }
 
 /// Returns the label that is printed for a header state.
-pub(super) const fn header_word(state: HeaderFound) -> &'static str {
+pub(super) const fn header_word(state: SegmentHeaderState) -> &'static str {
     match state {
-        HeaderFound::Ours => "ok",
-        HeaderFound::Unnamed => "without base offset",
-        HeaderFound::Foreign => "from another segment",
-        HeaderFound::Replaced => "from an older version of the file",
-        HeaderFound::Damaged => "damaged",
+        SegmentHeaderState::Ours => "ok",
+        SegmentHeaderState::Unnamed => "without base offset",
+        SegmentHeaderState::Foreign => "from another segment",
+        SegmentHeaderState::Replaced => "from an older version of the file",
+        SegmentHeaderState::Damaged => "damaged",
     }
 }

@@ -10,23 +10,25 @@ use pyralog_shard::catalog::LogEntry;
 use pyralog_shard::data_dir::offline::{Repaired, partition_folder, repair};
 use serde_json::{Value, json};
 
-use super::Subject;
+use super::InspectTarget;
 use super::data_dir::{logs_of, read_catalog};
-use super::partition::{Aside, Depth, PartitionReport, Small, gather};
+use super::partition::{
+    IndexState, InspectDepth, MetadataFileState, PartitionReport, inspect_partition,
+};
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::quantity::bytes_human;
 
 /// A partition to repair, with its inspection report.
-struct Patient {
+struct RepairCandidate {
     entry: LogEntry,
     partition: PartitionId,
     report: PartitionReport,
 }
 
 /// Prints the planned repair steps, prompts for confirmation, and performs the repair.
-pub(super) fn run(output: Output, subject: &Subject, yes: bool) -> Result<(), Failure> {
-    let (data, only) = place(subject)?;
+pub(super) fn run(output: Output, subject: &InspectTarget, yes: bool) -> Result<(), Failure> {
+    let (data, only) = locate_data_dir(subject)?;
     if !yes && (output.json() || !std::io::stdin().is_terminal()) {
         return Err(Failure::usage("--repair needs --yes here")
             .hint("confirmation cannot be requested without a terminal or with --json"));
@@ -35,7 +37,7 @@ pub(super) fn run(output: Output, subject: &Subject, yes: bool) -> Result<(), Fa
     let mut work = 0;
     for patient in &patients {
         for step in steps(&patient.report) {
-            output.note(&format!("{}: {step}", place_name(&patient.entry, patient.partition)));
+            output.note(&format!("{}: {step}", partition_label(&patient.entry, patient.partition)));
             work += 1;
         }
     }
@@ -48,7 +50,7 @@ pub(super) fn run(output: Output, subject: &Subject, yes: bool) -> Result<(), Fa
     if !yes && !confirmed(output)? {
         return Err(Failure::failed("nothing was written"));
     }
-    let ill: Vec<Patient> =
+    let ill: Vec<RepairCandidate> =
         patients.into_iter().filter(|patient| !steps(&patient.report).is_empty()).collect();
     for patient in &ill {
         remove_keys(&patient.report)?;
@@ -60,10 +62,10 @@ pub(super) fn run(output: Output, subject: &Subject, yes: bool) -> Result<(), Fa
 
 /// Returns the data directory that contains `subject`, and the partition's directory if `subject` is a partition or a
 /// segment.
-fn place(subject: &Subject) -> Result<(PathBuf, Option<PathBuf>), Failure> {
+fn locate_data_dir(subject: &InspectTarget) -> Result<(PathBuf, Option<PathBuf>), Failure> {
     let dir = match subject {
-        Subject::Data(dir) => return Ok((dir.clone(), None)),
-        Subject::Partition(dir) | Subject::Segment { dir, .. } => dir,
+        InspectTarget::Data(dir) => return Ok((dir.clone(), None)),
+        InspectTarget::Partition(dir) | InspectTarget::Segment { dir, .. } => dir,
     };
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.clone());
     let data =
@@ -79,7 +81,7 @@ fn place(subject: &Subject) -> Result<(PathBuf, Option<PathBuf>), Failure> {
 }
 
 /// Scans every partition to be repaired in full.
-fn examine(data: &Path, only: Option<&Path>) -> Result<Vec<Patient>, Failure> {
+fn examine(data: &Path, only: Option<&Path>) -> Result<Vec<RepairCandidate>, Failure> {
     let (catalog, problem, _) = read_catalog(data)?;
     if let Some(problem) = problem {
         return Err(Failure::failed(format!("the catalog cannot be read: {problem}")).hint(
@@ -95,8 +97,9 @@ fn examine(data: &Path, only: Option<&Path>) -> Result<Vec<Patient>, Failure> {
             if only.is_some_and(|only| only != absolute) {
                 continue;
             }
-            let report = gather(&folder, None, Depth::Everything, &mut |_, _| Ok(()))?;
-            patients.push(Patient { entry: entry.clone(), partition, report });
+            let report =
+                inspect_partition(&folder, None, InspectDepth::Everything, &mut |_, _| Ok(()))?;
+            patients.push(RepairCandidate { entry: entry.clone(), partition, report });
         }
     }
     match only {
@@ -111,13 +114,13 @@ fn examine(data: &Path, only: Option<&Path>) -> Result<Vec<Patient>, Failure> {
 /// Returns descriptions of the repair steps that a partition needs.
 fn steps(report: &PartitionReport) -> Vec<String> {
     let mut steps = Vec::new();
-    if let Small::Unusable(why) = &report.checkpoint {
+    if let MetadataFileState::Unusable(why) = &report.checkpoint {
         steps.push(format!("rebuilds the recovery checkpoint: {why}"));
     }
-    if let Small::Unusable(why) = &report.known {
+    if let MetadataFileState::Unusable(why) = &report.known {
         steps.push(format!("rebuilds the list of damaged ranges: {why}"));
     }
-    let known = report.known.sound().map(Vec::as_slice).unwrap_or_default();
+    let known = report.known.valid_content().map(Vec::as_slice).unwrap_or_default();
     for damage in report.damages().iter().filter(|damage| !known.contains(damage)) {
         let bytes = damage.positions.end.get() - damage.positions.start.get();
         steps.push(format!(
@@ -134,15 +137,15 @@ fn steps(report: &PartitionReport) -> Vec<String> {
             ));
         }
         match &segment.index {
-            Aside::Unusable(why) => {
+            IndexState::Unusable(why) => {
                 steps.push(format!("rebuilds the index of segment {base}: {why}"));
             }
-            Aside::Missing if segment.found.next.is_some() => {
+            IndexState::Missing if segment.found.next.is_some() => {
                 steps.push(format!("builds the missing index of segment {base}"));
             }
             _ => {}
         }
-        if let Aside::Unusable(why) = &segment.keys {
+        if let IndexState::Unusable(why) = &segment.keys {
             steps.push(format!(
                 "removes the key index of segment {base}, which the server will rebuild: {why}"
             ));
@@ -154,7 +157,7 @@ fn steps(report: &PartitionReport) -> Vec<String> {
 /// Removes unusable key indexes. Recovery does not check them, but the server rebuilds missing ones.
 fn remove_keys(report: &PartitionReport) -> Result<(), Failure> {
     for segment in &report.segments {
-        if matches!(segment.keys, Aside::Unusable(_)) {
+        if matches!(segment.keys, IndexState::Unusable(_)) {
             let path = report.dir.join(keys_name(segment.found.base));
             blocking::remove_file(&path).map_err(|error| {
                 Failure::failed(format!("cannot remove {}: {error}", path.display()))
@@ -164,7 +167,7 @@ fn remove_keys(report: &PartitionReport) -> Result<(), Failure> {
     Ok(())
 }
 
-fn place_name(entry: &LogEntry, partition: PartitionId) -> String {
+fn partition_label(entry: &LogEntry, partition: PartitionId) -> String {
     format!("{} partition {partition}", entry.name)
 }
 
@@ -178,11 +181,11 @@ fn confirmed(output: Output) -> Result<bool, Failure> {
     Ok(answer.trim() == "repair")
 }
 
-fn print(output: Output, ill: &[Patient], repaired: &[Repaired]) -> Result<(), Failure> {
+fn print(output: Output, ill: &[RepairCandidate], repaired: &[Repaired]) -> Result<(), Failure> {
     let mut failed = 0;
     let mut rows: Vec<Value> = Vec::new();
     for (patient, done) in ill.iter().zip(repaired) {
-        let name = place_name(&patient.entry, patient.partition);
+        let name = partition_label(&patient.entry, patient.partition);
         match &done.outcome {
             Ok(report) => {
                 rows.push(json!({

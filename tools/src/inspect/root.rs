@@ -11,10 +11,10 @@ use pyralog_log::limits::DAMAGES_MAX;
 use pyralog_log::merkle::{
     NODE_BYTES, NODES_START, Node, NodeId, SegmentFold, SegmentRoot, TREE_NAME, batch_hash, leaf,
 };
-use pyralog_log::recovery::Damage;
+use pyralog_log::recovery::CorruptRange;
 use pyralog_log::segment::{FilePosition, SegmentHeader, root_name};
 
-use super::files::small;
+use super::files::read_small_file;
 use crate::exit::Failure;
 
 /// The state of a segment's Merkle root file.
@@ -27,7 +27,7 @@ pub(super) enum RootReport {
     /// The root matches the records.
     Right(SegmentRoot),
     /// The root does not match the records. The listed batches differ from their leaves in the tree.
-    Differs(SegmentRoot, Vec<Damage>),
+    Differs(SegmentRoot, Vec<CorruptRange>),
     /// The file is unusable for the given reason. The server rebuilds it.
     Unusable(String),
 }
@@ -39,7 +39,9 @@ impl RootReport {
         base: Offset,
         header: Option<&SegmentHeader>,
     ) -> Result<Self, Failure> {
-        let Some(bytes) = small(&dir.join(root_name(base)))? else { return Ok(Self::Missing) };
+        let Some(bytes) = read_small_file(&dir.join(root_name(base)))? else {
+            return Ok(Self::Missing);
+        };
         let generation = header.map_or(0, |header| header.generation);
         Ok(match SegmentRoot::decode(&bytes, generation, base) {
             Ok(root) => Self::Unread(root),
@@ -48,7 +50,7 @@ impl RootReport {
     }
 
     /// Returns the root if its file is valid.
-    pub(super) const fn sound(&self) -> Option<&SegmentRoot> {
+    pub(super) const fn valid_root(&self) -> Option<&SegmentRoot> {
         match self {
             Self::Unread(root) | Self::Right(root) | Self::Differs(root, _) => Some(root),
             Self::Missing | Self::Unusable(_) => None,
@@ -56,7 +58,7 @@ impl RootReport {
     }
 
     /// Returns the batches that differ from their leaves in the Merkle tree.
-    pub(super) fn altered(&self) -> &[Damage] {
+    pub(super) fn altered(&self) -> &[CorruptRange] {
         if let Self::Differs(_, altered) = self { altered } else { &[] }
     }
 }
@@ -68,7 +70,7 @@ pub(super) struct Rehash {
     fold: SegmentFold,
     /// The partition's file of tree nodes, if it could be opened.
     nodes: Option<File>,
-    altered: Vec<Damage>,
+    altered: Vec<CorruptRange>,
     is_encrypted: bool,
 }
 
@@ -90,7 +92,11 @@ impl Rehash {
         let expected = self.node(NodeId::leaf(self.fold.next()));
         if expected.is_some_and(|expected| expected != found) && self.altered.len() < DAMAGES_MAX {
             let positions = position..position.plus(header.total_len() as u64);
-            self.altered.push(Damage { segment: self.root.offsets.start, positions, offsets });
+            self.altered.push(CorruptRange {
+                segment: self.root.offsets.start,
+                positions,
+                offsets,
+            });
         }
         self.fold.push(found);
     }

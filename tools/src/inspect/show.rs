@@ -6,15 +6,17 @@ use std::path::Path;
 use pyralog_http::moment::rfc3339;
 use pyralog_log::batch::{BatchHeader, BodyKind, Codec};
 use pyralog_log::ids::Timestamp;
-use pyralog_log::inspect::{Seen, SegmentFound, Survey};
+use pyralog_log::inspect::{SegmentFileInfo, SegmentScanItem, SegmentScanReport};
 use pyralog_log::merkle::SegmentRoot;
-use pyralog_log::partition::Published;
-use pyralog_log::recovery::{Damage, FileRow};
+use pyralog_log::partition::PublishedCheckpoint;
+use pyralog_log::recovery::{CorruptRange, SegmentFileAction};
 use pyralog_log::segment::FilePosition;
 use serde_json::{Value, json};
 
 use super::data_dir::DataReport;
-use super::partition::{Aside, Depth, PartitionReport, SegmentReport, Small, header_word};
+use super::partition::{
+    IndexState, InspectDepth, MetadataFileState, PartitionReport, SegmentReport, header_word,
+};
 use super::root::RootReport;
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
@@ -24,13 +26,15 @@ use crate::quantity::{bytes_human, count_human, counted};
 pub(super) fn batches(
     output: Output,
     wanted: bool,
-) -> impl FnMut(SegmentFound, &Seen) -> Result<(), Failure> {
+) -> impl FnMut(SegmentFileInfo, &SegmentScanItem) -> Result<(), Failure> {
     move |found, seen| match seen {
-        Seen::Batch { header, position } if wanted => batch(output, found, header, *position),
-        Seen::Damage(damage) if wanted && !output.json() => {
+        SegmentScanItem::Batch { header, position } if wanted => {
+            batch(output, found, header, *position)
+        }
+        SegmentScanItem::Damage(damage) if wanted && !output.json() => {
             output.line(&output.paint(Tone::Bad, &format!("damaged: {damage}")))
         }
-        Seen::Batch { .. } | Seen::Damage(_) => Ok(()),
+        SegmentScanItem::Batch { .. } | SegmentScanItem::Damage(_) => Ok(()),
     }
 }
 
@@ -44,7 +48,7 @@ pub(super) fn title(output: Output, dir: &Path) -> Result<(), Failure> {
 
 fn batch(
     output: Output,
-    found: SegmentFound,
+    found: SegmentFileInfo,
     header: &BatchHeader,
     position: FilePosition,
 ) -> Result<(), Failure> {
@@ -108,9 +112,9 @@ pub(super) fn partition(output: Output, report: &PartitionReport) -> Result<(), 
     title(output, &report.dir)?;
     output.line(&format!("checkpoint   {}", checkpoint_text(report)))?;
     let list = match &report.known {
-        Small::Missing => "none".to_owned(),
-        Small::Sound(known) => counted(known.len() as u64, "range"),
-        Small::Unusable(why) => format!("unusable: {why}"),
+        MetadataFileState::Missing => "none".to_owned(),
+        MetadataFileState::Sound(known) => counted(known.len() as u64, "range"),
+        MetadataFileState::Unusable(why) => format!("unusable: {why}"),
     };
     output.line(&format!("damaged list {list}"))?;
     output.line(&format!("manifest     {}", manifest_text(report)))?;
@@ -148,7 +152,11 @@ pub(super) fn partition(output: Output, report: &PartitionReport) -> Result<(), 
 }
 
 /// Prints the findings about a segment that its table row does not show.
-fn notes(output: Output, segment: &SegmentReport, survey: &Survey) -> Result<(), Failure> {
+fn notes(
+    output: Output,
+    segment: &SegmentReport,
+    survey: &SegmentScanReport,
+) -> Result<(), Failure> {
     let base = segment.found.base;
     if segment.moving {
         output.line(&format!(
@@ -165,11 +173,11 @@ fn notes(output: Output, segment: &SegmentReport, survey: &Survey) -> Result<(),
         output.line(&format!("segment {base}: {word} {hash}; {which}"))?;
     }
     match survey.row {
-        FileRow::Scan => {}
-        FileRow::Mend => {
+        SegmentFileAction::Scan => {}
+        SegmentFileAction::Mend => {
             output.line(&format!("segment {base}: its header must be rewritten"))?;
         }
-        FileRow::Quarantine => {
+        SegmentFileAction::Quarantine => {
             output.line(&format!(
                 "segment {base}: its content cannot be distinguished from stale data of a \
                      reused file"
@@ -224,8 +232,8 @@ fn row(segment: &SegmentReport) -> Vec<String> {
         header.map_or("?".to_owned(), |header| time(header.created)),
         header.map_or("?".to_owned(), |header| header.epoch.to_string()),
         if header.is_some() { "ok" } else { "damaged" }.to_owned(),
-        aside_text(&segment.index),
-        aside_text(&segment.keys),
+        index_state_text(&segment.index),
+        index_state_text(&segment.keys),
         root_text(&segment.root),
     ]
 }
@@ -245,8 +253,8 @@ fn row_read(segment: &SegmentReport) -> Vec<String> {
         first,
         last,
         header_word(survey.state).to_owned(),
-        aside_text(&segment.index),
-        aside_text(&segment.keys),
+        index_state_text(&segment.index),
+        index_state_text(&segment.keys),
         root_text(&segment.root),
     ]
 }
@@ -271,7 +279,7 @@ fn root_json(root: &RootReport) -> Value {
         RootReport::Right(_) => "ok",
         RootReport::Differs(..) => "differs",
     };
-    root.sound().map_or(Value::Null, |found| {
+    root.valid_root().map_or(Value::Null, |found| {
         json!({
             "hash": found.node.hash.to_string(),
             "first_batch": found.batches.start,
@@ -281,20 +289,22 @@ fn root_json(root: &RootReport) -> Value {
     })
 }
 
-fn aside_text(aside: &Aside) -> String {
+fn index_state_text(aside: &IndexState) -> String {
     match aside {
-        Aside::Missing => "-".to_owned(),
-        Aside::Sound(entries) => format!("ok, {}", count_human(*entries)),
-        Aside::Behind(end) => format!("up to {end}"),
-        Aside::Unusable(why) => format!("unusable: {why}"),
+        IndexState::Missing => "-".to_owned(),
+        IndexState::Sound(entries) => format!("ok, {}", count_human(*entries)),
+        IndexState::Behind(end) => format!("up to {end}"),
+        IndexState::Unusable(why) => format!("unusable: {why}"),
     }
 }
 
 fn checkpoint_text(report: &PartitionReport) -> String {
     match &report.checkpoint {
-        Small::Missing => "none: the next start scans all segments".to_owned(),
-        Small::Unusable(why) => format!("unusable: {why}; the next start scans all segments"),
-        Small::Sound(found) => format!(
+        MetadataFileState::Missing => "none: the next start scans all segments".to_owned(),
+        MetadataFileState::Unusable(why) => {
+            format!("unusable: {why}; the next start scans all segments")
+        }
+        MetadataFileState::Sound(found) => format!(
             "{}, incarnation {}, {} closed segments, {} sessions, synced up to offset {} (byte {} of segment {})",
             if found.clean { "closed cleanly" } else { "open, or not closed cleanly" },
             found.incarnation,
@@ -309,11 +319,13 @@ fn checkpoint_text(report: &PartitionReport) -> String {
 
 fn manifest_text(report: &PartitionReport) -> String {
     let found = match &report.manifest {
-        Small::Missing => {
+        MetadataFileState::Missing => {
             return "none: no records were ever removed from the start of the log".to_owned();
         }
-        Small::Unusable(why) => return format!("unusable: {why}; the partition cannot be opened"),
-        Small::Sound(found) => found,
+        MetadataFileState::Unusable(why) => {
+            return format!("unusable: {why}; the partition cannot be opened");
+        }
+        MetadataFileState::Sound(found) => found,
     };
     let remote = match found.remote.len() {
         0 => String::new(),
@@ -331,10 +343,12 @@ fn manifest_text(report: &PartitionReport) -> String {
 
 /// Describes the published Merkle tree. Returns `None` for a log without proofs.
 fn tree_text(report: &PartitionReport) -> Option<String> {
-    let Published { checkpoint, signed } = match &report.tree {
-        Small::Missing => return None,
-        Small::Unusable(why) => return Some(format!("unusable: {why}; the tree has stalled")),
-        Small::Sound(found) => found,
+    let PublishedCheckpoint { checkpoint, signed } = match &report.tree {
+        MetadataFileState::Missing => return None,
+        MetadataFileState::Unusable(why) => {
+            return Some(format!("unusable: {why}; the tree has stalled"));
+        }
+        MetadataFileState::Sound(found) => found,
     };
     let by = signed.map_or("unsigned".to_owned(), |signed| {
         format!("signed by {}", signed.key().fingerprint())
@@ -350,9 +364,9 @@ fn tree_text(report: &PartitionReport) -> Option<String> {
 
 fn tree_json(report: &PartitionReport) -> Value {
     match &report.tree {
-        Small::Missing => Value::Null,
-        Small::Unusable(why) => json!({ "problem": why }),
-        Small::Sound(Published { checkpoint, signed }) => json!({
+        MetadataFileState::Missing => Value::Null,
+        MetadataFileState::Unusable(why) => json!({ "problem": why }),
+        MetadataFileState::Sound(PublishedCheckpoint { checkpoint, signed }) => json!({
             "cluster": checkpoint.cluster,
             "batches": checkpoint.tree_size,
             "end_offset": checkpoint.end_offset.get(),
@@ -365,7 +379,11 @@ fn tree_json(report: &PartitionReport) -> Value {
 }
 
 /// Prints the report on a data directory.
-pub(super) fn data(output: Output, report: &DataReport, depth: Depth) -> Result<(), Failure> {
+pub(super) fn data(
+    output: Output,
+    report: &DataReport,
+    depth: InspectDepth,
+) -> Result<(), Failure> {
     if output.json() {
         return output.document(&data_json(report));
     }
@@ -405,7 +423,7 @@ pub(super) fn data(output: Output, report: &DataReport, depth: Depth) -> Result<
             }
         }
     }
-    if depth == Depth::Summary {
+    if depth == InspectDepth::Summary {
         output.note("records were not read: use --verify to check them");
     }
     Ok(())
@@ -434,16 +452,16 @@ fn state(found: &PartitionReport) -> String {
         0 => {}
         count => words.push(counted(count as u64, "damaged range")),
     }
-    if found.moves() {
+    if found.changed_during_read() {
         words.push("changed while it was read".to_owned());
     }
     if found.segments.is_empty() {
         words.push("empty".to_owned());
     }
-    if let Small::Unusable(why) = &found.manifest {
+    if let MetadataFileState::Unusable(why) = &found.manifest {
         words.push(format!("manifest unusable: {why}"));
     }
-    if let Small::Unusable(why) = &found.tree {
+    if let MetadataFileState::Unusable(why) = &found.tree {
         words.push(format!("tree unusable: {why}"));
     }
     if found.missing_end().is_some() {
@@ -453,10 +471,12 @@ fn state(found: &PartitionReport) -> String {
         words.push(format!("segment {base} was restored after it had been merged into another"));
     }
     match &found.checkpoint {
-        Small::Sound(checkpoint) if checkpoint.clean => words.push("closed cleanly".to_owned()),
-        Small::Sound(_) => words.push("open, or not closed cleanly".to_owned()),
-        Small::Missing => {}
-        Small::Unusable(why) => words.push(format!("checkpoint unusable: {why}")),
+        MetadataFileState::Sound(checkpoint) if checkpoint.clean => {
+            words.push("closed cleanly".to_owned())
+        }
+        MetadataFileState::Sound(_) => words.push("open, or not closed cleanly".to_owned()),
+        MetadataFileState::Missing => {}
+        MetadataFileState::Unusable(why) => words.push(format!("checkpoint unusable: {why}")),
     }
     words.join(", ")
 }
@@ -487,9 +507,9 @@ fn data_json(report: &DataReport) -> Value {
 
 fn partition_json(report: &PartitionReport) -> Value {
     let checkpoint = match &report.checkpoint {
-        Small::Missing => Value::Null,
-        Small::Unusable(why) => json!({ "problem": why }),
-        Small::Sound(found) => json!({
+        MetadataFileState::Missing => Value::Null,
+        MetadataFileState::Unusable(why) => json!({ "problem": why }),
+        MetadataFileState::Sound(found) => json!({
             "log": found.log.get(),
             "partition": found.partition.get(),
             "clean": found.clean,
@@ -505,9 +525,9 @@ fn partition_json(report: &PartitionReport) -> Value {
         "dir": report.dir.display().to_string(),
         "checkpoint": checkpoint,
         "manifest": match &report.manifest {
-            Small::Missing => Value::Null,
-            Small::Unusable(why) => json!({ "problem": why }),
-            Small::Sound(found) => json!({
+            MetadataFileState::Missing => Value::Null,
+            MetadataFileState::Unusable(why) => json!({ "problem": why }),
+            MetadataFileState::Sound(found) => json!({
                 "low": found.low.get(),
                 "remote": found.remote.len(),
                 "swap": found.swap.is_some(),
@@ -518,7 +538,7 @@ fn partition_json(report: &PartitionReport) -> Value {
         "segments": report.segments.iter().map(segment_json).collect::<Value>(),
         "damaged": report.damages().iter().map(damage_json).collect::<Value>(),
         "quarantined": report.quarantined.iter().map(|(name, _)| name.as_str()).collect::<Value>(),
-        "moving": report.moves(),
+        "moving": report.changed_during_read(),
     })
 }
 
@@ -543,15 +563,15 @@ fn segment_json(segment: &SegmentReport) -> Value {
         "created": header.map(|header| time(header.created)),
         "epoch": header.map(|header| header.epoch.get()),
         "header": header.is_some(),
-        "index": aside_text(&segment.index),
-        "keys": aside_text(&segment.keys),
+        "index": index_state_text(&segment.index),
+        "keys": index_state_text(&segment.keys),
         "root": root_json(&segment.root),
         "read": read,
         "moving": segment.moving,
     })
 }
 
-fn damage_json(damage: &Damage) -> Value {
+fn damage_json(damage: &CorruptRange) -> Value {
     json!({
         "segment": damage.segment.get(),
         "first": damage.offsets.start.get(),

@@ -20,7 +20,7 @@ use crate::session::Session;
 /// Fails if no change is specified, or the server rejects the request or is unreachable.
 pub(super) fn run(session: &Session, args: &AlterArgs) -> Result<(), Failure> {
     refuse_internal(&args.name)?;
-    let changes = args.life.changing(LogChanges {
+    let changes = args.life.apply_to_changes(LogChanges {
         durability: args.durability.map(Into::into),
         segment_bytes: args.segment_size,
         memory_bytes_max: args.max_bytes,

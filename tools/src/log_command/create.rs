@@ -76,7 +76,7 @@ fn options(session: &Session, args: &CreateArgs) -> Result<LogOptions, Failure> 
     let layers = session.layers();
     let given = |key| layers.is_set(key);
     let in_files = |key| !args.memory && given(key);
-    let changeable = args.life.changing(LogChanges {
+    let changeable = args.life.apply_to_changes(LogChanges {
         durability: args
             .durability
             .map(Into::into)

@@ -4,7 +4,7 @@ use pyralog_client::{ClientError, ErrorCode, PartitionId};
 
 use crate::args::{GetArgs, OutputFormat};
 use crate::connect::{connect, explain};
-use crate::consume::written;
+use crate::consume::format_record;
 use crate::exit::{Failure, Status};
 use crate::session::Session;
 
@@ -31,7 +31,7 @@ pub(super) fn run(session: &Session, args: &GetArgs) -> Result<(), Failure> {
     let json = output.json();
     if json || record.value.is_some() {
         let format = if json { OutputFormat::Json } else { OutputFormat::Raw };
-        output.bytes(&written(format, place, &record))?;
+        output.bytes(&format_record(format, place, &record))?;
     }
     if record.value.is_some() {
         return Ok(());

@@ -43,7 +43,7 @@ fn compaction_row(partition: &PartitionInfo) -> Vec<String> {
         bytes_human(compaction.dirty_bytes),
         count_human(compaction.removed_records),
         count_human(compaction.removed_tombstones),
-        moment(compaction.ran.get()).unwrap_or_else(|| "never".to_owned()),
+        table_timestamp(compaction.ran.get()).unwrap_or_else(|| "never".to_owned()),
     ]
 }
 
@@ -68,13 +68,13 @@ fn tree_row(partition: &PartitionInfo) -> Vec<String> {
         count_human(tree.batches),
         count_human(tree.lag_records),
         count_human(tree.checkpoint_end.get()),
-        moment(tree.checkpoint_time.get()).unwrap_or_else(|| "never".to_owned()),
+        table_timestamp(tree.checkpoint_time.get()).unwrap_or_else(|| "never".to_owned()),
         state.to_owned(),
     ]
 }
 
 /// Formats a timestamp for a table, in whole seconds. Returns `None` for 0, which means never.
-fn moment(time_us: i64) -> Option<String> {
+fn table_timestamp(time_us: i64) -> Option<String> {
     time(time_us).map(|time| time[..19].replace('T', " "))
 }
 

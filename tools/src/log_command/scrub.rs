@@ -8,7 +8,7 @@ use crate::args::ScrubArgs;
 use crate::connect::{connect, explain};
 use crate::exit::{Failure, Status};
 use crate::output::Tone;
-use crate::progress::interrupt::say_on_interrupt;
+use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::quantity::{bytes_human, counted};
 use crate::session::Session;
 
@@ -20,7 +20,7 @@ pub(super) fn run(session: &Session, args: &ScrubArgs) -> Result<(), Failure> {
     let (output, name) = (session.output, &args.name);
     let connected = connect(session, &args.client)?;
     let log = connected.client.describe_log(name).map_err(|error| explain(&error))?;
-    say_on_interrupt(
+    exit_with_hint_on_interrupt(
         output,
         "the server finishes scrubbing the current partition and records the result: see `pyralog \
          log describe`",

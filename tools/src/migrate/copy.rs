@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use pyralog_client::Offset;
 use pyralog_client::blocking::Client;
-use pyralog_kafka::source::{At, Fetched, Source, SourceError, Topology};
+use pyralog_kafka::source::{Fetched, OffsetSpec, Source, SourceError, Topology};
 
-use super::place::{Place, Trouble};
+use super::place::{MigrationError, PartitionMigrator};
 use crate::stopwatch::pause;
 
 /// Number of concurrent connections that copy from one broker.
 const WORKERS_PER_BROKER: usize = 4;
 
 /// Maximum time that a broker waits for new records in a fetch. A worker may take this long to notice a stop request.
-const WAIT: Duration = Duration::from_millis(500);
+const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// A topic name and a partition number.
-pub(super) type Part = (String, i32);
+pub(super) type TopicPartitionKey = (String, i32);
 
 /// The state shared by all copy workers.
-pub(super) struct Work<'a> {
+pub(super) struct MigrationContext<'a> {
     pub(super) client: &'a Client,
     /// Timeout for a response from Kafka.
     pub(super) timeout: Duration,
@@ -33,12 +33,12 @@ pub(super) struct Work<'a> {
     pub(super) stop: &'a AtomicBool,
     /// Set when the leader of a partition may have changed.
     pub(super) has_moved: AtomicBool,
-    pub(super) counts: Counts,
+    pub(super) counts: MigrationProgress,
 }
 
 /// The progress counters of a migration.
 #[derive(Debug, Default)]
-pub(super) struct Counts {
+pub(super) struct MigrationProgress {
     /// Total number of offsets to process.
     pub(super) all: AtomicU64,
     /// Number of offsets processed.
@@ -48,18 +48,18 @@ pub(super) struct Counts {
 }
 
 /// The result of copying one partition.
-pub(super) struct Outcome {
-    pub(super) part: Part,
+pub(super) struct PartitionCopyResult {
+    pub(super) part: TopicPartitionKey,
     pub(super) records: u64,
     pub(super) unfit: u64,
     /// Number of offsets not yet copied, because they follow the start of an open transaction.
     pub(super) waiting: u64,
-    pub(super) trouble: Option<Trouble>,
+    pub(super) trouble: Option<MigrationError>,
 }
 
-impl Outcome {
+impl PartitionCopyResult {
     /// Returns the result for a partition from which nothing was copied.
-    fn stopped(part: Part, trouble: Trouble) -> Self {
+    fn stopped(part: TopicPartitionKey, trouble: MigrationError) -> Self {
         Self { part, records: 0, unfit: 0, waiting: 0, trouble: Some(trouble) }
     }
 }
@@ -71,7 +71,7 @@ pub(super) fn open(address: &str, timeout: Duration) -> Result<Source<TcpStream>
         match TcpStream::connect_timeout(&address, timeout) {
             Ok(stream) => {
                 stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(timeout + WAIT))?;
+                stream.set_read_timeout(Some(timeout + FETCH_WAIT_MAX))?;
                 stream.set_write_timeout(Some(timeout))?;
                 return Ok(Source::new(stream));
             }
@@ -82,8 +82,8 @@ pub(super) fn open(address: &str, timeout: Duration) -> Result<Source<TcpStream>
 }
 
 /// Assigns the partitions to workers. Each entry is a broker's address and some of the partitions that it leads.
-pub(super) fn shares(topology: &Topology) -> Vec<(String, Vec<Part>)> {
-    let mut led: BTreeMap<i32, Vec<Part>> = BTreeMap::new();
+pub(super) fn assign_to_workers(topology: &Topology) -> Vec<(String, Vec<TopicPartitionKey>)> {
+    let mut led: BTreeMap<i32, Vec<TopicPartitionKey>> = BTreeMap::new();
     for (topic, leaders) in &topology.topics {
         for (partition, leader) in (0..).zip(leaders) {
             led.entry(*leader).or_default().push((topic.clone(), partition));
@@ -101,22 +101,26 @@ pub(super) fn shares(topology: &Topology) -> Vec<(String, Vec<Part>)> {
     shares.collect()
 }
 
-impl Work<'_> {
+impl MigrationContext<'_> {
     fn is_over(&self) -> bool {
         self.stop.load(Relaxed) || self.has_moved.load(Relaxed)
     }
 
     /// Copies the given partitions from their leader at `address`.
-    pub(super) fn copy(&self, address: &str, parts: Vec<Part>) -> Vec<Outcome> {
+    pub(super) fn copy(
+        &self,
+        address: &str,
+        parts: Vec<TopicPartitionKey>,
+    ) -> Vec<PartitionCopyResult> {
         let begun = open(address, self.timeout).and_then(|mut source| {
             let named = || parts.iter().map(|(topic, partition)| (&**topic, *partition));
-            let starts = source.offsets(named(), At::Start)?;
-            let stable = source.offsets(named(), At::Stable)?;
-            Ok((starts, stable, source.offsets(named(), At::End)?, source))
+            let starts = source.offsets(named(), OffsetSpec::Start)?;
+            let stable = source.offsets(named(), OffsetSpec::Stable)?;
+            Ok((starts, stable, source.offsets(named(), OffsetSpec::End)?, source))
         });
         let (starts, stable, ends, mut source) = match begun {
             Ok(begun) => begun,
-            Err(error) => return self.lost(parts, &error),
+            Err(error) => return self.fail_partitions(parts, &error),
         };
         let mut outcomes = Vec::new();
         let mut copies = Vec::new();
@@ -124,36 +128,45 @@ impl Work<'_> {
             starts.into_iter().zip(stable).zip(ends)
         {
             let part = (topic, partition);
-            match Place::open(self.client, part.clone(), (start, until), self.skips_unfit) {
+            match PartitionMigrator::open(
+                self.client,
+                part.clone(),
+                (start, until),
+                self.skips_unfit,
+            ) {
                 Ok(place) => {
                     self.counts.all.fetch_add(until.since(place.next), Relaxed);
-                    copies.push(Copy { place, until, end, trouble: None });
+                    copies.push(PartitionCopyState { place, until, end, trouble: None });
                 }
-                Err(trouble) => outcomes.push(Outcome::stopped(part, trouble)),
+                Err(trouble) => outcomes.push(PartitionCopyResult::stopped(part, trouble)),
             }
         }
         while !self.is_over() && self.step(&mut source, &mut copies) {}
-        outcomes.extend(copies.into_iter().map(Copy::outcome));
+        outcomes.extend(copies.into_iter().map(PartitionCopyState::outcome));
         outcomes
     }
 
     /// Returns a failed result for each of `parts`, because their broker returned `error`.
-    fn lost(&self, parts: Vec<Part>, error: &SourceError) -> Vec<Outcome> {
+    fn fail_partitions(
+        &self,
+        parts: Vec<TopicPartitionKey>,
+        error: &SourceError,
+    ) -> Vec<PartitionCopyResult> {
         self.has_moved.store(error.has_moved(), Relaxed);
         let text = error.to_string();
         let outcome = |part| {
             let error = SourceError::Lost(std::io::Error::other(text.clone()));
-            Outcome::stopped(part, error.into())
+            PartitionCopyResult::stopped(part, error.into())
         };
         parts.into_iter().map(outcome).collect()
     }
 
     /// Fetches and copies the next records of all partitions. Returns `false` if there is nothing left to do.
-    fn step(&self, source: &mut Source<TcpStream>, copies: &mut [Copy]) -> bool {
+    fn step(&self, source: &mut Source<TcpStream>, copies: &mut [PartitionCopyState]) -> bool {
         let mut wanted = Vec::new();
         for copy in copies.iter_mut() {
             if copy.trouble.is_none() && (self.follows || copy.place.next < copy.until) {
-                match copy.place.wanted() {
+                match copy.place.next_fetch_offset() {
                     Ok(from) => wanted.push((copy.place.topic.clone(), copy.place.partition, from)),
                     Err(trouble) => copy.trouble = Some(trouble),
                 }
@@ -163,11 +176,11 @@ impl Work<'_> {
             return false;
         }
         let named = wanted.iter().map(|(topic, partition, from)| (&**topic, *partition, *from));
-        let fetched = match source.fetch(named, WAIT) {
+        let fetched = match source.fetch(named, FETCH_WAIT_MAX) {
             Ok(fetched) => fetched,
             Err(error) => {
                 self.has_moved.store(true, Relaxed);
-                let is_next = |copy: &&mut Copy| copy.trouble.is_none();
+                let is_next = |copy: &&mut PartitionCopyState| copy.trouble.is_none();
                 if let Some(copy) = copies.iter_mut().find(is_next) {
                     copy.trouble = Some(error.into());
                 }
@@ -180,7 +193,8 @@ impl Work<'_> {
                 Ok(fetched) => (&fetched.topic, fetched.partition),
                 Err((topic, partition, _)) => (topic, *partition),
             };
-            let is_it = |copy: &&mut Copy| (&copy.place.topic, copy.place.partition) == part;
+            let is_it =
+                |copy: &&mut PartitionCopyState| (&copy.place.topic, copy.place.partition) == part;
             let Some(copy) = copies.iter_mut().find(is_it) else { continue };
             let before = (copy.place.next, copy.place.records, copy.place.bytes);
             let taken = match answer {
@@ -189,14 +203,15 @@ impl Work<'_> {
                     if is_silent {
                         copy.place.skip_to(fetched.stable)
                     } else {
-                        copy.place.take(&fetched)
+                        copy.place.copy_fetched(&fetched)
                     }
                 }
                 Err((.., error)) => Err(error.into()),
             };
             self.count(before, &copy.place);
             if let Err(trouble) = taken {
-                let is_elsewhere = matches!(&trouble, Trouble::Source(error) if error.has_moved());
+                let is_elsewhere =
+                    matches!(&trouble, MigrationError::Source(error) if error.has_moved());
                 self.has_moved.fetch_or(is_elsewhere, Relaxed);
                 copy.trouble = Some(trouble);
             }
@@ -204,7 +219,7 @@ impl Work<'_> {
         true
     }
 
-    fn count(&self, (next, records, bytes): (Offset, u64, u64), place: &Place) {
+    fn count(&self, (next, records, bytes): (Offset, u64, u64), place: &PartitionMigrator) {
         self.counts.done.fetch_add(place.next.since(next), Relaxed);
         self.counts.records.fetch_add(place.records - records, Relaxed);
         self.counts.bytes.fetch_add(place.bytes - bytes, Relaxed);
@@ -212,20 +227,26 @@ impl Work<'_> {
 }
 
 /// The state of one partition's copy.
-struct Copy {
-    place: Place,
+struct PartitionCopyState {
+    place: PartitionMigrator,
     /// The partition's last stable offset in Kafka when the copy started.
     until: Offset,
     /// The partition's high watermark in Kafka, updated with every fetch.
     end: Offset,
-    trouble: Option<Trouble>,
+    trouble: Option<MigrationError>,
 }
 
-impl Copy {
-    fn outcome(self) -> Outcome {
-        let Place { topic, partition, records, unfit, next, .. } = self.place;
+impl PartitionCopyState {
+    fn outcome(self) -> PartitionCopyResult {
+        let PartitionMigrator { topic, partition, records, unfit, next, .. } = self.place;
         let waiting = self.end.since(next);
-        Outcome { part: (topic, partition), records, unfit, waiting, trouble: self.trouble }
+        PartitionCopyResult {
+            part: (topic, partition),
+            records,
+            unfit,
+            waiting,
+            trouble: self.trouble,
+        }
     }
 }
 

@@ -10,13 +10,13 @@ use pyralog_kafka::source::{Group, Topology};
 use pyralog_wire::name::POSITIONS_LOG;
 
 use super::copy::open;
-use super::topic::Topic;
+use super::topic::TopicMigration;
 use super::unreachable;
 use crate::connect::explain;
 use crate::exit::Failure;
 
 /// The result of copying a consumer group.
-pub(super) struct Moved {
+pub(super) struct GroupCopyResult {
     pub(super) name: String,
     /// Number of members that the group has in Kafka.
     pub(super) members: usize,
@@ -25,7 +25,7 @@ pub(super) struct Moved {
 }
 
 /// The offsets already committed in Pyralog, keyed by group, log and partition.
-type Known = BTreeMap<(String, String, i32), Offset>;
+type ExistingOffsets = BTreeMap<(String, String, i32), Offset>;
 
 /// Copies the committed offsets of all consumer groups for the topics that were copied.
 ///
@@ -34,9 +34,9 @@ type Known = BTreeMap<(String, String, i32), Offset>;
 pub(super) fn copy(
     client: &Client,
     topology: &Topology,
-    topics: &BTreeMap<String, Topic>,
+    topics: &BTreeMap<String, TopicMigration>,
     timeout: Duration,
-) -> Result<Vec<Moved>, Failure> {
+) -> Result<Vec<GroupCopyResult>, Failure> {
     let mut groups = Vec::new();
     for address in topology.brokers.values() {
         let found = open(address, timeout).and_then(|mut source| source.groups());
@@ -53,13 +53,13 @@ pub(super) fn copy(
     }
     let failed = |error: ClientError| explain(&error);
     client.create_or_open_log(POSITIONS_LOG, LogConfig::default()).map_err(failed)?;
-    let known = known(client).map_err(failed)?;
+    let known = existing_offsets(client).map_err(failed)?;
     let ends = ends(client, &groups).map_err(failed)?;
     groups.into_iter().map(|group| commit(client, group, &known, &ends)).collect()
 }
 
-fn known(client: &Client) -> Result<Known, ClientError> {
-    let mut known = Known::new();
+fn existing_offsets(client: &Client) -> Result<ExistingOffsets, ClientError> {
+    let mut known = ExistingOffsets::new();
     for progress in client.groups()? {
         for position in progress.positions {
             let partition = position.partition.get().cast_signed();
@@ -85,9 +85,9 @@ fn ends(client: &Client, groups: &[Group]) -> Result<BTreeMap<(String, i32), Off
 fn commit(
     client: &Client,
     mut group: Group,
-    known: &Known,
+    known: &ExistingOffsets,
     ends: &BTreeMap<(String, i32), Offset>,
-) -> Result<Moved, Failure> {
+) -> Result<GroupCopyResult, Failure> {
     group.positions.retain_mut(|(topic, partition, next, _)| {
         // The group may have read records that were appended after the copy, so its offset is capped at the log's end.
         *next = ends.get(&(topic.clone(), *partition)).map_or(*next, |end| *end.min(next));
@@ -96,13 +96,14 @@ fn commit(
     });
     let (name, members) = (group.name.clone(), group.members);
     if group.positions.is_empty() {
-        return Ok(Moved { name, members, problem: None });
+        return Ok(GroupCopyResult { name, members, problem: None });
     }
-    let answer = client.ask_coordinator(group.ask_to_commit()).map_err(|error| explain(&error))?;
-    let problem = match Group::read_committed(answer) {
+    let answer =
+        client.ask_coordinator(group.encode_offset_commit()).map_err(|error| explain(&error))?;
+    let problem = match Group::decode_offset_commit(answer) {
         Ok(true) => None,
         Ok(false) => Some("the group already has members in Pyralog".to_owned()),
         Err(error) => Some(error.to_string()),
     };
-    Ok(Moved { name, members, problem })
+    Ok(GroupCopyResult { name, members, problem })
 }

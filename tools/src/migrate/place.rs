@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use pyralog_client::blocking::{Client, StoredReader};
 use pyralog_client::{ClientError, ErrorCode, Offset, PartitionId, StartFrom, Stored};
-use pyralog_kafka::source::{Fetched, Found, SourceError};
+use pyralog_kafka::source::{Fetched, SourceError, SourceRecord};
 use pyralog_log::batch::{BatchError, Decoder, Flags, Items, Placer, Record};
 
 use crate::connect::explain;
@@ -15,26 +15,26 @@ const CHUNK_BYTES: usize = 4 << 20;
 
 /// The error that stopped the copy of a partition.
 #[derive(Debug)]
-pub(super) enum Trouble {
+pub(super) enum MigrationError {
     /// Kafka did not return the records.
     Source(SourceError),
     /// Pyralog cannot store the records, or they differ when read back.
     Here(Failure),
 }
 
-impl From<SourceError> for Trouble {
+impl From<SourceError> for MigrationError {
     fn from(error: SourceError) -> Self {
         Self::Source(error)
     }
 }
 
-impl From<ClientError> for Trouble {
+impl From<ClientError> for MigrationError {
     fn from(error: ClientError) -> Self {
         Self::Here(explain(&error))
     }
 }
 
-impl From<BatchError> for Trouble {
+impl From<BatchError> for MigrationError {
     fn from(error: BatchError) -> Self {
         Self::Here(Failure::failed(format!(
             "the server sends records that cannot be read: {error}"
@@ -42,11 +42,11 @@ impl From<BatchError> for Trouble {
     }
 }
 
-impl From<Trouble> for Failure {
-    fn from(trouble: Trouble) -> Self {
+impl From<MigrationError> for Failure {
+    fn from(trouble: MigrationError) -> Self {
         match trouble {
-            Trouble::Source(error) => Self::failed(format!("Kafka: {error}")),
-            Trouble::Here(failure) => failure,
+            MigrationError::Source(error) => Self::failed(format!("Kafka: {error}")),
+            MigrationError::Here(failure) => failure,
         }
     }
 }
@@ -62,7 +62,7 @@ fn hash(record: &Record<'_>) -> u64 {
 
 /// Copies a partition of a topic into the same partition of the log with that name.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct PartitionMigrator {
     pub(super) topic: String,
     pub(super) partition: i32,
     /// The next offset to read from Kafka.
@@ -89,18 +89,18 @@ struct Chunk {
     hashes: Hashes,
 }
 
-impl Place {
+impl PartitionMigrator {
     /// Finds the log's end offset, from which the copy resumes. An empty log is advanced to the topic's start offset.
     pub(super) fn open(
         client: &Client,
         (topic, partition): (String, i32),
         (start, end): (Offset, Offset),
         skips_unfit: bool,
-    ) -> Result<Self, Trouble> {
+    ) -> Result<Self, MigrationError> {
         let number = PartitionId::new(partition.unsigned_abs());
         let found = client.find_offset(&topic, number, StartFrom::Latest)?;
         if found.high > end {
-            return Err(Trouble::Here(written_here(&topic)));
+            return Err(MigrationError::Here(diverged_log_error(&topic)));
         }
         let reader = client.stored(&topic, number, found.high)?;
         let mut place = Self {
@@ -138,7 +138,7 @@ impl Place {
 
     /// Returns the next offset to fetch from Kafka. If the log's existing records are not verified yet, this is the
     /// start of the log's last batch, so that it can be compared.
-    pub(super) fn wanted(&mut self) -> Result<Offset, Trouble> {
+    pub(super) fn next_fetch_offset(&mut self) -> Result<Offset, MigrationError> {
         if self.is_known {
             return Ok(self.next);
         }
@@ -148,7 +148,7 @@ impl Place {
     }
 
     /// Copies the fetched records, unless they were fetched for comparison with the log's existing records.
-    pub(super) fn take(&mut self, fetched: &Fetched) -> Result<(), Trouble> {
+    pub(super) fn copy_fetched(&mut self, fetched: &Fetched) -> Result<(), MigrationError> {
         if !self.is_known {
             self.compare(fetched)?;
             self.is_known = true;
@@ -166,7 +166,7 @@ impl Place {
     }
 
     /// Advances the log to `offset`, because Kafka has no records before it.
-    pub(super) fn skip_to(&mut self, offset: Offset) -> Result<(), Trouble> {
+    pub(super) fn skip_to(&mut self, offset: Offset) -> Result<(), MigrationError> {
         if !std::mem::replace(&mut self.is_known, true) {
             return Ok(()); // Kafka has deleted the records to compare.
         }
@@ -180,8 +180,8 @@ impl Place {
     fn add(
         &mut self,
         chunk: &mut Chunk,
-        (offset, codec, record): Found<'_>,
-    ) -> Result<(), Trouble> {
+        (offset, codec, record): SourceRecord<'_>,
+    ) -> Result<(), MigrationError> {
         let taken = record.map_err(|unfit| unfit.to_string()).and_then(|record| {
             let pushed = chunk.placer.push(offset, &record, codec, &mut chunk.batches);
             pushed.map(|()| hash(&record)).map_err(|error| error.to_string())
@@ -195,7 +195,7 @@ impl Place {
                 let text =
                     format!("the record at offset {offset} cannot be stored in Pyralog: {problem}");
                 let failure = Failure::failed(text).hint("use --skip-unfit to skip such records");
-                return Err(Trouble::Here(failure));
+                return Err(MigrationError::Here(failure));
             }
         }
         if chunk.batches.len() >= CHUNK_BYTES {
@@ -206,7 +206,7 @@ impl Place {
     }
 
     /// Appends a chunk, and verifies it by reading it back.
-    fn write(&mut self, chunk: &mut Chunk) -> Result<(), Trouble> {
+    fn write(&mut self, chunk: &mut Chunk) -> Result<(), MigrationError> {
         if chunk.batches.is_empty() {
             return Ok(());
         }
@@ -214,14 +214,14 @@ impl Place {
         let bytes = batches.len();
         self.end = match self.client.append_stored(&self.topic, self.number(), batches) {
             Err(ClientError::Server(reply)) if reply.is(ErrorCode::OutOfTurn) => {
-                return Err(Trouble::Here(written_here(&self.topic)));
+                return Err(MigrationError::Here(diverged_log_error(&self.topic)));
             }
             appended => appended?,
         };
         let (found, _) = self.read_back(from, self.end)?;
         let sent = std::mem::take(&mut chunk.hashes);
         if found != sent {
-            return Err(Trouble::Here(self.differs(&sent, &found)));
+            return Err(MigrationError::Here(self.read_back_mismatch_error(&sent, &found)));
         }
         self.records += sent.len() as u64;
         self.bytes += bytes as u64;
@@ -229,13 +229,13 @@ impl Place {
     }
 
     /// Reads the log's records from `from` to `end`. Returns their hashes and the base offset of the first batch read.
-    fn read_back(&mut self, from: Offset, end: Offset) -> Result<(Hashes, Offset), Trouble> {
+    fn read_back(&mut self, from: Offset, end: Offset) -> Result<(Hashes, Offset), MigrationError> {
         let (mut hashes, mut first, mut decoder) = (Hashes::new(), end, Decoder::new());
         self.reader.seek(from);
         while self.reader.position() < end {
             let Stored::Batches(batches) = self.reader.next()? else {
                 let text = format!("records from offset {from} on cannot be read back");
-                return Err(Trouble::Here(Failure::new(Status::VerificationFailed, text)));
+                return Err(MigrationError::Here(Failure::new(Status::VerificationFailed, text)));
             };
             for batch in Items::new(&batches.bytes).batches() {
                 let batch = batch?;
@@ -255,12 +255,12 @@ impl Place {
     }
 
     /// Checks that the log's last records match the topic. Compaction may have removed some records on either side.
-    fn compare(&mut self, fetched: &Fetched) -> Result<(), Trouble> {
+    fn compare(&mut self, fetched: &Fetched) -> Result<(), MigrationError> {
         let (last, mut theirs) = (Offset::new(self.end.get() - 1), Hashes::new());
         let (ours, first) = self.read_back(last, self.end)?;
         fetched.each(first.min(last), |(offset, _, record)| {
             theirs.extend(record.ok().map(|record| (offset, hash(&record))));
-            Ok::<_, Trouble>(())
+            Ok::<_, MigrationError>(())
         })?;
         let is_same = |(offset, hash): &(Offset, u64)| {
             let ours =
@@ -268,10 +268,10 @@ impl Place {
             ours.is_ok_and(|ours| ours == *hash) || ours.is_err()
         };
         let is_copy = theirs.iter().all(is_same);
-        if is_copy { Ok(()) } else { Err(Trouble::Here(written_here(&self.topic))) }
+        if is_copy { Ok(()) } else { Err(MigrationError::Here(diverged_log_error(&self.topic))) }
     }
 
-    fn differs(&self, sent: &Hashes, found: &Hashes) -> Failure {
+    fn read_back_mismatch_error(&self, sent: &Hashes, found: &Hashes) -> Failure {
         let same = sent.iter().zip(found).take_while(|(sent, found)| sent == found).count();
         let first = sent.get(same).into_iter().chain(found.get(same)).min();
         let offset = first.map_or(self.end, |(offset, _)| *offset);
@@ -283,7 +283,7 @@ impl Place {
     }
 }
 
-fn written_here(topic: &str) -> Failure {
+fn diverged_log_error(topic: &str) -> Failure {
     Failure::failed("the log with this name has different records than the topic".to_owned()).hint(
         format!("delete the log with `pyralog log delete {topic}` so that the topic can be copied"),
     )

@@ -2,7 +2,7 @@
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, LogOptions};
-use pyralog_kafka::source::{Setting, carried_over};
+use pyralog_kafka::source::{Setting, import_topic_configs};
 use pyralog_wire::name;
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ use crate::output::plain;
 use crate::quantity::{count_human, counted};
 
 /// The migration state of a topic.
-pub(super) struct Topic {
+pub(super) struct TopicMigration {
     partitions: usize,
     /// Number of records copied in this run.
     pub(super) records: u64,
@@ -26,7 +26,7 @@ pub(super) struct Topic {
     pub(super) problem: Option<Failure>,
 }
 
-impl Topic {
+impl TopicMigration {
     /// Ensures that a log exists with the topic's name and number of partitions.
     pub(super) fn prepare(
         client: &Client,
@@ -50,7 +50,7 @@ impl Topic {
         let wanted = u32::try_from(self.partitions).unwrap_or(u32::MAX);
         let log = match client.describe_log(topic) {
             Err(ClientError::UnknownLog { .. }) => {
-                let (changeable, left) = carried_over(settings);
+                let (changeable, left) = import_topic_configs(settings);
                 self.left = left.iter().map(|it| format!("{}={}", it.name, it.value)).collect();
                 let partitions = Some(wanted);
                 client.create_log_with(

@@ -63,7 +63,7 @@ pub(crate) fn notarize(session: &Session, args: &NotarizeArgs) -> Result<(), Fai
         pause(POLL);
     };
     let proof = prove(client, &args.log, partition, offset, &checkpoint)?;
-    let before = earlier(client, &args.log, partition, before, &checkpoint)?;
+    let before = prove_earlier_checkpoint(client, &args.log, partition, before, &checkpoint)?;
     let receipt = Receipt { committed, proof, checkpoint, before };
     // Verifying here detects a dishonest server now, instead of when the receipt is needed.
     receipt
@@ -194,7 +194,7 @@ fn prove(
 }
 
 /// Returns the earlier checkpoint, with a consistency proof that `checkpoint` extends it.
-fn earlier(
+fn prove_earlier_checkpoint(
     client: &Client,
     log: &str,
     partition: PartitionId,

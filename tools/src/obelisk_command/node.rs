@@ -19,7 +19,7 @@ use crate::credentials::Credentials;
 use crate::exit::{Failure, Status};
 use crate::id_command::unix_ms;
 use crate::limits::STATUS_BYTES_MAX;
-use crate::marks::{self, Mark};
+use crate::marks::{self, IdHighWaterMark};
 use crate::output::{Output, Tone};
 use crate::quantity::{count_human, parse_duration};
 use crate::session::Session;
@@ -139,7 +139,7 @@ fn print(output: Output, status: &NodeStatus) -> Result<(), Failure> {
         &["SHARD", "SLOTS", "DEALT", "AHEAD", "HIGH-WATER MARK (UTC)", "CLOCK", "STATE"],
         &rows,
     )?;
-    close(output, highest)
+    print_takeover_hint(output, highest)
 }
 
 /// The state that is shown for a shard whose id timestamps differ from the clock.
@@ -200,7 +200,7 @@ fn offline(output: Output, data: &Path) -> Result<(), Failure> {
     }
     let highest = highest(&marks);
     if output.json() {
-        let rows = marks.iter().map(|Mark { name, unix_ms: mark }| {
+        let rows = marks.iter().map(|IdHighWaterMark { name, unix_ms: mark }| {
             json!({
                 "name": name,
                 "high_water": mark.as_ref().ok().copied().map(unix_ms),
@@ -220,7 +220,7 @@ fn offline(output: Output, data: &Path) -> Result<(), Failure> {
             vec![mark.name.clone(), text]
         });
         output.table(&["MARK", "HIGH-WATER MARK (UTC)"], &rows.collect::<Vec<_>>())?;
-        close(output, highest)?;
+        print_takeover_hint(output, highest)?;
     }
     if highest.is_some() {
         return Ok(());
@@ -231,14 +231,14 @@ fn offline(output: Output, data: &Path) -> Result<(), Failure> {
 }
 
 /// Returns the highest mark, or `None` if any mark is unknown.
-fn highest(marks: &[Mark]) -> Option<u64> {
+fn highest(marks: &[IdHighWaterMark]) -> Option<u64> {
     let all: Result<Vec<u64>, &String> =
         marks.iter().map(|mark| mark.unix_ms.as_ref().copied()).collect();
     all.ok()?.into_iter().max()
 }
 
 /// Prints the meaning of the highest mark, and the setting that lets another server take over the slots.
-fn close(output: Output, highest: Option<u64>) -> Result<(), Failure> {
+fn print_takeover_hint(output: Output, highest: Option<u64>) -> Result<(), Failure> {
     let Some(highest) = highest else { return Ok(()) };
     let setting = output.paint(Tone::Code, &format!("ids.not_before={highest}"));
     output.line("")?;
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn the_highest_mark_is_known_only_if_all_are() {
-        let mark = |unix_ms| Mark { name: "shard-0".to_owned(), unix_ms };
+        let mark = |unix_ms| IdHighWaterMark { name: "shard-0".to_owned(), unix_ms };
         assert_eq!(highest(&[mark(Ok(7)), mark(Ok(9)), mark(Ok(8))]), Some(9));
         assert_eq!(highest(&[mark(Ok(7)), mark(Err("damaged".to_owned()))]), None);
     }

@@ -18,19 +18,19 @@ use std::time::Duration;
 use encoding_rs::UTF_8;
 use pyralog_text::{Stream, charset, unpack};
 
-use super::record::Layout;
-use super::source::Source;
-use crate::limits::{HEAD_BYTES, PIECES_MAX, READ_BYTES};
+use super::record::LineFormat;
+use super::source::InputSource;
+use crate::limits::{HEAD_BYTES, READ_AHEAD_CHUNKS_MAX, READ_BYTES};
 use crate::stopwatch::pause;
 
 pub(crate) use pyralog_text::charset::Charset;
 
 /// Interval between reads from an empty non-blocking pipe.
-const EMPTY_PAUSE: Duration = Duration::from_millis(10);
+const EMPTY_PIPE_BACKOFF: Duration = Duration::from_millis(10);
 
 /// The properties of an input that were detected from its first bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Nature {
+pub(super) struct InputProperties {
     /// Whether the input was converted to UTF-8, in which case its values are text regardless of the flags.
     pub(super) is_text: bool,
     /// Whether lines end with only `\r`.
@@ -40,9 +40,9 @@ pub(super) struct Nature {
 }
 
 /// A message from the reader thread.
-pub(super) enum Piece {
+pub(super) enum InputMessage {
     /// The detected properties of the input. This is always the first message.
-    Opened(Nature),
+    Opened(InputProperties),
     /// The next chunk of input: a buffer and the number of valid bytes in it.
     Bytes(Vec<u8>, usize),
 }
@@ -51,14 +51,14 @@ pub(super) enum Piece {
 pub(super) struct Input {
     /// Receives the chunks of the input. The channel closes at the end of the input.
     #[expect(clippy::disallowed_types, reason = "ordinary threads, not shards")]
-    pub(super) pieces: mpsc::Receiver<io::Result<Piece>>,
+    pub(super) pieces: mpsc::Receiver<io::Result<InputMessage>>,
     /// Returns used buffers to the reader thread for reuse.
     pub(super) spent: SyncSender<Vec<u8>>,
 }
 
 /// The state that the reader thread shares with the command.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Shared {
+pub(super) struct InputSharedState {
     /// Set when a signal is received. The thread then ends with an error, because the last line may be incomplete.
     pub(super) interrupted: Arc<AtomicBool>,
     /// Total bytes read from all inputs, before decompression and decoding.
@@ -70,9 +70,13 @@ impl Input {
     ///
     /// # Errors
     /// Fails if the thread cannot be spawned.
-    pub(super) fn start(source: Source, layout: Layout, shared: Shared) -> io::Result<Self> {
-        let (piece, pieces) = sync_channel(PIECES_MAX);
-        let (spent, buffers) = sync_channel(PIECES_MAX);
+    pub(super) fn start(
+        source: InputSource,
+        layout: LineFormat,
+        shared: InputSharedState,
+    ) -> io::Result<Self> {
+        let (piece, pieces) = sync_channel(READ_AHEAD_CHUNKS_MAX);
+        let (spent, buffers) = sync_channel(READ_AHEAD_CHUNKS_MAX);
         let read = move || {
             if let Err(error) = read(&source, &layout, &shared, &piece, &buffers) {
                 // The send fails only if the command has already ended.
@@ -86,17 +90,17 @@ impl Input {
 
 #[expect(clippy::disallowed_types, reason = "an ordinary thread, not a shard")]
 fn read(
-    source: &Source,
-    layout: &Layout,
-    shared: &Shared,
-    pieces: &SyncSender<io::Result<Piece>>,
+    source: &InputSource,
+    layout: &LineFormat,
+    shared: &InputSharedState,
+    pieces: &SyncSender<io::Result<InputMessage>>,
     buffers: &mpsc::Receiver<Vec<u8>>,
 ) -> io::Result<()> {
     let file = source.open()?;
     let is_file = file.metadata()?.is_file();
-    let counted = Counted { file, bytes_read: Arc::clone(&shared.bytes_read) };
+    let counted = CountingReader { file, bytes_read: Arc::clone(&shared.bytes_read) };
     let (nature, mut input) = open(Box::new(counted), is_file, layout)?;
-    let mut is_wanted = pieces.send(Ok(Piece::Opened(nature))).is_ok();
+    let mut is_wanted = pieces.send(Ok(InputMessage::Opened(nature))).is_ok();
     while is_wanted {
         if shared.interrupted.load(Ordering::Relaxed) {
             return Err(io::Error::other("interrupted"));
@@ -112,7 +116,7 @@ fn read(
                 .filter(|byte| **byte == b'\r')
                 .for_each(|byte| *byte = b'\n');
         }
-        is_wanted = pieces.send(Ok(Piece::Bytes(buffer, count))).is_ok();
+        is_wanted = pieces.send(Ok(InputMessage::Bytes(buffer, count))).is_ok();
     }
     Ok(())
 }
@@ -121,22 +125,26 @@ fn read(
 ///
 /// # Errors
 /// Returns an error with the cause and a remedy if the file cannot be read that way.
-pub(super) fn check(source: &Source, layout: &Layout) -> io::Result<()> {
+pub(super) fn check(source: &InputSource, layout: &LineFormat) -> io::Result<()> {
     open(Box::new(source.open()?), true, layout).map(|_| ())
 }
 
 /// Detects the format of `input`, and wraps it to decompress and decode it. Examines the first [`HEAD_BYTES`] of a
 /// file, but only the available bytes of a pipe, so that a slow pipe is not delayed.
-fn open(mut input: Stream, is_file: bool, layout: &Layout) -> io::Result<(Nature, Stream)> {
-    let mut nature = Nature::default();
+fn open(
+    mut input: Stream,
+    is_file: bool,
+    layout: &LineFormat,
+) -> io::Result<(InputProperties, Stream)> {
+    let mut nature = InputProperties::default();
     if layout.charset == Some(Charset::Bytes) {
         return Ok((nature, input));
     }
     let head = peek(&mut input, is_file)?;
-    refuse_foreign(&head)?;
+    reject_unsupported_format(&head)?;
     input = unpack::unpack(&head, input)?;
     let head = peek(&mut input, is_file)?;
-    refuse_foreign(&head)?;
+    reject_unsupported_format(&head)?;
     let named = match layout.charset {
         Some(Charset::Named(encoding)) => Some((encoding, 0)),
         _ => None,
@@ -178,7 +186,7 @@ fn open(mut input: Stream, is_file: bool, layout: &Layout) -> io::Result<(Nature
 }
 
 /// Rejects unsupported archive and compression formats, which would be split into meaningless lines.
-fn refuse_foreign(head: &[u8]) -> io::Result<()> {
+fn reject_unsupported_format(head: &[u8]) -> io::Result<()> {
     let Some((what, command)) = unpack::foreign(head) else { return Ok(()) };
     Err(io::Error::other(format!(
         "it is {what}; unpack it first: `{command} FILE | pyralog produce LOG` (--encoding none stores its bytes)"
@@ -210,7 +218,7 @@ fn may_become_mark(head: &[u8]) -> bool {
 
 /// Rejects complete lines of `head` that have the wrong encoding. The last line may be incomplete, so it is checked
 /// when it is sent.
-fn check_lines(head: &[u8], end: u8, layout: &Layout) -> io::Result<()> {
+fn check_lines(head: &[u8], end: u8, layout: &LineFormat) -> io::Result<()> {
     let mut start = 0;
     for (number, at) in (1..).zip(memchr::memchr_iter(end, head)) {
         layout
@@ -230,12 +238,12 @@ fn is_legacy_text(head: &[u8]) -> bool {
 
 /// A file reader that counts bytes for the progress bar. Reads block even if another program that shares the pipe or
 /// terminal, such as `ssh`, has made it non-blocking.
-struct Counted {
+struct CountingReader {
     file: File,
     bytes_read: Arc<AtomicU64>,
 }
 
-impl Read for Counted {
+impl Read for CountingReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.file.read(into) {
@@ -244,7 +252,9 @@ impl Read for Counted {
                     return Ok(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => pause(EMPTY_PAUSE),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    pause(EMPTY_PIPE_BACKOFF)
+                }
                 Err(error) => return Err(error),
             }
         }

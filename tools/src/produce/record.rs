@@ -16,7 +16,7 @@ const ENCODING_HINT: &str =
 
 /// The flags that determine how lines are parsed.
 #[derive(Clone, Debug)]
-pub(super) struct Layout {
+pub(super) struct LineFormat {
     format: InputFormat,
     key_field: Option<KeyPath>,
     key_separator: Option<String>,
@@ -27,7 +27,7 @@ pub(super) struct Layout {
 
 /// A parsed input line.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Parsed<'a> {
+pub(super) enum ParsedLine<'a> {
     Record {
         key: Option<Cow<'a, [u8]>>,
         /// The value, or `None` for a tombstone.
@@ -39,7 +39,7 @@ pub(super) enum Parsed<'a> {
     Blank,
 }
 
-impl Layout {
+impl LineFormat {
     pub(super) fn of(args: &ProduceArgs) -> Self {
         Self {
             format: args.format,
@@ -76,7 +76,7 @@ impl Layout {
     ///
     /// # Errors
     /// Returns a one-sentence message if the line does not have the format that the flags specify.
-    pub(super) fn parse<'a>(&self, line: &'a [u8]) -> Result<Parsed<'a>, String> {
+    pub(super) fn parse<'a>(&self, line: &'a [u8]) -> Result<ParsedLine<'a>, String> {
         self.check_encoding(line)?;
         if self.format == InputFormat::Ndjson {
             let record = json_line::record(line, self.key_field.as_ref()).map_err(|error| {
@@ -87,9 +87,8 @@ impl Layout {
                     error.to_string()
                 }
             })?;
-            return Ok(record.map_or(Parsed::Blank, |JsonRecord { key, value }| Parsed::Record {
-                key,
-                value: Some(value),
+            return Ok(record.map_or(ParsedLine::Blank, |JsonRecord { key, value }| {
+                ParsedLine::Record { key, value: Some(value) }
             }));
         }
         // Any line may start with a byte order mark, because `cat` can concatenate files that each have one.
@@ -98,22 +97,22 @@ impl Layout {
         let clean = line.strip_suffix(b"\r").unwrap_or(line);
         let value = if self.is_text() { clean } else { line };
         if self.interprets() && line.trim_ascii().is_empty() {
-            return Ok(Parsed::Blank);
+            return Ok(ParsedLine::Blank);
         }
         if self.format == InputFormat::Json {
-            return read_record(line).map(Parsed::Whole).map_err(|problem| {
+            return read_record(line).map(ParsedLine::Whole).map_err(|problem| {
                 format!("not a record of `consume --format json`: {problem}; --format ndjson stores any JSON document")
             });
         }
         let Some(separator) = &self.key_separator else {
-            return Ok(Parsed::Record { key: None, value: Some(value) });
+            return Ok(ParsedLine::Record { key: None, value: Some(value) });
         };
         match memmem::find(value, separator.as_bytes()) {
             Some(at) => {
                 let (key, value) = (&value[..at], &value[at + separator.len()..]);
                 let deletes = self.tombstones && matches!(value, b"" | b"\r");
                 let (key, value) = (Some(Cow::Borrowed(key)), (!deletes).then_some(value));
-                Ok(Parsed::Record { key, value })
+                Ok(ParsedLine::Record { key, value })
             }
             None => Err(format!("no {separator:?} between key and value")),
         }

@@ -10,7 +10,7 @@ use crate::output::plain;
 
 /// One input of `produce`.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct InputSource {
     /// The file's path, or `None` for standard input.
     path: Option<PathBuf>,
     name: String,
@@ -18,7 +18,7 @@ pub(super) struct Source {
     bytes: Option<u64>,
 }
 
-impl Source {
+impl InputSource {
     /// Returns the inputs that `files` specifies. An empty list or `-` means standard input.
     ///
     /// # Errors
@@ -79,18 +79,18 @@ mod tests {
     #[test]
     fn no_file_and_a_dash_are_standard_input() {
         for files in [&[][..], &[PathBuf::from("-")][..]] {
-            let sources = Source::all(files).unwrap();
+            let sources = InputSource::all(files).unwrap();
             assert_eq!((sources.len(), sources[0].name()), (1, "standard input"));
-            assert_eq!(Source::total_bytes(&sources), None);
+            assert_eq!(InputSource::total_bytes(&sources), None);
         }
     }
 
     #[test]
     fn a_missing_file_or_a_directory_is_refused_before_anything_is_read() {
         let dir = tempfile::tempdir().unwrap();
-        let missing = Source::all(&[dir.path().join("nothing")]).unwrap_err();
+        let missing = InputSource::all(&[dir.path().join("nothing")]).unwrap_err();
         assert!(missing.message().contains("No such file"), "{missing}");
-        let directory = Source::all(&[dir.path().to_owned()]).unwrap_err();
+        let directory = InputSource::all(&[dir.path().to_owned()]).unwrap_err();
         assert!(directory.message().ends_with("is a directory"), "{directory}");
     }
 }

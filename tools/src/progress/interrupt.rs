@@ -13,13 +13,16 @@ use crate::output::Output;
 ///
 /// # Errors
 /// Fails if the signal handler cannot be installed.
-pub(crate) fn say_on_interrupt(output: Output, next: impl Into<String>) -> Result<(), Failure> {
+pub(crate) fn exit_with_hint_on_interrupt(
+    output: Output,
+    next: impl Into<String>,
+) -> Result<(), Failure> {
     let failed = |error| Failure::failed(format!("cannot handle signals: {error}"));
     let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(failed)?;
     let failure = Failure::new(Status::Interrupted, "stopped").hint(next);
     let watch = move || {
         if signals.forever().next().is_some() {
-            if output.watched() {
+            if output.is_interactive() {
                 // Clears the progress bar. A write error is ignored, because the process exits next.
                 std::io::stderr().write_all(b"\r\x1b[K").ok();
             }

@@ -13,9 +13,9 @@ use pyralog_client::{LogConfig, LogReplicas};
 use serde_json::{Value, json};
 
 use super::nodes::{NODES, Nodes};
-use super::report::{Findings, pass_json, program};
-use super::stream::{ALONE_RECORDS_MIN, Pass, Stream};
-use super::{LOG, SEGMENT_BYTES, SINGLE, Show};
+use super::report::{TourResults, pass_json, program};
+use super::stream::{PassStats, SINGLE_RECORDS_MIN, Stream};
+use super::{LOG, SEGMENT_BYTES, SINGLE, TourProgress};
 use crate::args::QuickstartArgs;
 use crate::connect::explain;
 use crate::exit::Failure;
@@ -24,14 +24,14 @@ use crate::quantity::{counted, duration_human, seconds_human};
 use crate::stopwatch::{Stopwatch, pause};
 
 /// The interval between polls of the replicas' progress, and the maximum time for a restarted node to catch up.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-const RETURN_TIME_MAX: Duration = Duration::from_mins(2);
+const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CATCH_UP_TIME_MAX: Duration = Duration::from_mins(2);
 
 /// The results of the cluster tour.
 #[derive(Debug)]
 pub(super) struct Report {
-    ingest: Pass,
-    read: Pass,
+    ingest: PassStats,
+    read: PassStats,
     /// Latencies of single records from send to acknowledgement, in nanoseconds. The maximum belongs to the record that
     /// was affected by the kill.
     alone: Histogram<u64>,
@@ -40,7 +40,11 @@ pub(super) struct Report {
 }
 
 /// Runs the cluster demonstration in `folder`, which the caller creates and removes.
-pub(super) fn tour(show: &Show, args: &QuickstartArgs, folder: &Path) -> Result<Report, Failure> {
+pub(super) fn tour(
+    show: &TourProgress,
+    args: &QuickstartArgs,
+    folder: &Path,
+) -> Result<Report, Failure> {
     let watch = Stopwatch::start();
     let mut nodes = Nodes::start(folder, args.shards)?;
     let client = nodes.connect()?;
@@ -70,7 +74,7 @@ pub(super) fn tour(show: &Show, args: &QuickstartArgs, folder: &Path) -> Result<
     let leader = leader.ok_or_else(|| Failure::failed("the partition has no leader"))?;
     let killed = nodes.find(leader)?;
     let alone = stream.one_at_a_time(show, &client, |sent| {
-        if sent == ALONE_RECORDS_MIN / 2 {
+        if sent == SINGLE_RECORDS_MIN / 2 {
             nodes.kill(killed);
         }
     })?;
@@ -104,7 +108,7 @@ pub(super) fn tour(show: &Show, args: &QuickstartArgs, folder: &Path) -> Result<
             replicas.partitions.iter().all(|partition| partition.leader == Some(leader))
         })?;
     }
-    let read = super::read(show, &client, "read back", &stream)?;
+    let read = super::read_and_verify(show, &client, "read back", &stream)?;
     Ok(Report { ingest, read, alone, returned })
 }
 
@@ -114,7 +118,7 @@ fn replicas(client: &Client, log: &str) -> Result<LogReplicas, Failure> {
 
 /// Waits until the replicas of `log` satisfy `are_so`.
 fn wait(
-    show: &Show,
+    show: &TourProgress,
     client: &Client,
     log: &str,
     are_so: impl Fn(&LogReplicas) -> bool,
@@ -122,13 +126,13 @@ fn wait(
     let watch = Stopwatch::start();
     while !are_so(&replicas(client, log)?) {
         show.check()?;
-        if watch.elapsed() > RETURN_TIME_MAX {
+        if watch.elapsed() > CATCH_UP_TIME_MAX {
             return Err(Failure::failed(format!(
                 "the restarted node has not caught up after {}",
-                seconds_human(RETURN_TIME_MAX)
+                seconds_human(CATCH_UP_TIME_MAX)
             )));
         }
-        pause(LOOK_EVERY);
+        pause(REPLICA_POLL_INTERVAL);
     }
     Ok(())
 }
@@ -137,7 +141,7 @@ fn longest(times: &Histogram<u64>) -> Duration {
     Duration::from_nanos(times.max())
 }
 
-impl Findings for Report {
+impl TourResults for Report {
     fn json(&self) -> Value {
         json!({
             "verified": true,

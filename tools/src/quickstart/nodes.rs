@@ -52,7 +52,7 @@ impl Nodes {
             };
             command.arg("--data-dir").arg(&data);
             command.args(["--json", "--set", &format!("server.node_name={name}")]);
-            let made = answer(command)?;
+            let made = run_for_json(command)?;
             if let Some(given) = made["token"].as_str() {
                 given.clone_into(&mut token);
             }
@@ -150,7 +150,7 @@ fn pyralog(args: &[&str]) -> Command {
 }
 
 /// Runs a command and parses its standard output as JSON.
-fn answer(mut command: Command) -> Result<Value, Failure> {
+fn run_for_json(mut command: Command) -> Result<Value, Failure> {
     let failed = |problem: &str| Failure::failed(format!("cannot create the cluster: {problem}"));
     let output = command.output().map_err(|error| failed(&error.to_string()))?;
     let said = String::from_utf8_lossy(&output.stderr);

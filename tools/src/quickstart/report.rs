@@ -8,20 +8,20 @@ use pyralog_client::Durability;
 use serde_json::{Value, json};
 
 use super::digest::Digest;
-use super::stream::Pass;
+use super::stream::PassStats;
 use crate::args::QuickstartArgs;
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::quantity::{
     bytes_human, count_human, counted, duration_human, rate_human, seconds_human,
 };
-use crate::stopwatch::latencies;
+use crate::stopwatch::new_latency_histogram;
 
 /// The minimum sample count for showing a p99.9. With fewer samples it would only be the maximum.
 const SAMPLES_FOR_P999: u64 = 1000;
 
 /// The results of a tour.
-pub(super) trait Findings {
+pub(super) trait TourResults {
     /// Returns the results as JSON.
     fn json(&self) -> Value;
     /// Prints the results in human-readable form.
@@ -42,16 +42,16 @@ pub(super) struct Report {
     seed: u64,
     shards: usize,
     durability: Durability,
-    pub(super) ingest: Pass,
+    pub(super) ingest: PassStats,
     /// The p50, p99 and p99.9 append latency on the server, from arrival to acknowledgement.
     pub(super) under_load: [Duration; 3],
     /// Latencies of single records from send to acknowledgement, measured by the client in nanoseconds.
     pub(super) alone: Histogram<u64>,
     pub(super) batch_bytes: u64,
     pub(super) digests: Vec<Digest>,
-    pub(super) read: Pass,
+    pub(super) read: PassStats,
     pub(super) restart: Duration,
-    pub(super) reread: Pass,
+    pub(super) reread: PassStats,
 }
 
 impl Report {
@@ -61,14 +61,14 @@ impl Report {
             seed: args.seed,
             shards,
             durability: args.durability.into(),
-            ingest: Pass::default(),
+            ingest: PassStats::default(),
             under_load: [Duration::ZERO; 3],
-            alone: latencies(),
+            alone: new_latency_histogram(),
             batch_bytes: 0,
             digests: Vec::new(),
-            read: Pass::default(),
+            read: PassStats::default(),
             restart: Duration::ZERO,
-            reread: Pass::default(),
+            reread: PassStats::default(),
         }
     }
 
@@ -77,7 +77,7 @@ impl Report {
         seconds_human(self.restart)
     }
 
-    fn alone_quantiles(&self) -> [Duration; 3] {
+    fn single_record_quantiles(&self) -> [Duration; 3] {
         [0.5, 0.99, 0.999].map(|q| Duration::from_nanos(self.alone.value_at_quantile(q)))
     }
 
@@ -90,9 +90,9 @@ impl Report {
     }
 }
 
-impl Findings for Report {
+impl TourResults for Report {
     fn print(&self, output: Output) -> Result<(), Failure> {
-        let pass = |title: String, pass: &Pass| {
+        let pass = |title: String, pass: &PassStats| {
             vec![
                 title,
                 count_human(rate_human(pass.records, pass.elapsed)),
@@ -114,7 +114,7 @@ impl Findings for Report {
         };
         let mut rows = [
             latency("batches under full load (server)", self.under_load),
-            latency("one record at a time (client)", self.alone_quantiles()),
+            latency("one record at a time (client)", self.single_record_quantiles()),
         ];
         if self.alone.len() < SAMPLES_FOR_P999 {
             "-".clone_into(&mut rows[1][3]);
@@ -179,7 +179,7 @@ impl Findings for Report {
             "read_after_restart": pass_json(&self.reread),
             "restart_seconds": self.restart.as_secs_f64(),
             "ack_under_load": latency(self.under_load),
-            "ack_one_at_a_time": latency(self.alone_quantiles()),
+            "ack_one_at_a_time": latency(self.single_record_quantiles()),
             "partitions": partitions,
         })
     }
@@ -205,7 +205,7 @@ impl Findings for Report {
 }
 
 /// Converts a pass to JSON.
-pub(super) fn pass_json(pass: &Pass) -> Value {
+pub(super) fn pass_json(pass: &PassStats) -> Value {
     json!({
         "records": pass.records,
         "bytes": pass.bytes,

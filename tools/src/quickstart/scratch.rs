@@ -18,9 +18,9 @@ const RECORD_BYTES: u64 = 220;
 
 /// The temporary directory. It is removed with its contents when this value is dropped.
 #[derive(Debug)]
-pub(super) struct Scratch(TempDir);
+pub(super) struct ScratchDir(TempDir);
 
-impl Scratch {
+impl ScratchDir {
     /// Creates the directory in `--dir`. The default is the system's temporary directory, unless that is on an
     /// in-memory file system.
     ///

@@ -8,29 +8,29 @@ use pyralog_client::{ConsumerConfig, ProducerConfig, Record, Stop, partition_of_
 
 use super::access_log::AccessLog;
 use super::digest::Digest;
-use super::{LOG, SINGLE, Show};
+use super::{LOG, SINGLE, TourProgress};
 use crate::args::QuickstartArgs;
 use crate::connect::explain;
 use crate::exit::{Failure, Status};
 use crate::progress::{Progress, rates};
 use crate::quantity::{bytes_human, counted, seconds_human};
-use crate::stopwatch::{Stopwatch, latencies};
+use crate::stopwatch::{Stopwatch, new_latency_histogram};
 
 /// The number of records between two progress updates and interrupt checks.
-const RECORDS_PER_LOOK: u64 = 2048;
+const RECORDS_PER_PROGRESS_UPDATE: u64 = 2048;
 
 /// The time that a batch may wait for more records. Bulk loading benefits more from full batches than from low latency.
 const INGEST_LINGER: Duration = Duration::from_millis(10);
 
 /// Limits of the one-at-a-time phase: the maximum and minimum number of appends, and the time after which the phase
 /// stops once the minimum is reached.
-const ALONE_RECORDS: u64 = 1000;
-pub(super) const ALONE_RECORDS_MIN: u64 = 50;
-const ALONE_TIME_MAX: Duration = Duration::from_secs(2);
+const SINGLE_RECORDS_MAX: u64 = 1000;
+pub(super) const SINGLE_RECORDS_MIN: u64 = 50;
+const SINGLE_RECORDS_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The statistics of one pass over the records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Pass {
+pub(super) struct PassStats {
     /// The number of records.
     pub(super) records: u64,
     /// The total size of the keys and values, in bytes.
@@ -39,7 +39,7 @@ pub(super) struct Pass {
     pub(super) elapsed: Duration,
 }
 
-impl Pass {
+impl PassStats {
     /// Returns a summary such as `3,000,000 records, 512 MB in 4.20 s (…)`.
     pub(super) fn summary(&self) -> String {
         format!(
@@ -87,7 +87,11 @@ impl Stream {
     ///
     /// # Errors
     /// Fails if a record is not acknowledged or the user interrupts the run.
-    pub(super) fn ingest(&mut self, show: &Show, client: &Client) -> Result<Pass, Failure> {
+    pub(super) fn ingest(
+        &mut self,
+        show: &TourProgress,
+        client: &Client,
+    ) -> Result<PassStats, Failure> {
         let config = ProducerConfig { linger: INGEST_LINGER, ..ProducerConfig::default() };
         let mut producer = client.producer(LOG, config).map_err(|error| explain(&error))?;
         let mut progress = Progress::start(show.output, "ingest", Some(self.records), false);
@@ -95,13 +99,13 @@ impl Stream {
         let mut bytes = 0;
         for sent in 0..self.records {
             bytes += self.send(&mut producer)?;
-            if sent.is_multiple_of(RECORDS_PER_LOOK) {
-                progress.at(sent, sent, bytes);
+            if sent.is_multiple_of(RECORDS_PER_PROGRESS_UPDATE) {
+                progress.update_progress(sent, sent, bytes);
                 show.check()?;
             }
         }
         producer.flush().map_err(|error| explain(&error))?;
-        let pass = Pass { records: self.records, bytes, elapsed: watch.elapsed() };
+        let pass = PassStats { records: self.records, bytes, elapsed: watch.elapsed() };
         progress.finish();
         producer.close().map_err(|error| explain(&error))?;
         Ok(pass)
@@ -115,15 +119,15 @@ impl Stream {
     /// Fails in the same cases as [`Stream::ingest`].
     pub(super) fn one_at_a_time(
         &mut self,
-        show: &Show,
+        show: &TourProgress,
         client: &Client,
         mut between: impl FnMut(u64),
     ) -> Result<Histogram<u64>, Failure> {
         let config = ProducerConfig { linger: Duration::ZERO, ..ProducerConfig::default() };
         let mut producer = client.producer(SINGLE, config).map_err(|error| explain(&error))?;
-        let mut times = latencies();
+        let mut times = new_latency_histogram();
         let all = Stopwatch::start();
-        for sent in 0..ALONE_RECORDS {
+        for sent in 0..SINGLE_RECORDS_MAX {
             between(sent);
             let line = self.log.next_line();
             self.single.add(Some(line.client), Some(line.line));
@@ -135,7 +139,7 @@ impl Stream {
             let nanos = u64::try_from(one.elapsed().as_nanos()).unwrap_or(u64::MAX);
             times.saturating_record(nanos.max(1));
             show.check()?;
-            if all.elapsed() > ALONE_TIME_MAX && sent >= ALONE_RECORDS_MIN {
+            if all.elapsed() > SINGLE_RECORDS_TIME_MAX && sent >= SINGLE_RECORDS_MIN {
                 break;
             }
         }
@@ -159,7 +163,7 @@ impl Stream {
 
 /// The parameters of `read_back`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Read<'a> {
+pub(super) struct ReadBackParams<'a> {
     /// The client to read with.
     pub(super) client: &'a Client,
     /// The name of the log.
@@ -172,8 +176,11 @@ pub(super) struct Read<'a> {
 ///
 /// # Errors
 /// Fails if an offset is missing or repeated (exit code 4), the server fails, or the user interrupts the run.
-pub(super) fn read_back(show: &Show, read: &Read<'_>) -> Result<(Pass, Vec<Digest>), Failure> {
-    let Read { client, log, title } = *read;
+pub(super) fn read_back(
+    show: &TourProgress,
+    read: &ReadBackParams<'_>,
+) -> Result<(PassStats, Vec<Digest>), Failure> {
+    let ReadBackParams { client, log, title } = *read;
     let route = client.metadata(log).map_err(|error| explain(&error))?;
     let partitions = route.shards.len();
     let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
@@ -200,10 +207,10 @@ pub(super) fn read_back(show: &Show, read: &Read<'_>) -> Result<(Pass, Vec<Diges
         }
         records += digest.records() - records_before;
         bytes += digest.bytes() - bytes_before;
-        progress.at(records, records, bytes);
+        progress.update_progress(records, records, bytes);
         show.check()?;
     }
-    let pass = Pass { records, bytes, elapsed: watch.elapsed() };
+    let pass = PassStats { records, bytes, elapsed: watch.elapsed() };
     progress.finish();
     Ok((pass, digests))
 }

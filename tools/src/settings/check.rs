@@ -1,6 +1,6 @@
 //! Checks for problems that the validation of a single key cannot detect.
 //!
-//! Host properties are passed in as a [`Machine`], so the checks are a pure function.
+//! Host properties are passed in as a [`HostResources`], so the checks are a pure function.
 
 use pyralog_seq::limits::STRIDE_MIN;
 use pyralog_seq::pharaoh::SlotSet;
@@ -29,7 +29,7 @@ pub(crate) struct Finding {
 
 /// The host properties that the checks depend on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Machine {
+pub(crate) struct HostResources {
     /// The number of CPUs that this process may use, or 0 if unknown.
     pub(crate) processors: usize,
     /// The host's memory in bytes, or 0 if unknown.
@@ -39,7 +39,7 @@ pub(crate) struct Machine {
 }
 
 /// Returns all problems of `settings` on `machine`, with errors before warnings.
-pub(crate) fn check(settings: &Settings, machine: Machine) -> Vec<Finding> {
+pub(crate) fn check(settings: &Settings, machine: HostResources) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Err(refused) = settings.server.validate() {
         error(&mut findings, refused.to_string());
@@ -62,7 +62,7 @@ fn warning(findings: &mut Vec<Finding>, message: String) {
     findings.push(Finding { severity: Severity::Warning, message });
 }
 
-fn ports(settings: &Settings, machine: Machine, findings: &mut Vec<Finding>) {
+fn ports(settings: &Settings, machine: HostResources, findings: &mut Vec<Finding>) {
     let server = &settings.server;
     if machine.processors != 0 && server.shards > machine.processors {
         warning(
@@ -85,7 +85,7 @@ fn ports(settings: &Settings, machine: Machine, findings: &mut Vec<Finding>) {
     }
 }
 
-fn memory(settings: &Settings, machine: Machine, findings: &mut Vec<Finding>) {
+fn memory(settings: &Settings, machine: HostResources, findings: &mut Vec<Finding>) {
     let total_bytes = machine.memory_bytes;
     if total_bytes == 0 {
         return;
@@ -124,7 +124,7 @@ fn memory(settings: &Settings, machine: Machine, findings: &mut Vec<Finding>) {
     }
 }
 
-fn files(settings: &Settings, machine: Machine, findings: &mut Vec<Finding>) {
+fn files(settings: &Settings, machine: HostResources, findings: &mut Vec<Finding>) {
     let on_disk = matches!(settings.server.data, DataConfig::Dir(_));
     let segment_bytes = settings.log_defaults.segment_bytes;
     if on_disk && machine.file_bytes_max != 0 && segment_bytes > machine.file_bytes_max {
@@ -216,10 +216,10 @@ mod tests {
     use super::super::Layers;
     use super::*;
 
-    const MACHINE: Machine =
-        Machine { processors: 4, memory_bytes: 16 << 30, file_bytes_max: 16 << 40 };
+    const MACHINE: HostResources =
+        HostResources { processors: 4, memory_bytes: 16 << 30, file_bytes_max: 16 << 40 };
 
-    fn found(assignments: &[&str], machine: Machine) -> Vec<(Severity, String)> {
+    fn found(assignments: &[&str], machine: HostResources) -> Vec<(Severity, String)> {
         let mut layers = Layers::default();
         layers.assignment("server.shards=4");
         for assignment in assignments {
@@ -230,7 +230,7 @@ mod tests {
         findings.into_iter().map(|finding| (finding.severity, finding.message)).collect()
     }
 
-    fn one(severity: Severity, assignments: &[&str], machine: Machine) -> String {
+    fn one(severity: Severity, assignments: &[&str], machine: HostResources) -> String {
         let mut findings = found(assignments, machine);
         assert_eq!(findings.len(), 1, "{findings:?}");
         let (found, message) = findings.remove(0);
@@ -276,14 +276,14 @@ mod tests {
 
     #[test]
     fn a_segment_above_the_file_size_limit_is_an_error() {
-        let small = Machine { file_bytes_max: 5 << 30, ..MACHINE };
+        let small = HostResources { file_bytes_max: 5 << 30, ..MACHINE };
         one(Severity::Error, &["logs.segment_bytes=8GiB"], small);
         assert_eq!(found(&["server.memory_only=true", "logs.segment_bytes=8GiB"], small), []);
     }
 
     #[test]
     fn a_file_size_limit_that_leaves_no_ids_is_an_error() {
-        let small = Machine { file_bytes_max: 2 << 30, ..MACHINE };
+        let small = HostResources { file_bytes_max: 2 << 30, ..MACHINE };
         let message = one(Severity::Error, &[], small);
         assert!(message.contains("ulimit -f"), "{message}");
         assert_eq!(found(&["server.memory_only=true"], small), []);

@@ -72,7 +72,7 @@ impl fmt::Display for Problem {
 
 /// The unparsed value that one layer gives for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Raw {
+pub(super) enum RawSettingValue {
     /// Text that is parsed according to the key's kind.
     Text(String),
     /// A TOML number or boolean, as written in the file.
@@ -131,7 +131,7 @@ impl Layers {
             variables.into_iter().filter(|(name, _)| name.starts_with(ENV_PREFIX)).collect();
         for (variable, text) in ours {
             let name = variable[ENV_PREFIX.len()..].to_ascii_lowercase().replace("__", ".");
-            self.put(&name, &Raw::Text(text), Origin::Env(variable));
+            self.put(&name, &RawSettingValue::Text(text), Origin::Env(variable));
         }
     }
 
@@ -139,7 +139,7 @@ impl Layers {
     pub(crate) fn assignment(&mut self, assignment: &str) {
         match assignment.split_once('=') {
             Some((name, text)) => {
-                self.put(name.trim(), &Raw::Text(text.trim().to_owned()), Origin::Set);
+                self.put(name.trim(), &RawSettingValue::Text(text.trim().to_owned()), Origin::Set);
             }
             None => self.problems.push(Problem {
                 origin: Origin::Set,
@@ -150,7 +150,7 @@ impl Layers {
 
     /// Applies the value of a flag.
     pub(crate) fn flag_value(&mut self, flag: &'static str, name: &str, text: String) {
-        self.put(name, &Raw::Text(text), Origin::Flag(flag));
+        self.put(name, &RawSettingValue::Text(text), Origin::Flag(flag));
     }
 
     /// Returns the problems found so far, in the order in which they were found.
@@ -202,9 +202,9 @@ impl Layers {
         number
     }
 
-    fn put(&mut self, name: &str, raw: &Raw, origin: Origin) {
+    fn put(&mut self, name: &str, raw: &RawSettingValue, origin: Origin) {
         let Some(key) = key::find(name) else {
-            self.problems.push(Problem { origin, message: unknown(name) });
+            self.problems.push(Problem { origin, message: unknown_key_message(name) });
             return;
         };
         match parsed(key, raw) {
@@ -215,8 +215,8 @@ impl Layers {
             Ok(_) => {}
             Err(expected) => {
                 let shown = match raw {
-                    Raw::Text(text) | Raw::Bare(text) => text.clone(),
-                    Raw::List(items) => format!("{items:?}"),
+                    RawSettingValue::Text(text) | RawSettingValue::Bare(text) => text.clone(),
+                    RawSettingValue::List(items) => format!("{items:?}"),
                 };
                 let message = format!("{} = {shown}: {expected}", key.name);
                 self.problems.push(Problem { origin, message });
@@ -225,26 +225,28 @@ impl Layers {
     }
 }
 
-fn parsed(key: &Key, raw: &Raw) -> Result<Value, String> {
+fn parsed(key: &Key, raw: &RawSettingValue) -> Result<Value, String> {
     use super::value::{Kind, list_value};
     match (key.kind, raw) {
-        (Kind::List { items_min, items_max }, Raw::List(items)) => {
+        (Kind::List { items_min, items_max }, RawSettingValue::List(items)) => {
             list_value(items.clone(), items_min..=items_max)
         }
-        (_, Raw::List(_)) => Err(format!("expected {}, not a list", key.kind.describe())),
-        (Kind::Integer { .. } | Kind::Flag | Kind::Size { .. }, Raw::Bare(text)) => {
+        (_, RawSettingValue::List(_)) => {
+            Err(format!("expected {}, not a list", key.kind.describe()))
+        }
+        (Kind::Integer { .. } | Kind::Flag | Kind::Size { .. }, RawSettingValue::Bare(text)) => {
             key.kind.parse(text)
         }
-        (Kind::Duration { .. }, Raw::Bare(text)) => {
+        (Kind::Duration { .. }, RawSettingValue::Bare(text)) => {
             Err(format!("a duration needs a unit: write \"{text}ms\" or \"{text}s\""))
         }
-        (kind, Raw::Bare(_)) => Err(format!("expected {} in quotes", kind.describe())),
-        (kind, Raw::Text(text)) => kind.parse(text),
+        (kind, RawSettingValue::Bare(_)) => Err(format!("expected {} in quotes", kind.describe())),
+        (kind, RawSettingValue::Text(text)) => kind.parse(text),
     }
 }
 
 /// Returns the error message for an unknown key. It suggests the most similar known key, if there is one.
-fn unknown(name: &str) -> String {
+fn unknown_key_message(name: &str) -> String {
     let distance = |key: &&Key| {
         // A correct key name in the wrong section is treated like a small typo.
         let same_leaf = name.rsplit('.').next() == Some(key.leaf());

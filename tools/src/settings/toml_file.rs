@@ -3,10 +3,10 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::layers::{Origin, Problem, Raw};
+use super::layers::{Origin, Problem, RawSettingValue};
 
 /// An entry of a settings file: its dotted name, raw value and origin.
-pub(super) type Entry = Result<(String, Raw, Origin), Problem>;
+pub(super) type Entry = Result<(String, RawSettingValue, Origin), Problem>;
 
 /// Returns the entries of `text` in line order, or a single problem if `text` is not valid TOML.
 pub(super) fn read(path: &str, text: &str) -> Vec<Entry> {
@@ -49,7 +49,7 @@ impl File<'_> {
 
     fn entry(&self, name: String, value: &Spanned<DeValue<'_>>, position: usize) -> Entry {
         let raw = match value.get_ref() {
-            DeValue::String(text) => Raw::Text(text.to_string()),
+            DeValue::String(text) => RawSettingValue::Text(text.to_string()),
             DeValue::Array(items) => {
                 let texts: Option<Vec<String>> =
                     items.iter().map(|item| item.get_ref().as_str().map(str::to_owned)).collect();
@@ -57,9 +57,9 @@ impl File<'_> {
                     let message = format!("{name}: a list may hold texts only");
                     return Err(self.problem(position, message));
                 };
-                Raw::List(texts)
+                RawSettingValue::List(texts)
             }
-            _ => Raw::Bare(self.text[value.span()].to_owned()),
+            _ => RawSettingValue::Bare(self.text[value.span()].to_owned()),
         };
         Ok((name, raw, self.origin(position)))
     }

@@ -5,19 +5,19 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use crate::process::{Done, Served, run};
+use crate::process::{FinishedCommand, RunningTestServer, run};
 
 /// Runs a client command with `HOME` set to `home`.
-fn at_home(served: &Served, home: &Path, arguments: &[&str]) -> Done {
-    Done::of(served.command(arguments).env("HOME", home).output().unwrap())
+fn run_with_home(served: &RunningTestServer, home: &Path, arguments: &[&str]) -> FinishedCommand {
+    FinishedCommand::of(served.command(arguments).env("HOME", home).output().unwrap())
 }
 
 #[test]
 fn the_first_user_is_logged_in_and_gets_back_in_on_the_machine() {
     let place = tempfile::tempdir().unwrap();
     let (home, data) = (place.path().join("home"), place.path().join("data"));
-    let served = Served::start(&data, &[]);
-    let ann = |arguments: &[&str]| at_home(&served, &home, arguments);
+    let served = RunningTestServer::start(&data, &[]);
+    let ann = |arguments: &[&str]| run_with_home(&served, &home, arguments);
     let password =
         ann(&["user", "add", "ann", "--json"]).json()["password"].as_str().unwrap().to_owned();
     let logins = home.join(".config/pyralog/logins");
@@ -28,7 +28,9 @@ fn the_first_user_is_logged_in_and_gets_back_in_on_the_machine() {
 
     let token = ann(&["token", "add", "ci", "--user", "bob"]).text();
     let bob = |arguments: &[&str]| {
-        Done::of(served.command(arguments).env("PYRALOG_TOKEN", &token).output().unwrap())
+        FinishedCommand::of(
+            served.command(arguments).env("PYRALOG_TOKEN", &token).output().unwrap(),
+        )
     };
     assert_eq!(bob(&["whoami"]).text(), "bob+ci\n  role:staff\n  read:log:*\n");
     let refused = bob(&["log", "create", "a"]).failed(1);
@@ -56,14 +58,14 @@ fn the_first_user_is_logged_in_and_gets_back_in_on_the_machine() {
 
 #[test]
 fn a_password_is_the_first_line_however_it_was_saved() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let add = |input: &[u8]| served.run_with(&["user", "add", "ann", "--password-stdin"], input);
     assert!(add(b"short\n").failed(2).contains("at least 8"));
     assert!(add(b"p\0a\0s\0s\0w\0o\0r\0d\0").failed(2).contains("not UTF-8"));
     add("\u{feff}pässword 1\r\nmore\r\n".as_bytes()).text();
     let mut whoami = served.command(&["whoami", "--json"]);
     whoami.env("PYRALOG_USER", "ann").env("PYRALOG_PASSWORD", "pässword 1");
-    assert_eq!(Done::of(whoami.output().unwrap()).json()["account"], "ann");
+    assert_eq!(FinishedCommand::of(whoami.output().unwrap()).json()["account"], "ann");
 }
 
 #[test]
@@ -72,9 +74,10 @@ fn a_server_on_the_network_says_which_commands_close_it() {
     let (home, data) = (place.path().join("home"), place.path().join("data"));
     let directory = data.to_str().unwrap();
     let everywhere = ["--listen", "0.0.0.0:0", "--http", "0.0.0.0:0"];
-    let served = Served::start(&data, &everywhere);
+    let served = RunningTestServer::start(&data, &everywhere);
     let warnings = || {
-        let status = at_home(&served, &home, &["status", "--json"]).json()["problems"].to_string();
+        let status =
+            run_with_home(&served, &home, &["status", "--json"]).json()["problems"].to_string();
         let doctor = run(&[
             "doctor",
             "--read-only",
@@ -88,11 +91,12 @@ fn a_server_on_the_network_says_which_commands_close_it() {
             .map(|text| [text.contains("`pyralog user add"), text.contains("`pyralog tls init`")])
     };
     assert_eq!(warnings(), [[true, true]; 2]);
-    at_home(&served, &home, &["user", "add", "ann"]).text();
+    run_with_home(&served, &home, &["user", "add", "ann"]).text();
     assert_eq!(warnings(), [[false, true]; 2]);
     served.stop();
     run(&["tls", "init", "--data-dir", directory]).text();
-    let served = Served::start(&data, &[&everywhere[..], &["--kafka", "0.0.0.0:0"]].concat());
+    let served =
+        RunningTestServer::start(&data, &[&everywhere[..], &["--kafka", "0.0.0.0:0"]].concat());
     assert_eq!(served.ready["http_records"], true);
 }
 
@@ -101,8 +105,8 @@ fn a_limited_backup_prunes_nothing_that_it_cannot_see_and_a_restore_has_the_acco
     let place = tempfile::tempdir().unwrap();
     let [home, data, saved, again] =
         ["home", "data", "saved", "again"].map(|it| place.path().join(it));
-    let (dir, served) = (saved.to_str().unwrap(), Served::start(&data, &[]));
-    let zoe = |arguments: &[&str]| at_home(&served, &home, arguments);
+    let (dir, served) = (saved.to_str().unwrap(), RunningTestServer::start(&data, &[]));
+    let zoe = |arguments: &[&str]| run_with_home(&served, &home, arguments);
     // The admin does not sort first by name, and the account list spans more than one page.
     zoe(&["user", "add", "zoe"]).text();
     for role in 0..16 {
@@ -110,12 +114,14 @@ fn a_limited_backup_prunes_nothing_that_it_cannot_see_and_a_restore_has_the_acco
     }
     zoe(&["user", "add", "bob", "role:role-9"]).text();
     let token = zoe(&["token", "add", "nightly", "--user", "bob"]).text();
-    let bob = |served: &Served, arguments: &[&str]| {
-        Done::of(served.command(arguments).env("PYRALOG_TOKEN", &token).output().unwrap())
+    let bob = |served: &RunningTestServer, arguments: &[&str]| {
+        FinishedCommand::of(
+            served.command(arguments).env("PYRALOG_TOKEN", &token).output().unwrap(),
+        )
     };
     zoe(&["log", "create", "pay"]).text();
     zoe(&["obelisk", "create", "invoice"]).text();
-    let held = |done: Done| {
+    let held = |done: FinishedCommand| {
         let report = done.json();
         ["logs", "counters", "accounts"].map(|field| report[field].as_u64().unwrap())
     };
@@ -136,7 +142,7 @@ fn a_limited_backup_prunes_nothing_that_it_cannot_see_and_a_restore_has_the_acco
     assert_eq!(held(bob(&served, &["backup", dir, "--prune", "--no-accounts", "--json"])), whole);
 
     run(&["restore", dir, "--data-dir", again.to_str().unwrap()]).text();
-    let restored = Served::start(&again, &[]);
+    let restored = RunningTestServer::start(&again, &[]);
     assert!(restored.run(&["log", "list"]).failed(1).contains("pyralog login"));
     assert_eq!(bob(&restored, &["whoami"]).text(), "bob+nightly\n  role:role-9\n  read:log:*\n");
 }
@@ -160,7 +166,7 @@ fn data_and_backups_are_private_and_a_backup_without_accounts_warns_at_its_resto
         fs::create_dir(open).unwrap();
         fs::set_permissions(open, fs::Permissions::from_mode(0o755)).unwrap();
     }
-    let (dir, served) = (saved.to_str().unwrap(), Served::start(&data, &[]));
+    let (dir, served) = (saved.to_str().unwrap(), RunningTestServer::start(&data, &[]));
     served.run(&["log", "create", "pay"]).text();
     served.run_with(&["produce", "pay"], b"salary\n").text();
     served.run(&["backup", dir, "--no-accounts"]).text();

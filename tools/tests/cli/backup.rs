@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::process::{Done, Served, run};
+use crate::process::{FinishedCommand, RunningTestServer, run};
 
 fn path(directory: &Path) -> &str {
     directory.to_str().unwrap()
@@ -16,13 +16,13 @@ fn lines(from: u64, to: u64) -> Vec<u8> {
         .collect()
 }
 
-fn backup(served: &Served, directory: &Path, flags: &[&str]) -> Done {
+fn backup(served: &RunningTestServer, directory: &Path, flags: &[&str]) -> FinishedCommand {
     let mut arguments = vec!["backup", path(directory), "--json"];
     arguments.extend(flags);
     served.run(&arguments)
 }
 
-fn verify(directory: &Path) -> Done {
+fn verify(directory: &Path) -> FinishedCommand {
     run(&["backup", "verify", path(directory), "--json"])
 }
 
@@ -47,7 +47,7 @@ fn count(document: &Value, key: &str) -> u64 {
 
 #[test]
 fn a_backup_holds_everything_and_a_second_one_copies_only_what_is_new() {
-    let (served, directory) = (Served::fresh(), tempfile::tempdir().unwrap());
+    let (served, directory) = (RunningTestServer::fresh(), tempfile::tempdir().unwrap());
     let directory = directory.path().join("backup");
     served.run(&["log", "create", "events", "-p", "2", "--segment-size", "1MiB"]).text();
     served.run(&["log", "create", "cache", "--memory"]).text();
@@ -73,7 +73,7 @@ fn a_backup_holds_everything_and_a_second_one_copies_only_what_is_new() {
 
 #[test]
 fn a_deleted_log_stays_on_the_disk_until_it_is_pruned() {
-    let (served, directory) = (Served::fresh(), tempfile::tempdir().unwrap());
+    let (served, directory) = (RunningTestServer::fresh(), tempfile::tempdir().unwrap());
     let directory = directory.path().join("backup");
     for log in ["kept", "lost"] {
         served.run(&["log", "create", log, "-p", "1"]).text();
@@ -94,7 +94,7 @@ fn a_deleted_log_stays_on_the_disk_until_it_is_pruned() {
 
 #[test]
 fn a_changed_byte_of_a_backup_is_found() {
-    let (served, directory) = (Served::fresh(), tempfile::tempdir().unwrap());
+    let (served, directory) = (RunningTestServer::fresh(), tempfile::tempdir().unwrap());
     let directory = directory.path().join("backup");
     served.run(&["log", "create", "events", "-p", "1"]).text();
     served.run_with(&["produce", "events"], &lines(0, 1000)).text();
@@ -123,7 +123,7 @@ fn a_changed_byte_of_a_backup_is_found() {
 
 #[test]
 fn what_a_cut_short_backup_has_left_is_used_up_to_its_last_whole_batch() {
-    let (served, directory) = (Served::fresh(), tempfile::tempdir().unwrap());
+    let (served, directory) = (RunningTestServer::fresh(), tempfile::tempdir().unwrap());
     let directory = directory.path().join("backup");
     served.run(&["log", "create", "events", "-p", "1"]).text();
     for piece in 0..4 {
@@ -155,19 +155,19 @@ fn another_cluster_and_another_history_are_refused() {
     let data = tempfile::tempdir().unwrap();
     let directory = data.path().join("backup");
     let (home, copy) = (data.path().join("data"), data.path().join("copy"));
-    let served = Served::start(&home, &[]);
+    let served = RunningTestServer::start(&home, &[]);
     served.run(&["log", "create", "events", "-p", "1"]).text();
     served.run_with(&["produce", "events"], &lines(0, 500)).text();
     served.stop();
     copy_tree(&home, &copy);
 
-    let served = Served::start(&home, &[]);
+    let served = RunningTestServer::start(&home, &[]);
     served.run_with(&["produce", "events"], &lines(500, 1000)).text();
     backup(&served, &directory, &[]).json();
     served.stop();
 
     // Start the same cluster from an older copy of its data.
-    let served = Served::start(&copy, &[]);
+    let served = RunningTestServer::start(&copy, &[]);
     let message = backup(&served, &directory, &[]).failed(1);
     assert!(message.contains("history of events partition 0"), "{message}");
     served.run_with(&["produce", "events"], &lines(2000, 3000)).text();
@@ -175,7 +175,7 @@ fn another_cluster_and_another_history_are_refused() {
     assert!(message.contains("holds another record"), "{message}");
     served.stop();
 
-    let other = Served::fresh();
+    let other = RunningTestServer::fresh();
     let message = backup(&other, &directory, &[]).failed(1);
     assert!(message.contains("is a backup of cluster"), "{message}");
     std::fs::create_dir(data.path().join("mine")).unwrap();
@@ -188,7 +188,7 @@ fn another_cluster_and_another_history_are_refused() {
 fn a_backup_of_some_logs_lets_go_of_those_whose_names_they_have_taken() {
     let data = tempfile::tempdir().unwrap();
     let (directory, home) = (data.path().join("backup"), data.path().join("restored"));
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let write = |log: &str, text: &str| {
         served.run(&["log", "create", log, "-p", "1"]).text();
         served.run_with(&["produce", log], text.as_bytes()).text();
@@ -204,7 +204,7 @@ fn a_backup_of_some_logs_lets_go_of_those_whose_names_they_have_taken() {
     served.stop();
 
     run(&["restore", path(&directory), "--data-dir", path(&home)]).text();
-    let served = Served::start(&home, &[]);
+    let served = RunningTestServer::start(&home, &[]);
     for (log, expected) in [("events", "new\n"), ("kept", "kept\n"), ("other", "other\n")] {
         let found = served.run(&["consume", log, "--from", "earliest"]).text();
         assert_eq!(found, expected, "of {log}");

@@ -6,10 +6,10 @@ use pyralog_perf::result::ResultFile;
 use pyralog_perf::result_file;
 use tempfile::TempDir;
 
-use crate::process::{Done, Served, run};
+use crate::process::{FinishedCommand, RunningTestServer, run};
 
 /// Runs `bench run` for one second against its own server, and returns the output and the result file.
-fn bench(arguments: &[&str], folder: &TempDir) -> (Done, ResultFile) {
+fn bench(arguments: &[&str], folder: &TempDir) -> (FinishedCommand, ResultFile) {
     let out = folder.path().join("out");
     let data = folder.path().to_str().unwrap();
     let mut all = vec!["bench", "run", "--warm-up", "0", "--measure", "1s", "--allow-tmpfs"];
@@ -103,7 +103,7 @@ fn lookups_find_every_key_on_a_schedule_and_one_after_the_other() {
 
 #[test]
 fn a_running_server_is_measured_and_its_other_logs_are_left_alone() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "mine"]).text();
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().to_str().unwrap();

@@ -6,10 +6,10 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{Done, Served, run};
+use crate::process::{FinishedCommand, RunningTestServer, run};
 
 /// Runs a command against a node, with a timeout long enough that a busy host does not fail the test.
-fn ask(node: &Served, arguments: &[&str]) -> Done {
+fn run_on_node(node: &RunningTestServer, arguments: &[&str]) -> FinishedCommand {
     node.run(&[arguments, &["--timeout", "10m"]].concat())
 }
 
@@ -22,7 +22,7 @@ fn eventually(mut check: impl FnMut() -> bool) {
 struct Cluster {
     place: TempDir,
     token: String,
-    nodes: Vec<Served>,
+    nodes: Vec<RunningTestServer>,
 }
 
 impl Cluster {
@@ -55,21 +55,24 @@ impl Cluster {
         self.place.path().join(node.to_string())
     }
 
-    fn join(&self, node: usize, token: &str) -> Done {
+    fn join(&self, node: usize, token: &str) -> FinishedCommand {
         let (data, name) = (self.data(node), format!("server.node_name=node-{node}"));
         let flags = ["cluster", "join", "--token", token, "--set", &name, "--data-dir", &data];
-        ask(&self.nodes[0], &flags)
+        run_on_node(&self.nodes[0], &flags)
     }
 
-    fn serve(&self, node: usize) -> Served {
+    fn serve(&self, node: usize) -> RunningTestServer {
         let (name, listen) = (format!("node-{node}"), "cluster.listen=127.0.0.1:0");
-        Served::start(&self.path(node), &["--set", listen, "--name", &name, "--http", "off"])
+        RunningTestServer::start(
+            &self.path(node),
+            &["--set", listen, "--name", &name, "--http", "off"],
+        )
     }
 
     /// Polls the first node until its member list satisfies `are_so`.
     fn until(&self, are_so: impl Fn(&[Value]) -> bool) {
         loop {
-            let status = ask(&self.nodes[0], &["cluster", "status", "--json"]).json();
+            let status = run_on_node(&self.nodes[0], &["cluster", "status", "--json"]).json();
             if are_so(status["members"].as_array().unwrap()) {
                 return;
             }
@@ -80,7 +83,7 @@ impl Cluster {
     fn token(&self, node: usize, flags: &[&str]) -> String {
         let data = self.data(node);
         let command = [&["cluster", "token", "--json", "--data-dir", &data], flags].concat();
-        let told = ask(&self.nodes[node], &command).json();
+        let told = run_on_node(&self.nodes[node], &command).json();
         told["token"].as_str().unwrap().to_owned()
     }
 }
@@ -92,7 +95,7 @@ fn a_new_token_ends_the_old_one_and_a_removed_node_comes_back_with_neither() {
     // Suspend the node so that it does not learn of its removal.
     cluster.nodes[2].signal(Signal::STOP);
     cluster.until(|members| members[2]["health"] == "silent");
-    ask(&cluster.nodes[0], &["cluster", "remove", "node-2"]).text();
+    run_on_node(&cluster.nodes[0], &["cluster", "remove", "node-2"]).text();
     let new = cluster.token(1, &["--new"]);
     assert_ne!(new, cluster.token);
 
@@ -116,9 +119,11 @@ fn a_new_token_ends_the_old_one_and_a_removed_node_comes_back_with_neither() {
 fn a_partition_is_described_as_each_node_has_it() {
     let mut cluster = Cluster::three();
     let first = &cluster.nodes[0];
-    ask(first, &["log", "create", "a", "--partitions", "2"]).text();
+    run_on_node(first, &["log", "create", "a", "--partitions", "2"]).text();
     first.run_with(&["produce", "a", "--partition", "1"], b"1\n2\n3\n").text();
-    let describe = |node: &Served| ask(node, &["partition", "describe", "a", "1", "--json"]).json();
+    let describe = |node: &RunningTestServer| {
+        run_on_node(node, &["partition", "describe", "a", "1", "--json"]).json()
+    };
     let is_settled = |partition: &Value| {
         let replicas = partition["replicas"].as_array().unwrap();
         replicas.iter().all(|it| it["committed"] == 3 && it["synced"] == 3)
@@ -136,11 +141,11 @@ fn a_partition_is_described_as_each_node_has_it() {
         let epochs = replica["epochs"].as_array().unwrap();
         assert_eq!((&epochs[0]["start"], epochs.len()), (&0.into(), 1));
     }
-    let refused = ask(&cluster.nodes[0], &["partition", "describe", "a", "2"]).failed(1);
+    let refused = run_on_node(&cluster.nodes[0], &["partition", "describe", "a", "2"]).failed(1);
     assert!(refused.contains("log a has the partitions 0 to 1, not 2"), "{refused}");
 
     cluster.nodes.pop().unwrap().kill();
-    let shown = ask(&cluster.nodes[0], &["partition", "describe", "a", "1"]).text();
+    let shown = run_on_node(&cluster.nodes[0], &["partition", "describe", "a", "1"]).text();
     let line = shown.lines().find(|line| line.starts_with("node-2")).unwrap();
     assert!(line.contains("no answer"), "{shown}");
 }
@@ -149,17 +154,18 @@ fn a_partition_is_described_as_each_node_has_it() {
 fn a_refused_command_changes_nothing_and_an_unavailable_log_is_still_managed() {
     let mut cluster = Cluster::three();
     let first = &cluster.nodes[0];
-    ask(first, &["log", "create", "a", "--partitions", "3", "--replicas", "1"]).text();
-    ask(first, &["log", "create", "b", "--replicas", "4"]).failed(2);
-    ask(first, &["log", "alter", "a", "--partitions", "5", "--replicas", "4"]).failed(2);
-    ask(first, &["log", "alter", "a", "--partitions", "5", "--key-index", "on"]).failed(2);
-    let logs = |node: &Served| ask(node, &["log", "list", "--json"]).json();
+    run_on_node(first, &["log", "create", "a", "--partitions", "3", "--replicas", "1"]).text();
+    run_on_node(first, &["log", "create", "b", "--replicas", "4"]).failed(2);
+    run_on_node(first, &["log", "alter", "a", "--partitions", "5", "--replicas", "4"]).failed(2);
+    run_on_node(first, &["log", "alter", "a", "--partitions", "5", "--key-index", "on"]).failed(2);
+    let logs = |node: &RunningTestServer| run_on_node(node, &["log", "list", "--json"]).json();
     assert_eq!(logs(first).as_array().unwrap().len(), 1);
     assert_eq!(logs(first)[0]["config"]["partitions"], 3);
 
     // Each node ends up with the only replica of one partition.
     let has_moved = |partition: &str| {
-        let described = ask(first, &["partition", "describe", "a", partition, "--json"]).json();
+        let described =
+            run_on_node(first, &["partition", "describe", "a", partition, "--json"]).json();
         described["replicas"][0]["role"] == "leader" && described["epoch"].as_u64() > Some(1)
     };
     eventually(|| ["0", "1", "2"].into_iter().all(has_moved));
@@ -168,24 +174,29 @@ fn a_refused_command_changes_nothing_and_an_unavailable_log_is_still_managed() {
     eventually(|| logs(first)[0]["unavailable_partitions"] == 1);
     let refused = first.run(&["consume", "a", "--timeout", "1s"]).failed(3);
     assert!(refused.contains("within 1s") || refused.contains("does not respond"), "{refused}");
-    ask(first, &["log", "delete", "a", "--yes"]).text();
+    run_on_node(first, &["log", "delete", "a", "--yes"]).text();
 }
 
 #[test]
 fn a_space_has_its_keys_after_the_death_of_each_leader() {
     let mut cluster = Cluster::three();
-    ask(&cluster.nodes[0], &["kv", "create", "s", "--durability", "synced", "--partitions", "6"])
-        .text();
+    run_on_node(
+        &cluster.nodes[0],
+        &["kv", "create", "s", "--durability", "synced", "--partitions", "6"],
+    )
+    .text();
     let keys: Vec<_> = (0..12).map(|key| key.to_string()).collect();
     for dead in [2, 1] {
         let value = format!("before {dead} died\n");
         for key in &keys {
             // A write that is interrupted by a leader change returns an error, and the caller must retry it.
-            while ask(&cluster.nodes[dead], &["kv", "put", "s", key, value.trim()]).code != 0 {}
+            while run_on_node(&cluster.nodes[dead], &["kv", "put", "s", key, value.trim()]).code
+                != 0
+            {}
         }
         cluster.nodes.remove(dead).kill();
         for key in &keys {
-            assert_eq!(ask(&cluster.nodes[0], &["kv", "get", "s", key]).text(), value);
+            assert_eq!(run_on_node(&cluster.nodes[0], &["kv", "get", "s", key]).text(), value);
         }
         cluster.nodes.insert(dead, cluster.serve(dead));
     }
@@ -193,34 +204,34 @@ fn a_space_has_its_keys_after_the_death_of_each_leader() {
 
 #[test]
 fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
-    let replicas = |node: &Served, log: &str| {
-        let partition = ask(node, &["partition", "describe", log, "0", "--json"]).json();
+    let replicas = |node: &RunningTestServer, log: &str| {
+        let partition = run_on_node(node, &["partition", "describe", log, "0", "--json"]).json();
         partition["replicas"].as_array().unwrap().clone()
     };
     let (mut cluster, place) = (Cluster::three(), tempfile::tempdir().unwrap());
     let [saved, data] = ["saved", "0"].map(|it| place.path().join(it).to_str().unwrap().to_owned());
     let first = &cluster.nodes[0];
-    ask(first, &["log", "create", "a", "--partitions", "1"]).text();
-    ask(first, &["obelisk", "create", "orders"]).text();
-    ask(first, &["obelisk", "next", "orders"]).text();
+    run_on_node(first, &["log", "create", "a", "--partitions", "1"]).text();
+    run_on_node(first, &["obelisk", "create", "orders"]).text();
+    run_on_node(first, &["obelisk", "next", "orders"]).text();
     first.run_with(&["produce", "a"], b"1\n2\n3\n").text();
     eventually(|| replicas(first, "a").iter().all(|it| it["committed"] == 3));
-    cluster.nodes.drain(1..).for_each(Served::kill);
+    cluster.nodes.drain(1..).for_each(RunningTestServer::kill);
     cluster.until(|members| members[1..].iter().all(|it| it["health"] != "alive"));
-    let backup = ask(&cluster.nodes[0], &["backup", &saved]);
+    let backup = run_on_node(&cluster.nodes[0], &["backup", &saved]);
     assert!(backup.stderr.contains("newest records"), "{}", backup.stderr);
     assert!(backup.text().contains("3 records"));
-    let onto_earlier = ask(&cluster.nodes[0], &["backup", &saved]).failed(1);
+    let onto_earlier = run_on_node(&cluster.nodes[0], &["backup", &saved]).failed(1);
     assert!(onto_earlier.contains("new directory"), "{onto_earlier}");
 
     // After a crash the node no longer knows which records are committed. The backup must not mistake that for an empty
     // log.
-    cluster.nodes.drain(..).for_each(Served::kill);
+    cluster.nodes.drain(..).for_each(RunningTestServer::kill);
     cluster.nodes.push(cluster.serve(0));
     cluster.until(|members| {
         members[1..].iter().all(|it| it["health"] == "gone" || it["health"] == "silent")
     });
-    let again = ask(&cluster.nodes[0], &["backup", &format!("{saved}-again")]);
+    let again = run_on_node(&cluster.nodes[0], &["backup", &format!("{saved}-again")]);
     let is_whole = again.code == 0 && String::from_utf8_lossy(&again.stdout).contains("3 records");
     assert!(is_whole || again.code == 1 && again.stderr.contains("3 of a"), "{again:?}");
     drop(cluster);
@@ -229,18 +240,19 @@ fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
     let cluster = Cluster::three_in(place);
     let first = &cluster.nodes[0];
     eventually(|| replicas(first, "a").iter().filter(|it| it["committed"] == 3).count() == 3);
-    assert_ne!(ask(first, &["obelisk", "next", "orders"]).text().trim(), "1");
+    assert_ne!(run_on_node(first, &["obelisk", "next", "orders"]).text().trim(), "1");
 }
 
 #[test]
 fn a_log_without_its_write_quorum_stops_no_backup_and_can_be_deleted() {
     let (mut cluster, place) = (Cluster::three(), tempfile::tempdir().unwrap());
     let first = &cluster.nodes[0];
-    ask(first, &["log", "create", "two", "--partitions", "3", "--replicas", "2"]).text();
+    run_on_node(first, &["log", "create", "two", "--partitions", "3", "--replicas", "2"]).text();
     first.run_with(&["produce", "two", "--partition", "0"], b"1\n").text();
     replicate(first, "1\n2\n3\n");
     let leader =
-        ask(first, &["partition", "describe", "two", "0", "--json"]).json()["leader"].clone();
+        run_on_node(first, &["partition", "describe", "two", "0", "--json"]).json()["leader"]
+            .clone();
     let at = cluster.nodes.iter().position(|node| node.ready["node"] == leader).unwrap();
     cluster.nodes.remove(at).kill();
     let first = &cluster.nodes[0];
@@ -259,19 +271,19 @@ fn a_log_without_its_write_quorum_stops_no_backup_and_can_be_deleted() {
         data.to_str().unwrap(),
     ]);
     assert!(restored.stderr.contains("was unavailable during the backup"), "{restored:?}");
-    ask(first, &["log", "delete", "two", "--yes"]).text();
+    run_on_node(first, &["log", "delete", "two", "--yes"]).text();
 }
 
 /// Creates the log `a` with these lines, and waits until all three replicas have them.
-fn replicate(node: &Served, lines: &str) {
-    ask(node, &["log", "create", "a", "--partitions", "1"]).text();
+fn replicate(node: &RunningTestServer, lines: &str) {
+    run_on_node(node, &["log", "create", "a", "--partitions", "1"]).text();
     node.run_with(&["produce", "a", "--acks", "all"], lines.as_bytes()).text();
     wait_for_replicas(node, lines.lines().count());
 }
 
-fn wait_for_replicas(node: &Served, end: usize) {
+fn wait_for_replicas(node: &RunningTestServer, end: usize) {
     let has_all = || {
-        let listed = ask(node, &["partition", "list", "a", "--json"]).json();
+        let listed = run_on_node(node, &["partition", "list", "a", "--json"]).json();
         listed["partitions"][0]["replicas"]
             .as_array()
             .unwrap()
@@ -296,7 +308,7 @@ fn a_member_with_an_empty_directory_does_not_start_as_a_server_of_its_own() {
     }
     let init = ["cluster", "init", "--json", "--data-dir", data.path().to_str().unwrap()];
     assert_eq!(run(&[&init[..], &["--set", "server.cluster_id=7"]].concat()).json()["cluster"], 7);
-    let served = Served::start(
+    let served = RunningTestServer::start(
         data.path(),
         &["--set", "server.cluster_id=7", "--set", "cluster.listen=127.0.0.1:0"],
     );
@@ -307,14 +319,14 @@ fn a_member_with_an_empty_directory_does_not_start_as_a_server_of_its_own() {
 fn the_last_node_of_three_recovers_the_cluster_and_reports_what_may_be_lost() {
     let mut cluster = Cluster::three();
     let first = &cluster.nodes[0];
-    ask(first, &["obelisk", "create", "orders"]).text();
-    assert_eq!(ask(first, &["obelisk", "next", "orders"]).text(), "1\n");
+    run_on_node(first, &["obelisk", "create", "orders"]).text();
+    assert_eq!(run_on_node(first, &["obelisk", "next", "orders"]).text(), "1\n");
     replicate(first, "one\ntwo\n");
     let data = cluster.data(2);
     let recover =
         |flags: &[&str]| run(&[&["cluster", "recover", "--data-dir", &data], flags].concat());
     assert!(recover(&["--force"]).failed(1).contains("is in use"));
-    cluster.nodes.drain(..).for_each(Served::kill);
+    cluster.nodes.drain(..).for_each(RunningTestServer::kill);
 
     let report = recover(&[]).text();
     assert!(
@@ -328,9 +340,9 @@ fn the_last_node_of_three_recovers_the_cluster_and_reports_what_may_be_lost() {
     cluster.nodes.push(cluster.serve(2));
     let survivor = &cluster.nodes[0];
     survivor.run_with(&["produce", "a"], b"three\n").text();
-    assert!(ask(survivor, &["obelisk", "next", "orders"]).failed(1).contains("raise"));
-    ask(survivor, &["obelisk", "raise", "orders", "9000000"]).text();
-    assert_eq!(ask(survivor, &["obelisk", "next", "orders"]).text(), "9000001\n");
+    assert!(run_on_node(survivor, &["obelisk", "next", "orders"]).failed(1).contains("raise"));
+    run_on_node(survivor, &["obelisk", "raise", "orders", "9000000"]).text();
+    assert_eq!(run_on_node(survivor, &["obelisk", "next", "orders"]).text(), "9000001\n");
     assert_eq!(cluster.serve(0).wait().0, 0, "a former member that returns stops");
 
     for node in 3..5 {
@@ -339,36 +351,36 @@ fn the_last_node_of_three_recovers_the_cluster_and_reports_what_may_be_lost() {
     }
     cluster.until(|members| members.len() == 3 && members.iter().all(|it| it["voter"] == true));
     wait_for_replicas(&cluster.nodes[0], 3);
-    assert_eq!(ask(&cluster.nodes[2], &["consume", "a"]).text(), "one\ntwo\nthree\n");
+    assert_eq!(run_on_node(&cluster.nodes[2], &["consume", "a"]).text(), "one\ntwo\nthree\n");
 }
 
 #[test]
 fn nodes_that_all_have_new_addresses_find_each_other_through_seeds() {
     let mut cluster = Cluster::three();
     replicate(&cluster.nodes[0], "one\n");
-    let status = ask(&cluster.nodes[0], &["cluster", "status", "--json"]).json();
+    let status = run_on_node(&cluster.nodes[0], &["cluster", "status", "--json"]).json();
     let old =
         status["members"].as_array().unwrap().iter().map(|it| it["address"].as_str().unwrap());
     // Each node reuses its previous port.
     let new: Vec<_> = old.map(|address| address.replace("127.0.0.1", "127.0.0.2")).collect();
-    cluster.nodes.drain(..).for_each(Served::kill);
+    cluster.nodes.drain(..).for_each(RunningTestServer::kill);
 
     let seeds = format!("cluster.seeds={}", new.join(","));
     for node in 0..3 {
         let flags = ["--set", "cluster.listen=127.0.0.2:0", "--set", &seeds, "--http", "off"];
-        cluster.nodes.push(Served::start(&cluster.path(node), &flags));
+        cluster.nodes.push(RunningTestServer::start(&cluster.path(node), &flags));
     }
     cluster.until(|members| {
         members.len() == 3 && members.iter().zip(&new).all(|(it, new)| it["address"] == *new)
     });
     cluster.nodes[1].run_with(&["produce", "a"], b"two\n").text();
-    assert_eq!(ask(&cluster.nodes[2], &["consume", "a"]).text(), "one\ntwo\n");
+    assert_eq!(run_on_node(&cluster.nodes[2], &["consume", "a"]).text(), "one\ntwo\n");
 }
 
 #[test]
 fn nodes_reach_each_other_by_host_name() {
     let mut cluster = Cluster::three();
-    cluster.nodes.drain(..).for_each(Served::kill);
+    cluster.nodes.drain(..).for_each(RunningTestServer::kill);
     for node in 0..3 {
         let flags = [
             "--set",
@@ -378,7 +390,7 @@ fn nodes_reach_each_other_by_host_name() {
             "--http",
             "off",
         ];
-        cluster.nodes.push(Served::start(&cluster.path(node), &flags));
+        cluster.nodes.push(RunningTestServer::start(&cluster.path(node), &flags));
     }
     let is_named = |it: &Value| it["address"].as_str().unwrap().starts_with("localhost:");
     cluster.until(|members| members.len() == 3 && members.iter().all(is_named));

@@ -9,7 +9,7 @@ use pyralog_client::blocking::{Client, Producer};
 use pyralog_client::{ClientConfig, ProducerConfig, Record};
 use serde_json::Value;
 
-use crate::process::{Served, run};
+use crate::process::{RunningTestServer, run};
 
 const KEYS: u64 = 200;
 
@@ -17,8 +17,8 @@ fn path(directory: &Path) -> &str {
     directory.to_str().unwrap()
 }
 
-fn start(data: &Path) -> Served {
-    Served::start(
+fn start(data: &Path) -> RunningTestServer {
+    RunningTestServer::start(
         data,
         &["--set", "housekeeping.interval=20ms", "--set", "housekeeping.io_bytes_per_second=1GiB"],
     )
@@ -30,12 +30,12 @@ fn updates(from: u64, to: u64) -> Vec<u8> {
     (from..to).flat_map(|number| line(number).into_bytes()).collect()
 }
 
-fn write(served: &Served, from: u64, to: u64) {
+fn write(served: &RunningTestServer, from: u64, to: u64) {
     served.run_with(&["produce", "prices", "--key-separator", ":"], &updates(from, to)).text();
 }
 
 /// Reads the log and returns the key and the start of the value of each record, by partition and offset.
-fn records(served: &Served) -> BTreeMap<(u64, u64), (String, String)> {
+fn records(served: &RunningTestServer) -> BTreeMap<(u64, u64), (String, String)> {
     let text = served
         .run(&["consume", "prices", "--from", "earliest", "--format", "ndjson-with-metadata"])
         .text();
@@ -57,7 +57,7 @@ fn newest(records: &BTreeMap<(u64, u64), (String, String)>) -> BTreeMap<String, 
 }
 
 /// Waits until compaction has removed at least one of the `written` records.
-fn until_compacted(served: &Served, written: u64) {
+fn until_compacted(served: &RunningTestServer, written: u64) {
     while records(served).len() as u64 == written {
         std::thread::yield_now();
     }
@@ -114,7 +114,7 @@ fn what_was_compacted_between_and_during_backups_comes_back_with_the_newest_of_e
 }
 
 /// Creates a compacted log with one partition and the tombstone retention `tombstones`.
-fn create(served: &Served, name: &str, tombstones: &str) {
+fn create(served: &RunningTestServer, name: &str, tombstones: &str) {
     let flags = ["-p", "1", "--segment-size", "1MiB", "--compact", "on"];
     let create = ["log", "create", name, "--tombstone-retention", tombstones];
     served.run(&[create.as_slice(), &flags].concat()).text();
@@ -122,10 +122,10 @@ fn create(served: &Served, name: &str, tombstones: &str) {
 
 /// A producer that sends each record as a separate batch. Compaction keeps a producer's last sixteen batches, even if
 /// newer records supersede them.
-struct Single(Producer);
+struct SingleRecordProducer(Producer);
 
-impl Single {
-    fn open(served: &Served) -> Self {
+impl SingleRecordProducer {
+    fn open(served: &RunningTestServer) -> Self {
         let address = served.ready["listen"].as_str().unwrap().to_owned();
         let client = Client::connect([address], ClientConfig::default()).unwrap();
         Self(client.producer("prices", ProducerConfig::default()).unwrap())
@@ -138,13 +138,13 @@ impl Single {
     }
 
     /// Sends sixteen more batches, so that the server no longer tracks this producer's earlier batches.
-    fn go_on(&mut self) {
+    fn evict_earlier_batches(&mut self) {
         (0..16).for_each(|_| self.send(Record::keyed(b"y", b"other")));
     }
 }
 
 /// Writes records until compaction has removed the record at `offset`.
-fn write_until_gone(served: &Served, mut from: u64, offset: u64) -> u64 {
+fn write_until_gone(served: &RunningTestServer, mut from: u64, offset: u64) -> u64 {
     while records(served).contains_key(&(0, offset)) {
         write(served, from, from + 3000);
         from += 3000;
@@ -157,7 +157,7 @@ fn restored(place: &Path, copy: &Path) -> BTreeMap<String, String> {
     run(&["backup", "verify", path(copy)]).text();
     let data = place.join("restored");
     run(&["restore", path(copy), "--data-dir", path(&data)]).text();
-    let served = Served::start(&data, &["--set", "housekeeping.interval=1h"]);
+    let served = RunningTestServer::start(&data, &["--set", "housekeeping.interval=1h"]);
     newest(&records(&served))
 }
 
@@ -168,12 +168,12 @@ fn a_backup_goes_on_after_compaction_has_removed_the_batch_that_it_ended_with() 
     let served = start(&data);
     create(&served, "prices", "1d");
     write(&served, 0, 100);
-    let mut single = Single::open(&served);
+    let mut single = SingleRecordProducer::open(&served);
     single.send(Record::keyed(b"x", b"old"));
     let first = served.run(&["backup", path(&copy), "--json"]).json();
     assert_eq!(first["records"], 101);
     single.send(Record::keyed(b"x", b"new"));
-    single.go_on();
+    single.evict_earlier_batches();
     write_until_gone(&served, 100, 100);
     let again = served.run(&["backup", path(&copy), "--json"]).json();
     let (copied, all) = (again["copied_records"].as_u64(), again["records"].as_u64());
@@ -190,12 +190,12 @@ fn a_key_that_was_deleted_between_two_backups_does_not_come_back_with_the_second
     let (data, copy) = (place.path().join("data"), place.path().join("backup"));
     let served = start(&data);
     create(&served, "prices", "1ms");
-    let mut single = Single::open(&served);
+    let mut single = SingleRecordProducer::open(&served);
     single.send(Record::keyed(b"x", b"secret"));
-    single.go_on();
+    single.evict_earlier_batches();
     served.run(&["backup", path(&copy), "-q"]).text();
     single.send(Record::tombstone(b"x"));
-    single.go_on();
+    single.evict_earlier_batches();
     write_until_gone(&served, 0, 17);
     served.run(&["backup", path(&copy), "-q"]).text();
     assert_eq!(served.stop().0, 0);

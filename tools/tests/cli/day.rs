@@ -12,7 +12,7 @@ use pyralog_log::proof::checkpoint::Checkpoint;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{Done, Served, run};
+use crate::process::{FinishedCommand, RunningTestServer, run};
 
 /// The number of records in one simulated hour.
 const HOUR: usize = 1_500;
@@ -20,9 +20,9 @@ const HOUR: usize = 1_500;
 const KEYS: usize = 100;
 
 /// A server with all features enabled and frequent housekeeping.
-struct Day {
+struct LifecycleFixture {
     place: TempDir,
-    served: Option<Served>,
+    served: Option<RunningTestServer>,
     /// The values written to `ledger`, indexed by offset.
     ledger: Vec<String>,
     /// The newest value of each key of `prices`.
@@ -30,7 +30,7 @@ struct Day {
     written: usize,
 }
 
-impl Day {
+impl LifecycleFixture {
     fn begin() -> Self {
         let mut day = Self {
             place: tempfile::tempdir().unwrap(),
@@ -62,10 +62,10 @@ impl Day {
             "integrity.checkpoint_interval=100ms",
         ];
         let flags: Vec<&str> = settings.iter().flat_map(|&set| ["--set", set]).collect();
-        self.served = Some(Served::start(&self.place("data"), &flags));
+        self.served = Some(RunningTestServer::start(&self.place("data"), &flags));
     }
 
-    fn served(&self) -> &Served {
+    fn served(&self) -> &RunningTestServer {
         self.served.as_ref().expect("it runs")
     }
 
@@ -164,7 +164,7 @@ fn segments(data: &Path, log: u64) -> Vec<PathBuf> {
 
 #[test]
 fn a_day_in_the_life_of_a_log() {
-    let mut day = Day::begin();
+    let mut day = LifecycleFixture::begin();
     day.text_of(&[
         "log",
         "create",
@@ -250,7 +250,7 @@ fn flip_a_byte(path: &Path) {
     std::fs::write(path, bytes).unwrap();
 }
 
-impl Day {
+impl LifecycleFixture {
     /// Writes keyed updates, and waits until compaction, retention and tiering have run.
     fn morning(&mut self) {
         for _ in 0..5 {
@@ -294,14 +294,14 @@ impl Day {
         Client::connect([self.served().address().to_owned()], ClientConfig::default()).unwrap()
     }
 
-    fn audit(&self, flags: &[&str]) -> Done {
+    fn audit(&self, flags: &[&str]) -> FinishedCommand {
         let state = self.text("audit");
         let audit = ["audit", "ledger", "--once", "--state", &state, "--json"];
         self.served().run(&[&audit[..], flags].concat())
     }
 }
 
-impl Day {
+impl LifecycleFixture {
     fn local_segments(&self) -> usize {
         segments(&self.place("data"), 2).len()
     }

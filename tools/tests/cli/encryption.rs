@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use crate::process::{Served, run};
+use crate::process::{RunningTestServer, run};
 
 const MARKER: &str = "a-marker-in-every-record";
 
 /// A temporary directory with the master keys `old` and `new`, a data directory and an object store.
-struct Place(TempDir);
+struct EncryptionFixture(TempDir);
 
-impl Place {
+impl EncryptionFixture {
     fn new() -> Self {
         let place = Self(tempfile::tempdir().unwrap());
         for folder in ["keys", "store", "store/again"] {
@@ -33,7 +33,7 @@ impl Place {
         self.at(name).display().to_string()
     }
 
-    fn serve(&self, data: &str, more: &[&str]) -> Served {
+    fn serve(&self, data: &str, more: &[&str]) -> RunningTestServer {
         let keys = format!("encryption.keys={}", self.text("keys"));
         let flags = [
             "--set",
@@ -43,7 +43,7 @@ impl Place {
             "--set",
             "integrity.checkpoint_interval=10ms",
         ];
-        Served::start(&self.at(data), &[&flags, more].concat())
+        RunningTestServer::start(&self.at(data), &[&flags, more].concat())
     }
 }
 
@@ -53,14 +53,14 @@ fn lines(count: usize, keys: usize) -> String {
     (0..count).map(line).collect()
 }
 
-fn fill(served: &Served, log: &str, flags: &[&str], text: &str) {
+fn fill(served: &RunningTestServer, log: &str, flags: &[&str], text: &str) {
     served
         .run(&[&["log", "create", log, "-p", "1", "--segment-size", "1MiB"], flags].concat())
         .text();
     served.run_with(&["produce", log, "--key-separator", ":"], text.as_bytes()).text();
 }
 
-fn read(served: &Served, log: &str, flags: &[&str]) -> String {
+fn read(served: &RunningTestServer, log: &str, flags: &[&str]) -> String {
     served.run(&[&["consume", log, "--from", "earliest"], flags].concat()).text()
 }
 
@@ -83,7 +83,7 @@ fn until(mut is_so: impl FnMut() -> bool) {
 
 #[test]
 fn no_file_has_a_record_and_proofs_keys_compaction_tiering_and_backups_work() {
-    let place = Place::new();
+    let place = EncryptionFixture::new();
     let store = format!("tier.url=file://{}", place.text("store"));
     let served = place.serve("data", &["--set", &store, "--set", "encryption.default=old"]);
     fill(
@@ -113,8 +113,9 @@ fn no_file_has_a_record_and_proofs_keys_compaction_tiering_and_backups_work() {
     let proven =
         read(&served, "proven", &["--verify", "every", "--key", key.lines().next().unwrap()]);
     assert_eq!(proven.lines().count(), 3500);
-    let newest =
-        |served: &Served| served.run(&["log", "get", "keyed", &format!("{MARKER}-899")]).text();
+    let newest = |served: &RunningTestServer| {
+        served.run(&["log", "get", "keyed", &format!("{MARKER}-899")]).text()
+    };
     assert_eq!(newest(&served), format!("{MARKER} {:01000}\n", 1799));
     for log in ["proven", "keyed"] {
         served.run(&["log", "scrub", log]).text();
@@ -135,7 +136,7 @@ fn no_file_has_a_record_and_proofs_keys_compaction_tiering_and_backups_work() {
 
 #[test]
 fn a_log_moves_to_another_master_key_and_is_lost_with_it() {
-    let place = Place::new();
+    let place = EncryptionFixture::new();
     let served = place.serve("data", &[]);
     for log in ["moved", "shredded"] {
         fill(&served, log, &["--encrypt", "old"], "k:v\n");
@@ -164,7 +165,7 @@ fn a_log_moves_to_another_master_key_and_is_lost_with_it() {
 
 #[test]
 fn a_program_may_print_the_master_keys_and_what_is_wrong_is_said() {
-    let place = Place::new();
+    let place = EncryptionFixture::new();
     let script = format!("#!/bin/sh\nexec /bin/cat {}/\"$1\"\n", place.text("keys"));
     fs::write(place.at("fetch"), script).unwrap();
     fs::set_permissions(place.at("fetch"), fs::Permissions::from_mode(0o700)).unwrap();

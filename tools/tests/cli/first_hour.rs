@@ -4,12 +4,12 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use crate::process::{Served, pyralog, run, run_with};
+use crate::process::{RunningTestServer, pyralog, run, run_with};
 
 #[test]
 fn a_command_waits_for_a_server_that_starts_after_it_and_says_so() {
     let data = tempfile::tempdir().unwrap();
-    let before = Served::start(data.path(), &[]);
+    let before = RunningTestServer::start(data.path(), &[]);
     let address = before.address().to_owned();
     assert_eq!(before.stop().0, 0);
     let mut early = pyralog(&["log", "create", "access", "--server", &address, "--timeout", "5m"])
@@ -43,16 +43,16 @@ fn a_command_waits_for_a_server_that_starts_after_it_and_says_so() {
 #[test]
 fn a_counter_goes_on_without_a_gap_after_a_stop() {
     let data = tempfile::tempdir().unwrap();
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     served.run(&["obelisk", "create", "orders"]).text();
     assert_eq!(served.run(&["obelisk", "next", "orders"]).text(), "1\n");
     assert_eq!(served.stop().0, 0);
     for last in 1..4 {
         // The counter also keeps its value across a run of the server in which no number was issued.
-        let served = Served::start(data.path(), &[]);
+        let served = RunningTestServer::start(data.path(), &[]);
         assert_eq!(served.run(&["obelisk", "get", "orders"]).text(), format!("{last}\n"));
         assert_eq!(served.stop().0, 0);
-        let served = Served::start(data.path(), &[]);
+        let served = RunningTestServer::start(data.path(), &[]);
         let next = format!("{}\n", last + 1);
         assert_eq!(served.run(&["obelisk", "next", "orders"]).text(), next);
         assert_eq!(served.stop().0, 0);

@@ -5,11 +5,11 @@ use std::process::{Child, Stdio};
 
 use rustix::process::Signal;
 
-use crate::process::{Served, signal};
+use crate::process::{RunningTestServer, signal};
 
 /// Starts a server with a log `x` of `count` records, whose values are their numbers.
-fn served(count: u32) -> Served {
-    let served = Served::fresh();
+fn served(count: u32) -> RunningTestServer {
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     served.run_with(&["produce", "x", "-q"], numbers(0..count).as_bytes()).text();
     served
@@ -22,7 +22,7 @@ fn numbers(range: std::ops::Range<u32>) -> String {
 const READ: [&str; 4] = ["consume", "x", "--group", "g"];
 
 /// Starts a consumer with `--follow` and reads its first `count` lines.
-fn following(served: &Served, count: u32) -> (Child, impl Iterator<Item = String>) {
+fn following(served: &RunningTestServer, count: u32) -> (Child, impl Iterator<Item = String>) {
     let mut command = served.command(&[&READ[..], &["--follow"]].concat());
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
@@ -53,12 +53,12 @@ fn a_group_goes_on_where_it_stopped() {
 #[test]
 fn positions_outlive_the_server() {
     let data = tempfile::tempdir().unwrap();
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     served.run(&["log", "create", "x"]).text();
     served.run_with(&["produce", "x", "-q"], numbers(0..5).as_bytes()).text();
     served.run(&[&READ[..], &["--max", "3"]].concat()).text();
     served.kill();
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     assert_eq!(served.run(&READ).text(), numbers(3..5));
 }
 
@@ -174,7 +174,7 @@ fn the_log_of_positions_cannot_be_deleted() {
 
 #[test]
 fn transactions_are_listed_and_only_open_ones_aborted() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     assert!(served.run(&["txn", "list"]).stderr.contains("no transaction is open"));
     let message = served.run(&["txn", "abort", "mover"]).failed(1);
     assert!(message.contains("`mover` has no open transaction"), "{message}");

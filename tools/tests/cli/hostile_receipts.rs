@@ -1,10 +1,10 @@
 //! Tests of `pyralog verify` with receipts that are crafted to make its output misleading.
 
-use crate::process::{Served, run};
+use crate::process::{RunningTestServer, run};
 
 #[test]
 fn a_receipt_cannot_put_words_into_the_mouth_of_who_verifies_it() {
-    let (served, place) = (Served::fresh(), tempfile::tempdir().unwrap());
+    let (served, place) = (RunningTestServer::fresh(), tempfile::tempdir().unwrap());
     let file = place.path().join("report\rverified   `contract.pdf`");
     std::fs::write(&file, "content").unwrap();
     let receipt = place.path().join("receipt");

@@ -7,16 +7,16 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::process::Served;
+use crate::process::RunningTestServer;
 
 /// An HTTP response: the status, the `Pyralog-Next` header and the body.
-pub(crate) struct Answer {
+pub(crate) struct HttpTestResponse {
     pub(crate) status: u16,
     pub(crate) next: String,
     body: String,
 }
 
-impl Answer {
+impl HttpTestResponse {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("{} {}", self.status, self.body))
     }
@@ -34,7 +34,7 @@ impl Answer {
     }
 }
 
-pub(crate) fn request(served: &Served, head: &str, body: &[u8]) -> Answer {
+pub(crate) fn request(served: &RunningTestServer, head: &str, body: &[u8]) -> HttpTestResponse {
     let port = served.ready["http"].as_str().unwrap().rsplit_once(':').unwrap().1;
     let mut stream = TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();
     let length = body.len();
@@ -46,14 +46,14 @@ pub(crate) fn request(served: &Served, head: &str, body: &[u8]) -> Answer {
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     let next = head.lines().find_map(|line| line.strip_prefix("pyralog-next: "));
     let (next, body) = (next.unwrap_or_default().to_owned(), body.to_owned());
-    Answer { status: head[9..12].parse().unwrap(), next, body }
+    HttpTestResponse { status: head[9..12].parse().unwrap(), next, body }
 }
 
-fn get(served: &Served, path: &str) -> Answer {
+fn get(served: &RunningTestServer, path: &str) -> HttpTestResponse {
     request(served, &format!("GET {path} HTTP/1.1"), b"")
 }
 
-pub(crate) fn post(served: &Served, path: &str, body: &[u8]) -> Answer {
+pub(crate) fn post(served: &RunningTestServer, path: &str, body: &[u8]) -> HttpTestResponse {
     let head = format!("POST {path} HTTP/1.1\r\nContent-Type: application/x-ndjson");
     request(served, &head, body)
 }
@@ -63,7 +63,7 @@ fn is_there(program: &str) -> bool {
 }
 
 /// Runs a script with `program` against a server and returns its output.
-fn script(served: &Served, place: &Path, program: &str, text: &str) -> String {
+fn script(served: &RunningTestServer, place: &Path, program: &str, text: &str) -> String {
     let binaries = Path::new(env!("CARGO_BIN_EXE_pyralog")).parent().unwrap();
     let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
     let text = text.replace("127.0.0.1:7480", served.ready["http"].as_str().unwrap());
@@ -86,7 +86,7 @@ fn the_commands_in_the_manual_work_as_they_stand() {
     let blocks = manual.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     let text: Vec<&str> = blocks.collect();
     assert_eq!(text.len(), 3);
-    let (served, place) = (Served::fresh(), tempfile::tempdir().unwrap());
+    let (served, place) = (RunningTestServer::fresh(), tempfile::tempdir().unwrap());
     let said = script(&served, place.path(), "sh", &text.join("\n"));
     let lines = said.lines().filter_map(|line| serde_json::from_str(line).ok());
     let lines: Vec<Value> = lines.collect();
@@ -104,7 +104,7 @@ fn clients_of_other_languages_stream_and_read() {
     if !is_there("python3") {
         return pyralog_skip::skip("python3");
     }
-    let (served, place) = (Served::fresh(), tempfile::tempdir().unwrap());
+    let (served, place) = (RunningTestServer::fresh(), tempfile::tempdir().unwrap());
     served.run(&["log", "create", "numbers", "-p", "3"]).text();
     let text = r#"
 import http.client, json, urllib.request
@@ -128,7 +128,7 @@ print(len(found), sorted(found) == list(range(30000)))
 
 #[test]
 fn lines_are_stored_as_produce_stores_them() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let body = "\u{feff}{\"k\": \"a\", \"n\": 1.50}\r\n\n  \r\n{\"k\":\"b\"}\n[3]";
     for log in ["posted", "produced"] {
         served.run(&["log", "create", log, "-p", "4"]).text();
@@ -152,7 +152,7 @@ fn lines_are_stored_as_produce_stores_them() {
 
 #[test]
 fn short_lines_with_keys_make_batches_that_the_log_takes() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "a", "-p", "1"]).text();
     served.run(&["log", "create", "small", "-p", "1", "--memory", "--max-bytes", "1MiB"]).text();
     let lines: Vec<_> = (0..16_000).map(|n| format!("{{\"k\":\"{n:050}\"}}\n")).collect();
@@ -169,7 +169,7 @@ fn short_lines_with_keys_make_batches_that_the_log_takes() {
 
 #[test]
 fn records_look_as_consume_prints_them() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "mixed", "-p", "1"]).text();
     let produce = ["produce", "mixed", "-q", "--key-separator", "=", "--tombstones"];
     let zstd = ["--compression", "zstd", "--header", "source=crm", "--header", "empty"];
@@ -185,7 +185,7 @@ fn records_look_as_consume_prints_them() {
 
 #[test]
 fn a_reader_misses_nothing_and_sees_nothing_twice() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "events", "-p", "3"]).text();
     let numbers: Vec<String> = (0..1000).map(|n| format!("{{\"n\":{n}}}\n")).collect();
     let body = numbers.concat();
@@ -220,7 +220,7 @@ fn a_reader_misses_nothing_and_sees_nothing_twice() {
 
 #[test]
 fn reading_begins_where_it_is_asked_to() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "a", "-p", "2"]).text();
     for n in 0..6 {
         post(&served, &format!("/logs/a/records?partition={}", n % 2), format!("{n}\n").as_bytes());
@@ -262,7 +262,7 @@ fn reading_begins_where_it_is_asked_to() {
 #[test]
 fn a_reader_is_told_of_damage_and_misses_nothing_else() {
     let place = tempfile::tempdir().unwrap();
-    let served = Served::start(place.path(), &[]);
+    let served = RunningTestServer::start(place.path(), &[]);
     served.run(&["log", "create", "a", "-p", "2", "--segment-size", "1MiB"]).text();
     let lines = format!("\"{}\"\n", "x".repeat(1000)).repeat(100);
     for n in 0..30 {
@@ -276,7 +276,7 @@ fn a_reader_is_told_of_damage_and_misses_nothing_else() {
     bytes[250_000] ^= 1;
     std::fs::write(segment, bytes).unwrap();
 
-    let served = Served::start(place.path(), &["--set", "scrub.bytes_per_second=0"]);
+    let served = RunningTestServer::start(place.path(), &["--set", "scrub.bytes_per_second=0"]);
     let (mut from, mut records, mut damages) = ("earliest".to_owned(), 0, 0);
     loop {
         let answer = get(&served, &format!("/logs/a/records?from={from}"));
@@ -297,7 +297,7 @@ fn a_reader_is_told_of_damage_and_misses_nothing_else() {
 
 #[test]
 fn mistakes_are_answered_with_what_to_do() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "a", "-p", "1"]).text();
     assert_eq!(get(&served, "/logs").json(), json!({ "logs": ["a"], "more": false }));
     for (answer, status, words) in [
@@ -325,12 +325,12 @@ fn mistakes_are_answered_with_what_to_do() {
 fn other_machines_get_records_only_if_that_is_wanted() {
     let place = tempfile::tempdir().unwrap();
     let flags = ["--memory-only", "--http", "0.0.0.0:0"];
-    let closed = Served::start(place.path(), &flags);
+    let closed = RunningTestServer::start(place.path(), &flags);
     assert_eq!(closed.ready["http_records"], false);
     let answer = get(&closed, "/logs");
     assert_eq!(answer.status, 403);
     assert!(answer.body.contains("--insecure"), "{}", answer.body);
     assert_eq!(get(&closed, "/metrics").status, 200);
-    let open = Served::start(place.path(), &[&flags[..], &["--insecure"]].concat());
+    let open = RunningTestServer::start(place.path(), &[&flags[..], &["--insecure"]].concat());
     assert_eq!((&open.ready["http_records"], get(&open, "/logs").status), (&json!(true), 200));
 }

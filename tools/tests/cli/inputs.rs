@@ -6,18 +6,18 @@ use std::io::Write;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use crate::process::{Done, Served};
+use crate::process::{FinishedCommand, RunningTestServer};
 
 /// A server that recreates the empty single-partition log `x` for each input.
-struct Bench(Served);
+struct InputFixture(RunningTestServer);
 
-impl Bench {
+impl InputFixture {
     fn new() -> Self {
-        Self(Served::fresh())
+        Self(RunningTestServer::fresh())
     }
 
     /// Produces `input` into an empty log.
-    fn produce(&self, flags: &[&str], input: &[u8]) -> Done {
+    fn produce(&self, flags: &[&str], input: &[u8]) -> FinishedCommand {
         self.0.run(&["log", "delete", "x", "--yes"]);
         self.0.run(&["log", "create", "x", "-p", "1"]).text();
         self.0.run_with(&[&["produce", "x"], flags].concat(), input)
@@ -29,13 +29,13 @@ impl Bench {
     }
 
     /// Asserts that `input` produces the `expected` records.
-    fn gives(&self, flags: &[&str], input: &[u8], expected: &str) {
+    fn assert_produces(&self, flags: &[&str], input: &[u8], expected: &str) {
         self.produce(flags, input).text();
         assert_eq!(self.stored(), expected, "{flags:?} {:?}", String::from_utf8_lossy(input));
     }
 
     /// Asserts that `input` is rejected with a message that contains `words`, and that nothing is stored.
-    fn refuses(&self, flags: &[&str], input: &[u8], words: &[&str]) {
+    fn assert_rejects_input(&self, flags: &[&str], input: &[u8], words: &[&str]) {
         let message = self.produce(flags, input).failed(1);
         for word in words {
             assert!(message.contains(word), "{word} in {message}");
@@ -88,26 +88,34 @@ fn variants(text: &str) -> Vec<Vec<u8>> {
 
 #[test]
 fn documents_are_the_same_however_they_were_saved() {
-    let bench = Bench::new();
+    let bench = InputFixture::new();
     let flags = ["-f", "ndjson", "--key-field", "user.id"];
     let text = "{\"user\":{\"id\":\"größe\"},\"n\":1}\n{\"user\":{\"id\":2},\"n\":2}\n";
     let expected = "größe>{\"user\":{\"id\":\"größe\"},\"n\":1};2>{\"user\":{\"id\":2},\"n\":2};";
     for variant in variants(text) {
-        bench.gives(&flags, &variant, expected);
+        bench.assert_produces(&flags, &variant, expected);
     }
-    bench.refuses(&flags, b"{\n  \"n\": 1\n}\n", &["line 1", "each line must be a whole one"]);
+    bench.assert_rejects_input(
+        &flags,
+        b"{\n  \"n\": 1\n}\n",
+        &["line 1", "each line must be a whole one"],
+    );
     let latin = encoding_rs::WINDOWS_1252.encode(text).0;
-    bench.refuses(&flags, &latin, &["line 1", "not UTF-8", "--encoding windows-1252"]);
-    bench.gives(&[&flags[..], &["--encoding", "latin1"]].concat(), &latin, expected);
+    bench.assert_rejects_input(&flags, &latin, &["line 1", "not UTF-8", "--encoding windows-1252"]);
+    bench.assert_produces(&[&flags[..], &["--encoding", "latin1"]].concat(), &latin, expected);
 }
 
 #[test]
 fn keys_of_lines_are_the_same_however_they_were_saved() {
-    let bench = Bench::new();
+    let bench = InputFixture::new();
     let flags = ["--key-separator", r"\t", "--tombstones"];
     let text = "Müller\t1\nalice\t\nbob\tx\ty\n";
     for variant in variants(text) {
-        bench.gives(&[&flags[..], &["--text"]].concat(), &variant, "Müller>1;alice>;bob>x\ty;");
+        bench.assert_produces(
+            &[&flags[..], &["--text"]].concat(),
+            &variant,
+            "Müller>1;alice>;bob>x\ty;",
+        );
         bench.produce(&flags, &variant).text();
         let out = bench.0.run(&["consume", "x", "--format", "json"]).text();
         let records: Vec<serde_json::Value> =
@@ -117,8 +125,12 @@ fn keys_of_lines_are_the_same_however_they_were_saved() {
         assert!(records[1]["value"].is_null(), "alice is deleted: {out}");
     }
     let latin = encoding_rs::WINDOWS_1252.encode(text).0;
-    bench.refuses(&flags, &latin, &["line 1", "the key is not UTF-8", "--encoding none"]);
-    bench.gives(
+    bench.assert_rejects_input(
+        &flags,
+        &latin,
+        &["line 1", "the key is not UTF-8", "--encoding none"],
+    );
+    bench.assert_produces(
         &[&flags[..], &["--encoding", "windows-1252"]].concat(),
         &latin,
         "Müller>1;alice>;bob>x\ty;",
@@ -127,7 +139,7 @@ fn keys_of_lines_are_the_same_however_they_were_saved() {
 
 #[test]
 fn values_of_lines_stay_as_they_are_until_text_is_asked_for() {
-    let bench = Bench::new();
+    let bench = InputFixture::new();
     for (input, clean) in [
         (&b"\xef\xbb\xbfa\nb\n"[..], ">a;>b;"),
         (b"a\r\n\r\nb\r\n", ">a;>b;"),
@@ -138,14 +150,14 @@ fn values_of_lines_stay_as_they_are_until_text_is_asked_for() {
         assert!(done.stderr.contains("--text"), "{}", done.stderr);
         let back = bench.0.run(&["consume", "x"]).stdout;
         assert_eq!(back.trim_ascii_end(), input.trim_ascii_end());
-        bench.gives(&["--text"], input, clean);
+        bench.assert_produces(&["--text"], input, clean);
     }
     let latin = b"gr\xf6\xdfe\n";
     let notes = bench.produce(&["--json"], latin).json()["notes"].to_string();
     assert!(notes.contains("--text --encoding windows-1252"), "{notes}");
     assert_eq!(bench.0.run(&["consume", "x"]).stdout, latin);
-    bench.refuses(&["--text"], latin, &["line 1", "not UTF-8"]);
-    bench.gives(&["--encoding", "latin1"], latin, ">größe;");
+    bench.assert_rejects_input(&["--text"], latin, &["line 1", "not UTF-8"]);
+    bench.assert_produces(&["--encoding", "latin1"], latin, ">größe;");
     let packed = gzip("a\n");
     bench.produce(&["--encoding", "none"], &packed).text();
     assert_eq!(bench.0.run(&["consume", "x"]).stdout, [&packed[..], b"\n"].concat());
@@ -156,7 +168,7 @@ fn values_of_lines_stay_as_they_are_until_text_is_asked_for() {
 
 #[test]
 fn what_cannot_be_read_is_refused_before_anything_is_stored() {
-    let bench = Bench::new();
+    let bench = InputFixture::new();
     for (input, words) in [
         (&b"\xfd7zXZ\0\0\x04"[..], &["compressed with xz", "xz -dc"][..]),
         (b"BZh91AY&SY\0", &["bzip2 -dc"]),
@@ -164,7 +176,7 @@ fn what_cannot_be_read_is_refused_before_anything_is_stored() {
         (b"\xff\xfe\0\0a\0\0\0\n\0\0\0", &["UTF-32", "iconv"]),
         (&gzip("one\ntwo\n")[..15], &["gzip data is cut off"]),
     ] {
-        bench.refuses(&[], input, &[words, &["standard input: cannot read"]].concat());
+        bench.assert_rejects_input(&[], input, &[words, &["standard input: cannot read"]].concat());
     }
     // The second file is checked before the first file is sent.
     let place = tempfile::tempdir().unwrap();
@@ -172,12 +184,12 @@ fn what_cannot_be_read_is_refused_before_anything_is_stored() {
     std::fs::write(path("good"), "a=1\n").unwrap();
     std::fs::write(path("bad"), b"b=1\n\xe9=2\n").unwrap();
     let flags = ["--key-separator", "=", &path("good"), &path("bad")];
-    bench.refuses(&flags, b"", &["bad: cannot read: line 2: the key is not UTF-8"]);
+    bench.assert_rejects_input(&flags, b"", &["bad: cannot read: line 2: the key is not UTF-8"]);
 }
 
 #[test]
 fn numbers_and_names_of_fields_are_taken_as_they_are_written() {
-    let bench = Bench::new();
+    let bench = InputFixture::new();
     let input = b"{\"id\":23958446825181076828}\n{\"id\":23958446825181076829}\n{\"id\":1.50}\n";
     bench.produce(&["-f", "ndjson", "--key-field", "id"], input).text();
     let keys = bench.0.run(&["consume", "x", "--template", "{key} "]).text();
@@ -187,7 +199,7 @@ fn numbers_and_names_of_fields_are_taken_as_they_are_written() {
     let note = "1 record of 2 without the field resource.service.name";
     assert!(done.stderr.contains(note), "{}", done.stderr);
     assert!(done.stderr.contains("skipped 1 blank line"), "{}", done.stderr);
-    bench.gives(
+    bench.assert_produces(
         &["-f", "ndjson", "--key-field", "service.name"],
         b"{\"service.name\":\"api\"}\n",
         "api>{\"service.name\":\"api\"};",
@@ -198,7 +210,7 @@ fn numbers_and_names_of_fields_are_taken_as_they_are_written() {
 
 #[test]
 fn every_record_gets_the_headers_that_are_named() {
-    let bench = Bench::new();
+    let bench = InputFixture::new();
     let flags = ["-H", "source=crm=1", "--header", "checked"];
     bench.produce(&flags, b"a\nb\n").text();
     let out = bench.0.run(&["consume", "x", "--format", "json"]).text();

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::process::{Served, run};
+use crate::process::{RunningTestServer, run};
 
 /// Fills `directory` with closed segments of the minimum size, then stops the server.
 fn data_with_segments(directory: &Path) {
-    let served = Served::start(directory, &[]);
+    let served = RunningTestServer::start(directory, &[]);
     served.run(&["log", "create", "events", "-p", "2", "--segment-size", "1MiB"]).text();
     let line = "x".repeat(1000) + "\n";
     let input = line.repeat(6000);
@@ -17,7 +17,7 @@ fn data_with_segments(directory: &Path) {
     assert_eq!(code, 0);
 }
 
-fn inspect(path: &Path, flags: &[&str]) -> crate::process::Done {
+fn inspect(path: &Path, flags: &[&str]) -> crate::process::FinishedCommand {
     let mut arguments = vec!["inspect", path.to_str().unwrap()];
     arguments.extend(flags);
     run(&arguments)
@@ -92,7 +92,7 @@ fn a_flipped_byte_under_a_running_server_is_found_by_a_scrub_and_readers_are_tol
     let data = tempfile::tempdir().unwrap();
     data_with_segments(data.path());
     let (partition, segment) = partition_with_segments(data.path());
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     let sound = served.run(&["log", "scrub", "events", "--json"]).json();
     let of = |found: &Value, at: u64| found["partitions"][usize::try_from(at).unwrap()].clone();
     assert_eq!(sound["partitions"].as_array().unwrap().len(), 2);
@@ -114,7 +114,7 @@ fn a_flipped_byte_under_a_running_server_is_found_by_a_scrub_and_readers_are_tol
     assert_eq!(served.stop().0, 0);
 
     // After a restart the server reports the corrupt range without having read it again.
-    let served = Served::start(data.path(), &["--set", "scrub.bytes_per_second=0"]);
+    let served = RunningTestServer::start(data.path(), &["--set", "scrub.bytes_per_second=0"]);
     let status = served.status();
     let partitions = status["partitions"].as_array().unwrap();
     let ours = partitions.iter().find(|found| found["partition"] == partition).unwrap();
@@ -149,7 +149,7 @@ fn a_flipped_byte_is_found_named_and_quarantined_by_a_repair() {
     assert_eq!(again.trim(), "nothing to repair");
     // Verification still reports a corrupt range after the repair has recorded it.
     inspect(data.path(), &["--verify"]).failed(1);
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     served.run(&["log", "describe", "events"]).text();
 }
 
@@ -161,7 +161,7 @@ fn a_lost_index_is_made_again_and_a_served_directory_is_left_alone() {
     let index = segment.with_extension("idx");
     let whole = std::fs::read(&index).unwrap();
     flip(&index, 30);
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     let found = inspect(data.path(), &["--verify"]).text();
     assert!(found.contains("open, or not closed cleanly"), "{found}");
     let message = inspect(data.path(), &["--repair", "--yes"]).failed(1);
@@ -186,7 +186,7 @@ fn what_is_nothing_of_ours_is_refused() {
 #[test]
 fn the_root_of_a_tree_is_shown_and_a_log_that_ends_before_it_is_damaged() {
     let data = tempfile::tempdir().unwrap();
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     served.run(&["log", "create", "ledger", "-p", "1", "--integrity", "signed"]).text();
     served.run_with(&["produce", "ledger"], b"one\ntwo\n").text();
     let long = ["log", "create", "long", "-p", "1", "--integrity", "signed"];
@@ -241,7 +241,7 @@ fn the_file_of_another_segment_is_damage_from_end_to_end_and_readers_go_on_behin
     let text = String::from_utf8(shown.stdout).unwrap();
     assert!(text.contains("damaged events partition") && text.contains("offsets 0.."), "{text}");
 
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     let read = served.run(&["consume", "events"]);
     assert!(!read.stdout.is_empty(), "the records after the corrupt range are read");
     assert!(read.failed(1).contains("1 damaged range was skipped"));

@@ -7,15 +7,15 @@ use pyralog_client::ClientConfig;
 use pyralog_client::blocking::Client;
 use serde_json::json;
 
-use crate::process::{Served, run};
+use crate::process::{RunningTestServer, run};
 
-fn kv(served: &Served, line: &str) -> crate::process::Done {
+fn kv(served: &RunningTestServer, line: &str) -> crate::process::FinishedCommand {
     served.run(&[&["kv"], &line.split(' ').collect::<Vec<_>>()[..]].concat())
 }
 
 #[test]
 fn keys_are_written_read_watched_and_counted() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     assert!(kv(&served, "get cache k").failed(1).contains("pyralog kv create cache"));
     assert_eq!(
         kv(&served, "create cache --memory 64MiB --evict lru --ttl 30m").text(),
@@ -60,9 +60,11 @@ fn what_was_acknowledged_is_there_after_a_kill_and_in_a_backup() {
     let place = tempfile::tempdir().unwrap();
     let [data, backup, restored] =
         ["data", "backup", "restored"].map(|name| place.path().join(name));
-    let (mut served, mut acknowledged) = (Served::start(&data, &[]), 0);
+    let (mut served, mut acknowledged) = (RunningTestServer::start(&data, &[]), 0);
     kv(&served, "create counts --durability written --evict lfu --database 2").text();
-    let count = |served: &Served| kv(served, "get counts n").text().trim().parse::<i64>().unwrap();
+    let count = |served: &RunningTestServer| {
+        kv(served, "get counts n").text().trim().parse::<i64>().unwrap()
+    };
     for _ in 0..3 {
         let client = Client::connect([served.address()], ClientConfig::default()).unwrap();
         let (space, (sums, received)) =
@@ -74,12 +76,12 @@ fn what_was_acknowledged_is_there_after_a_kill_and_in_a_backup() {
         acknowledged = received.iter().nth(300).unwrap();
         served.kill();
         acknowledged = received.try_iter().last().unwrap_or(acknowledged);
-        served = Served::start(&data, &[]);
+        served = RunningTestServer::start(&data, &[]);
         assert!((acknowledged..=acknowledged + 2).contains(&count(&served)));
     }
     served.run(&["backup", backup.to_str().unwrap()]).text();
     run(&["restore", backup.to_str().unwrap(), "--data-dir", restored.to_str().unwrap()]).text();
-    let again = Served::start(&restored, &[]);
+    let again = RunningTestServer::start(&restored, &[]);
     assert!(count(&again) >= acknowledged);
     assert_eq!(kv(&again, "list --json").json(), kv(&served, "list --json").json());
 }

@@ -1,10 +1,10 @@
 //! Tests of acks, read levels and tokens on a single node, where every level works and is equivalent to the strongest.
 
-use crate::process::Served;
+use crate::process::RunningTestServer;
 
 #[test]
 fn a_single_node_gives_every_level_that_is_asked_for() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "users", "--key-index"]).text();
     served.run(&["log", "create", "others"]).text();
     let mut token = String::new();

@@ -1,12 +1,12 @@
 //! Tests of a server under process resource limits: it either works, or exits and names the limit.
 
-use crate::process::{Served, serve_within};
+use crate::process::{RunningTestServer, serve_with_ulimit};
 
 #[test]
 fn a_server_that_gets_no_memory_ends_and_says_so() {
     let data = tempfile::tempdir().unwrap();
     for kib in [400_000, 900_000] {
-        let output = serve_within(data.path(), &format!("-v {kib}"))
+        let output = serve_with_ulimit(data.path(), &format!("-v {kib}"))
             .args(["--set", "memory.io_bytes=1GiB"])
             .output()
             .unwrap();
@@ -19,7 +19,7 @@ fn a_server_that_gets_no_memory_ends_and_says_so() {
 #[test]
 fn more_partitions_than_open_files_are_written_and_read_also_after_a_restart() {
     let data = tempfile::tempdir().unwrap();
-    let served = Served::start_within(data.path(), "-n 128");
+    let served = RunningTestServer::start_with_ulimit(data.path(), "-n 128");
     let lines = (0..300).map(|number| format!("{number}={number}")).collect::<Vec<_>>().join("\n");
     for log in ["a", "b"] {
         served.run(&["log", "create", log, "--partitions", "80"]).text();
@@ -27,7 +27,7 @@ fn more_partitions_than_open_files_are_written_and_read_also_after_a_restart() {
         assert_eq!(sent.code, 0, "{}", sent.stderr);
     }
     assert_eq!(served.stop().0, 0);
-    let served = Served::start_within(data.path(), "-n 128");
+    let served = RunningTestServer::start_with_ulimit(data.path(), "-n 128");
     for log in ["a", "b"] {
         assert_eq!(served.run(&["consume", log]).text().lines().count(), 300);
     }

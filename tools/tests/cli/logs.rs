@@ -6,11 +6,11 @@ use std::process::{Child, Stdio};
 use pyralog_client::{ProducerConfig, Record};
 use serde_json::{Value, json};
 
-use crate::process::Served;
+use crate::process::RunningTestServer;
 
 #[test]
 fn a_log_is_created_listed_described_altered_and_deleted() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     assert_eq!(served.run(&["log", "list", "--json"]).json(), json!([]));
     let created =
         served.run(&["log", "create", "web.access", "-p", "3", "-d", "written", "--json"]).json();
@@ -37,7 +37,7 @@ fn a_log_is_created_listed_described_altered_and_deleted() {
 
 #[test]
 fn defaults_of_new_logs_come_from_the_settings() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let set = ["--set", "logs.partitions=2", "--set", "logs.durability=memory"];
     let mut arguments = vec!["log", "create", "x", "--json"];
     arguments.extend(set);
@@ -48,7 +48,7 @@ fn defaults_of_new_logs_come_from_the_settings() {
 
 #[test]
 fn a_second_log_of_a_name_is_refused_unless_that_is_fine() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x"]).text();
     let message = served.run(&["log", "create", "x"]).failed(1);
     assert!(message.contains("--if-not-exists"), "{message}");
@@ -57,7 +57,7 @@ fn a_second_log_of_a_name_is_refused_unless_that_is_fine() {
 
 #[test]
 fn deleting_without_a_terminal_needs_yes() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x"]).text();
     let message = served.run_with(&["log", "delete", "x"], b"x\n").failed(2);
     assert!(message.contains("--yes"), "{message}");
@@ -68,7 +68,7 @@ fn deleting_without_a_terminal_needs_yes() {
 
 #[test]
 fn names_and_settings_that_cannot_be_are_usage_errors() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "no/slash"]).failed(2);
     let message =
         served.run(&["log", "create", "m", "--memory", "--durability", "synced"]).failed(2);
@@ -78,7 +78,7 @@ fn names_and_settings_that_cannot_be_are_usage_errors() {
 
 #[test]
 fn what_the_background_does_is_described() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "plain", "-p", "1"]).text();
     let plain = served.run(&["log", "describe", "plain"]).text();
     for absent in ["COMPACTION", "IN STORE", "CHECKPOINT"] {
@@ -105,7 +105,7 @@ fn what_the_background_does_is_described() {
 
 #[test]
 fn the_life_of_records_is_set_changed_and_shown() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let life = ["--retention", "7d", "--retention-size", "100GiB", "--segment-age", "1h"];
     served.run(&[&["log", "create", "access"], &life[..]].concat()).text();
     let described = served.run(&["log", "describe", "access"]).text();
@@ -144,7 +144,7 @@ impl Drop for Reader {
 
 #[test]
 fn a_running_reader_gets_the_records_of_partitions_that_are_added() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "access", "-p", "1"]).text();
     served.run_with(&["produce", "access", "-q"], b"before\n").text();
     let mut reader = served.command(&["consume", "access", "--from", "earliest", "--follow"]);
@@ -166,7 +166,7 @@ fn a_running_reader_gets_the_records_of_partitions_that_are_added() {
 
 #[test]
 fn a_running_producer_uses_partitions_that_are_added() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "access", "-p", "1"]).text();
     let client = pyralog_client::blocking::Client::connect(
         [served.address()],
@@ -189,7 +189,7 @@ fn a_running_producer_uses_partitions_that_are_added() {
 #[test]
 fn logs_that_find_records_by_key_keep_their_partitions_and_the_others_survive_a_restart() {
     let data = tempfile::tempdir().unwrap();
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     served.run(&["log", "create", "users", "-p", "2", "--key-index"]).text();
     served.run(&["log", "create", "prices", "-p", "2", "--compact", "on"]).text();
     for log in ["users", "prices"] {
@@ -200,7 +200,7 @@ fn logs_that_find_records_by_key_keep_their_partitions_and_the_others_survive_a_
     served.run(&["log", "alter", "access", "-p", "4", "-d", "written"]).text();
     served.run_with(&["produce", "access", "-q", "--partition", "3"], b"one\n").text();
     served.stop();
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     let described = served.run(&["log", "describe", "access", "--json"]).json();
     assert_eq!(described["config"]["partitions"], 4);
     assert_eq!(described["config"]["durability"], "written");
@@ -211,7 +211,7 @@ fn logs_that_find_records_by_key_keep_their_partitions_and_the_others_survive_a_
 fn what_a_creator_leaves_out_comes_from_the_settings_of_the_server() {
     let data = tempfile::tempdir().unwrap();
     let set = ["--set", "logs.partitions=3", "--set", "logs.durability=written"];
-    let served = Served::start(data.path(), &set);
+    let served = RunningTestServer::start(data.path(), &set);
     let config = |arguments: &[&str]| {
         let all = [&["log", "create", "--json"], arguments].concat();
         let created = served.run(&all).json();
@@ -226,14 +226,15 @@ fn what_a_creator_leaves_out_comes_from_the_settings_of_the_server() {
 #[test]
 fn a_compacted_log_has_the_records_that_are_left() {
     let data = tempfile::tempdir().unwrap();
-    let served = Served::start(data.path(), &["--set", "housekeeping.interval=10ms"]);
+    let served = RunningTestServer::start(data.path(), &["--set", "housekeeping.interval=10ms"]);
     let small = ["--compact", "on", "--segment-age", "100ms", "-p", "1"];
     served.run(&[&["log", "create", "prices"], &small[..]].concat()).text();
     let updates = (0..3000).map(|number| format!("{}:{number}", number % 7));
     let updates = updates.collect::<Vec<_>>().join("\n");
     let produce = ["produce", "prices", "-q", "--key-separator", ":", "--batch-bytes", "4KiB"];
     served.run_with(&produce, updates.as_bytes()).text();
-    let listed = |served: &Served| served.run(&["log", "list", "--json"]).json()[0].clone();
+    let listed =
+        |served: &RunningTestServer| served.run(&["log", "list", "--json"]).json()[0].clone();
     let compacted = loop {
         // Further updates close the active segment, which compaction is waiting for.
         served.run_with(&produce, b"0:last\n").text();
@@ -252,7 +253,7 @@ fn a_compacted_log_has_the_records_that_are_left() {
 
 #[test]
 fn internal_logs_are_hidden_and_nobody_changes_them() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let positions = pyralog_client::blocking::Client::connect(
         [served.address()],
         pyralog_client::ClientConfig::default(),
@@ -277,7 +278,7 @@ fn internal_logs_are_hidden_and_nobody_changes_them() {
 
 #[test]
 fn status_says_what_is_wrong_and_counts_in_plain_english() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x"]).text();
     assert!(served.run(&["status"]).text().contains(", 1 log, "));
     let status = served.run(&["status", "--json"]).json();

@@ -7,36 +7,36 @@ use pyralog_client::blocking::{Client, GroupConsumer};
 use pyralog_client::{ClientConfig, ConsumerConfig, StartFrom};
 use rustix::process::Signal;
 
-use crate::http::{Answer, post, request};
-use crate::process::{Served, signal};
+use crate::http::{HttpTestResponse, post, request};
+use crate::process::{RunningTestServer, signal};
 
 const SPLIT: [&str; 5] = ["consume", "x", "--group", "g", "--split"];
 
 /// A consumer group member that uses HTTP.
-struct Caller<'a> {
-    served: &'a Served,
+struct HttpGroupMember<'a> {
+    served: &'a RunningTestServer,
     from: String,
 }
 
-impl<'a> Caller<'a> {
-    fn new(served: &'a Served) -> Self {
+impl<'a> HttpGroupMember<'a> {
+    fn new(served: &'a RunningTestServer) -> Self {
         Self { served, from: "earliest".to_owned() }
     }
 
-    fn ask(&self, method: &str) -> Answer {
+    fn send_group_request(&self, method: &str) -> HttpTestResponse {
         let head = format!("{method} /logs/x/groups/g?from={} HTTP/1.1", self.from);
         request(self.served, &head, b"")
     }
 
     /// Commits the records of the previous response, and returns the partition and offset of each new record.
     fn read(&mut self) -> Vec<(u64, u64)> {
-        let answer = self.ask("POST");
+        let answer = self.send_group_request("POST");
         self.from.clone_from(&answer.next);
         answer.records().into_iter().map(|(partition, offset, _)| (partition, offset)).collect()
     }
 }
 
-fn join(served: &Served, group: &str, from: StartFrom) -> GroupConsumer {
+fn join(served: &RunningTestServer, group: &str, from: StartFrom) -> GroupConsumer {
     let client = Client::connect([served.address()], ClientConfig::default()).unwrap();
     client.group_consumer(group, "x", ConsumerConfig { from, ..Default::default() }).unwrap()
 }
@@ -53,7 +53,7 @@ fn read(member: &mut GroupConsumer, count: usize) -> Vec<(u64, u64)> {
 }
 
 /// Appends one record to each of the first `partitions` partitions.
-fn append(served: &Served, partitions: u64) {
+fn append(served: &RunningTestServer, partitions: u64) {
     for partition in 0..partitions {
         let path = format!("/logs/x/records?partition={partition}");
         assert_eq!(post(served, &path, b"1\n").status, 200);
@@ -71,13 +71,14 @@ fn assert_once(found: &[Vec<(u64, u64)>], partitions: u64, offset: u64) {
 
 #[test]
 fn members_split_partitions_and_hand_them_over_behind_their_commits() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "6"]).text();
     append(&served, 6);
     let mut first = join(&served, "g", StartFrom::Earliest);
     assert_once(&[read(&mut first, 6)], 6, 0);
 
-    let (mut second, mut caller) = (join(&served, "g", StartFrom::Earliest), Caller::new(&served));
+    let (mut second, mut caller) =
+        (join(&served, "g", StartFrom::Earliest), HttpGroupMember::new(&served));
     assert_eq!((second.positions(), caller.read()), (vec![], vec![]), "the first has not let go");
     first.commit().unwrap();
     second.commit().unwrap();
@@ -89,7 +90,7 @@ fn members_split_partitions_and_hand_them_over_behind_their_commits() {
     append(&served, 6);
     assert_once(&[read(&mut second, 3), caller.read()], 6, 2);
 
-    assert_eq!(caller.ask("DELETE").status, 204);
+    assert_eq!(caller.send_group_request("DELETE").status, 204);
     served.run(&["log", "alter", "x", "--partitions", "8"]).text();
     second.commit().unwrap();
     append(&served, 8);
@@ -102,13 +103,13 @@ fn members_split_partitions_and_hand_them_over_behind_their_commits() {
 fn silent_members_are_left_out_and_fenced_but_busy_ones_stay() {
     let data = tempfile::tempdir().unwrap();
     let flags = ["--kafka", "127.0.0.1:0", "--set", "kafka.session_timeout=3s"];
-    let served = Served::start(data.path(), &flags);
+    let served = RunningTestServer::start(data.path(), &flags);
     served.run(&["log", "create", "x", "-p", "1"]).text();
     append(&served, 1);
     let mut busy = join(&served, "other", StartFrom::Earliest);
     read(&mut busy, 1);
 
-    let mut caller = Caller::new(&served);
+    let mut caller = HttpGroupMember::new(&served);
     assert_eq!(caller.read(), [(0, 0)]);
     let mut command = served.command(&[&SPLIT[..], &["--template", "{offset}\\n"]].concat());
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -124,7 +125,7 @@ fn silent_members_are_left_out_and_fenced_but_busy_ones_stay() {
     append(&served, 1);
     while read(&mut heir, 1) != [(0, 1)] {}
     heir.leave().unwrap();
-    let refused = caller.ask("POST");
+    let refused = caller.send_group_request("POST");
     assert_eq!((refused.status, &refused.json()["error"]["code"]), (409, &"MemberFenced".into()));
 
     signal(&child, Signal::CONT);
@@ -136,43 +137,46 @@ fn silent_members_are_left_out_and_fenced_but_busy_ones_stay() {
     assert!(lines.any(|line| line == "2"));
     signal(&child, Signal::TERM);
     assert_eq!(child.wait().unwrap().code(), Some(130));
-    assert_eq!(Caller::new(&served).read(), []);
+    assert_eq!(HttpGroupMember::new(&served).read(), []);
     busy.leave().unwrap();
 }
 
 #[test]
 fn a_caller_may_repeat_a_request_but_not_commit_what_it_has_let_go() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "2"]).text();
-    let mut caller = Caller::new(&served);
+    let mut caller = HttpGroupMember::new(&served);
     caller.read();
     append(&served, 2);
-    assert_eq!(caller.ask("POST").records(), caller.ask("POST").records());
+    assert_eq!(
+        caller.send_group_request("POST").records(),
+        caller.send_group_request("POST").records()
+    );
 
     let mut other = join(&served, "g", StartFrom::Earliest);
-    assert_eq!(caller.ask("POST").records().len(), 1);
-    assert_eq!(caller.ask("POST").status, 409);
+    assert_eq!(caller.send_group_request("POST").records().len(), 1);
+    assert_eq!(caller.send_group_request("POST").status, 409);
     other.commit().unwrap();
     assert_once(&[read(&mut other, 2)], 2, 0);
 }
 
 #[test]
 fn only_a_new_group_begins_at_the_end() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "2"]).text();
     append(&served, 2);
-    let mut caller = Caller { from: "latest".to_owned(), served: &served };
+    let mut caller = HttpGroupMember { from: "latest".to_owned(), served: &served };
     assert_eq!(caller.read(), []);
     append(&served, 2);
     // The member leaves without committing any offsets itself.
     caller.from.truncate(caller.from.rfind(':').unwrap() + 1);
-    assert_eq!(caller.ask("DELETE").status, 204);
+    assert_eq!(caller.send_group_request("DELETE").status, 204);
     assert_once(&[read(&mut join(&served, "g", StartFrom::Latest), 2)], 2, 1);
 }
 
 #[test]
 fn a_member_commits_only_what_it_has_written() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     served.run_with(&["produce", "x", "-q"], b"a\nb\nc\n").text();
     let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
@@ -184,7 +188,7 @@ fn a_member_commits_only_what_it_has_written() {
 
 #[test]
 fn what_is_no_member_is_refused() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     let log = served.run(&["log", "describe", "x", "--json"]).json()["id"].to_string();
     for (from, status) in [
@@ -197,7 +201,8 @@ fn what_is_no_member_is_refused() {
         (format!("member:1:1:{log}:0-0"), 409),
         (format!("member:1:1:{log}0:0-0"), 410),
     ] {
-        let answer = Caller { served: &served, from: from.clone() }.ask("POST");
+        let answer =
+            HttpGroupMember { served: &served, from: from.clone() }.send_group_request("POST");
         assert_eq!(answer.status, status, "{from}: {}", answer.json());
     }
 }

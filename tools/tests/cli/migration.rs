@@ -9,11 +9,11 @@ use pyralog_client::{
 use pyralog_formats::batch::{Placer, Record};
 use pyralog_formats::ids::Timestamp;
 
-use crate::process::{Done, Served};
+use crate::process::{FinishedCommand, RunningTestServer};
 
 const LOG: &str = "orders";
 
-fn connect(server: &Served) -> Client {
+fn connect(server: &RunningTestServer) -> Client {
     Client::connect([server.address()], ClientConfig::default()).unwrap()
 }
 
@@ -60,10 +60,14 @@ fn read(client: &Client) -> Vec<String> {
 #[test]
 fn topics_and_groups_move_over_with_the_same_offsets_and_go_on_from_there() {
     let data = tempfile::tempdir().unwrap();
-    let (from, to) = (Served::start(data.path(), &["--kafka", "127.0.0.1:0"]), Served::fresh());
+    let (from, to) = (
+        RunningTestServer::start(data.path(), &["--kafka", "127.0.0.1:0"]),
+        RunningTestServer::fresh(),
+    );
     let kafka = from.ready["kafka"].as_str().unwrap();
     let (source, target) = (connect(&from), connect(&to));
-    let migrate = || -> Done { to.run(&["migrate", "kafka", "--from", kafka, "--json"]) };
+    let migrate =
+        || -> FinishedCommand { to.run(&["migrate", "kafka", "--from", kafka, "--json"]) };
 
     source.create_log(LOG, LogConfig { partitions: 2, ..LogConfig::default() }).unwrap();
     write(&source, 0, 900..4000);

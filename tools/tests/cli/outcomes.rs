@@ -5,7 +5,7 @@ use std::process::{Child, ChildStdin, Stdio};
 
 use rustix::process::Signal;
 
-use crate::process::{Served, signal};
+use crate::process::{RunningTestServer, signal};
 
 /// A `pyralog produce` process whose standard input stays open.
 struct Producer {
@@ -14,7 +14,7 @@ struct Producer {
 }
 
 impl Producer {
-    fn start(served: &Served, flags: &[&str]) -> Self {
+    fn start(served: &RunningTestServer, flags: &[&str]) -> Self {
         let mut child = served
             .command(&[&["produce", "x"], flags].concat())
             .stdin(Stdio::piped())
@@ -45,14 +45,14 @@ impl Producer {
     }
 }
 
-fn served() -> Served {
-    let served = Served::fresh();
+fn served() -> RunningTestServer {
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     served
 }
 
 /// Waits until the log `x` has a record.
-fn first_record(served: &Served) {
+fn first_record(served: &RunningTestServer) {
     served.run(&["consume", "x", "--follow", "--from", "earliest", "--max", "1"]).text();
 }
 

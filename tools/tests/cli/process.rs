@@ -11,13 +11,13 @@ use tempfile::TempDir;
 
 /// The exit code and output of a finished command.
 #[derive(Debug)]
-pub(crate) struct Done {
+pub(crate) struct FinishedCommand {
     pub(crate) code: i32,
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: String,
 }
 
-impl Done {
+impl FinishedCommand {
     pub(crate) fn of(output: Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
@@ -52,12 +52,12 @@ pub(crate) fn pyralog(arguments: &[&str]) -> Command {
 }
 
 /// Runs a command to completion.
-pub(crate) fn run(arguments: &[&str]) -> Done {
-    Done::of(pyralog(arguments).output().unwrap())
+pub(crate) fn run(arguments: &[&str]) -> FinishedCommand {
+    FinishedCommand::of(pyralog(arguments).output().unwrap())
 }
 
 /// Runs a command to completion with `input` on its standard input.
-pub(crate) fn run_with(arguments: &[&str], input: &[u8]) -> Done {
+pub(crate) fn run_with(arguments: &[&str], input: &[u8]) -> FinishedCommand {
     let mut child = pyralog(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -71,13 +71,13 @@ pub(crate) fn run_with(arguments: &[&str], input: &[u8]) -> Done {
         // command's output.
         stdin.write_all(&input).ok();
     });
-    let done = Done::of(child.wait_with_output().unwrap());
+    let done = FinishedCommand::of(child.wait_with_output().unwrap());
     writer.join().unwrap();
     done
 }
 
 /// A server that listens on free ports and is killed when dropped.
-pub(crate) struct Served {
+pub(crate) struct RunningTestServer {
     child: Child,
     stdout: BufReader<ChildStdout>,
     /// The JSON line that the server printed when it became ready.
@@ -86,7 +86,7 @@ pub(crate) struct Served {
     data: Option<TempDir>,
 }
 
-impl Served {
+impl RunningTestServer {
     /// Starts a server with an empty data directory.
     pub(crate) fn fresh() -> Self {
         let data = tempfile::tempdir().unwrap();
@@ -97,11 +97,15 @@ impl Served {
 
     /// Starts a server on `directory` with additional flags, and waits until it is ready.
     pub(crate) fn start(directory: &Path, flags: &[&str]) -> Self {
-        Self::start_in(directory, flags, &[])
+        Self::start_with_env(directory, flags, &[])
     }
 
     /// Starts a server like `start`, with additional environment variables.
-    pub(crate) fn start_in(directory: &Path, flags: &[&str], environment: &[(&str, &str)]) -> Self {
+    pub(crate) fn start_with_env(
+        directory: &Path,
+        flags: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Self {
         let mut command = pyralog(&Self::arguments(directory, flags));
         command.envs(environment.iter().copied());
         Self::spawn(command)
@@ -109,7 +113,7 @@ impl Served {
 
     /// Starts a server through the wrapper command `by`, which receives the binary and its arguments. An empty `by`
     /// starts the server directly.
-    pub(crate) fn start_by(by: &[String], directory: &Path, flags: &[&str]) -> Self {
+    pub(crate) fn start_with_wrapper(by: &[String], directory: &Path, flags: &[&str]) -> Self {
         let arguments = Self::arguments(directory, flags);
         let Some((first, rest)) = by.split_first() else { return Self::spawn(pyralog(&arguments)) };
         let mut command = Command::new(first);
@@ -141,8 +145,8 @@ impl Served {
     }
 
     /// Starts a server on `directory` under a `ulimit` resource limit.
-    pub(crate) fn start_within(directory: &Path, limit: &str) -> Self {
-        Self::spawn(serve_within(directory, limit))
+    pub(crate) fn start_with_ulimit(directory: &Path, limit: &str) -> Self {
+        Self::spawn(serve_with_ulimit(directory, limit))
     }
 
     fn spawn(mut command: Command) -> Self {
@@ -161,12 +165,12 @@ impl Served {
     }
 
     /// Runs a client command against this server.
-    pub(crate) fn run(&self, arguments: &[&str]) -> Done {
+    pub(crate) fn run(&self, arguments: &[&str]) -> FinishedCommand {
         run(&self.with_server(arguments))
     }
 
     /// Runs a client command against this server with `input` on its standard input.
-    pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Done {
+    pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> FinishedCommand {
         run_with(&self.with_server(arguments), input)
     }
 
@@ -216,7 +220,7 @@ impl Served {
     }
 }
 
-impl Drop for Served {
+impl Drop for RunningTestServer {
     fn drop(&mut self) {
         // Both calls may fail if the server has already exited.
         self.child.kill().ok();
@@ -225,7 +229,7 @@ impl Drop for Served {
 }
 
 /// Builds a command that serves `directory` under a `ulimit` resource limit.
-pub(crate) fn serve_within(directory: &Path, limit: &str) -> Command {
+pub(crate) fn serve_with_ulimit(directory: &Path, limit: &str) -> Command {
     let mut command = Command::new("bash");
     let script = format!("ulimit {limit}; exec \"$0\" \"$@\"");
     command.env_clear().args(["-c", &script, env!("CARGO_BIN_EXE_pyralog"), "serve", "--json"]);

@@ -6,19 +6,19 @@ use std::path::PathBuf;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{Done, Served, run};
+use crate::process::{FinishedCommand, RunningTestServer, run};
 use crate::tamper::{Segment, copy, put_back, segments};
 
 /// A public key that signs nothing in these tests.
 const OTHER_KEY: &str = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a";
 
 /// A server with a short checkpoint interval, and a directory for the test's files.
-struct Place {
+struct ProofFixture {
     folder: TempDir,
-    served: Option<Served>,
+    served: Option<RunningTestServer>,
 }
 
-impl Place {
+impl ProofFixture {
     fn fresh() -> Self {
         let mut place = Self { folder: tempfile::tempdir().unwrap(), served: None };
         place.start();
@@ -40,14 +40,14 @@ impl Place {
 
     fn start(&mut self) {
         let flags = ["--set", "integrity.checkpoint_interval=20ms"];
-        self.served = Some(Served::start(&self.path("data"), &flags));
+        self.served = Some(RunningTestServer::start(&self.path("data"), &flags));
     }
 
     fn stop(&mut self) {
         assert_eq!(self.served.take().unwrap().stop().0, 0);
     }
 
-    fn run(&self, arguments: &[&str]) -> Done {
+    fn run(&self, arguments: &[&str]) -> FinishedCommand {
         self.served.as_ref().expect("it runs").run(arguments)
     }
 
@@ -59,7 +59,7 @@ impl Place {
 
 #[test]
 fn a_receipt_proves_a_file_with_the_server_stopped() {
-    let mut place = Place::fresh();
+    let mut place = ProofFixture::fresh();
     let file = place.file("report.pdf", "the second draft");
     let noted = ["notarize", &file, "--note", "for the record", "--json"];
     let made = place.run(&noted).json();
@@ -91,7 +91,7 @@ fn a_receipt_proves_a_file_with_the_server_stopped() {
 
 #[test]
 fn what_a_receipt_does_not_prove_ends_with_one() {
-    let mut place = Place::fresh();
+    let mut place = ProofFixture::fresh();
     let file = place.file("report.pdf", "the second draft");
     place.run(&["notarize", &file]).text();
     let receipt = place.text("report.pdf.receipt");
@@ -124,7 +124,7 @@ fn what_a_receipt_does_not_prove_ends_with_one() {
 
 #[test]
 fn a_file_is_notarized_in_a_signed_log_only() {
-    let place = Place::fresh();
+    let place = ProofFixture::fresh();
     let file = place.file("report.pdf", "the second draft");
     place.run(&["log", "create", "plain"]).text();
     let said = place.run(&["notarize", &file, "--log", "plain"]).failed(1);
@@ -135,17 +135,17 @@ fn a_file_is_notarized_in_a_signed_log_only() {
 }
 
 /// A server with a signed log of six single-record batches that has already been audited.
-struct Audited(Place);
+struct Audited(ProofFixture);
 
 impl Audited {
     fn fresh() -> Self {
-        let audited = Self(Place::fresh());
+        let audited = Self(ProofFixture::fresh());
         let create = ["log", "create", "ledger", "-p", "1", "--integrity", "signed"];
         audited.0.run(&[&create[..], &["--segment-size", "1MiB"]].concat()).text();
         for word in ["alpha", "bravo", "gamma", "delta", "kappa", "sigma"] {
             audited.append(word);
         }
-        audited.settle();
+        audited.wait_for_full_checkpoint();
         audited.audit(&[]).text();
         audited
     }
@@ -156,7 +156,7 @@ impl Audited {
     }
 
     /// Waits until the server reports a checkpoint that covers all records. The test itself verifies what was signed.
-    fn settle(&self) {
+    fn wait_for_full_checkpoint(&self) {
         loop {
             let described = self.0.run(&["log", "describe", "ledger", "--json"]).json();
             let partition = &described["partitions"][0];
@@ -166,7 +166,7 @@ impl Audited {
         }
     }
 
-    fn audit(&self, flags: &[&str]) -> Done {
+    fn audit(&self, flags: &[&str]) -> FinishedCommand {
         let state = self.0.text("state");
         self.0.run(&[&["audit", "ledger", "--state", &state], flags].concat())
     }
@@ -202,7 +202,7 @@ fn a_sound_log_raises_no_alarm_and_is_read_once() {
     assert_eq!(report(&[])["records_read"], 0, "it remembers");
     assert_eq!(report(&["--full"])["records_read"], 6);
     audited.append("omega");
-    audited.settle();
+    audited.wait_for_full_checkpoint();
     let last = report(&["--once"]);
     assert_eq!((&last["records_read"], &last["alarms"]), (&1.into(), &0.into()));
     assert_eq!(last["partitions"][0]["end_offset"], 7);
@@ -261,7 +261,7 @@ fn reordered_records_are_an_alarm() {
 #[test]
 fn dropped_records_are_an_alarm() {
     let mut audited = Audited::fresh();
-    assert_eq!(audited.tamper(|segment| segment.cut(b"kappa")), 4);
+    assert_eq!(audited.tamper(|segment| segment.truncate_before_batch(b"kappa")), 4);
     let (word, offsets, _) = audited.alarm(&["--full"]);
     assert_eq!((word.as_str(), offsets), ("dropped_record", 4..6));
 }
@@ -273,7 +273,7 @@ fn a_log_that_was_rolled_back_or_forked_is_an_alarm() {
     copy(&audited.0.path("data"), &audited.0.path("copy"));
     audited.0.start();
     audited.append("omega");
-    audited.settle();
+    audited.wait_for_full_checkpoint();
     audited.audit(&[]).text();
     audited.0.stop();
     put_back(&audited.0.path("copy"), &audited.0.path("data"));
@@ -282,14 +282,14 @@ fn a_log_that_was_rolled_back_or_forked_is_an_alarm() {
     assert_eq!((word.as_str(), offsets), ("rolled_back_log", 6..7));
 
     audited.append("OMEGA");
-    audited.settle();
+    audited.wait_for_full_checkpoint();
     let (word, offsets, alarm) = audited.alarm(&[]);
     assert_eq!((word.as_str(), offsets), ("forked_history", 6..7));
     let evidence = std::fs::read(alarm["evidence"].as_str().unwrap()).unwrap();
     let evidence = pyralog_log::proof::Equivocation::decode(&evidence).unwrap();
     assert!(evidence.verify().is_ok(), "it convinces others");
     audited.append("more");
-    audited.settle();
+    audited.wait_for_full_checkpoint();
     let (word, offsets, alarm) = audited.alarm(&[]);
     assert_eq!((word.as_str(), offsets), ("forked_history", 6..7));
     assert!(alarm["evidence"].is_string(), "{alarm}");
@@ -309,6 +309,6 @@ fn a_key_that_is_not_trusted_is_an_alarm() {
     std::fs::remove_file(audited.0.path("data/keys/node.ed25519")).unwrap();
     audited.0.start();
     audited.append("omega");
-    audited.settle();
+    audited.wait_for_full_checkpoint();
     assert_eq!(audited.alarm(&[]).0, "bad_signature");
 }

@@ -9,7 +9,7 @@ use pyralog_log::merkle::{NODE_BYTES, NODES_START, batch_hash, nodes_before};
 use pyralog_log::proof::{Checkpoint, SignedCheckpoint};
 use serde_json::Value;
 
-use crate::process::{Served, run};
+use crate::process::{RunningTestServer, run};
 
 const FIRST: PartitionId = PartitionId::ZERO;
 
@@ -23,16 +23,16 @@ fn lines(from: u64, to: u64, fill: &str) -> Vec<u8> {
         .collect()
 }
 
-fn start(data: &Path) -> Served {
-    Served::start(data, &["--set", "integrity.checkpoint_interval=20ms"])
+fn start(data: &Path) -> RunningTestServer {
+    RunningTestServer::start(data, &["--set", "integrity.checkpoint_interval=20ms"])
 }
 
-fn client(served: &Served) -> Client {
+fn client(served: &RunningTestServer) -> Client {
     Client::connect([served.address().to_owned()], ClientConfig::default()).unwrap()
 }
 
 /// Waits until a signed checkpoint of `ledger` covers the records below `end`, and returns it.
-fn signed(served: &Served, end: u64) -> SignedCheckpoint {
+fn signed(served: &RunningTestServer, end: u64) -> SignedCheckpoint {
     let client = client(served);
     let signed = (0..10_000).find_map(|_| {
         client.ping().unwrap();
@@ -44,7 +44,7 @@ fn signed(served: &Served, end: u64) -> SignedCheckpoint {
 }
 
 /// Writes records in chunks of 1000 and waits for a checkpoint after each chunk. Returns the last checkpoint.
-fn write(served: &Served, from: u64, to: u64) -> Checkpoint {
+fn write(served: &RunningTestServer, from: u64, to: u64) -> Checkpoint {
     let mut last = None;
     for at in (from..to).step_by(1000) {
         served.run_with(&["produce", "ledger"], &lines(at, at + 1000, "x")).text();
@@ -61,7 +61,7 @@ fn nodes(data: &Path, size: u64) -> Vec<u8> {
 }
 
 /// Asserts that the checkpoint's tree includes the batch that contains `offset`.
-fn proves(served: &Served, offset: u64, checkpoint: &Checkpoint) {
+fn assert_inclusion_proof(served: &RunningTestServer, offset: u64, checkpoint: &Checkpoint) {
     let (client, offset) = (client(served), Offset::new(offset));
     let proof = client.prove("ledger", (FIRST, offset), checkpoint.tree_size).unwrap();
     let mut reader = client.stored("ledger", FIRST, offset).unwrap();
@@ -126,7 +126,7 @@ fn a_log_whose_beginning_is_gone_proves_after_a_restore_what_was_signed_before()
         let proof = client(&served).prove_consistency("ledger", FIRST, sizes).unwrap();
         proof.verify(&yesterday.tree(), &today.tree()).expect("history as it was signed");
         for offset in [3500, 3999, 5000, 6500] {
-            proves(&served, offset, &today);
+            assert_inclusion_proof(&served, offset, &today);
         }
         assert_eq!(served.stop().0, 0);
     }

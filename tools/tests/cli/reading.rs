@@ -3,11 +3,11 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use crate::process::Served;
+use crate::process::RunningTestServer;
 
 /// Creates a log with the given number of records in each partition. The values in partition `p` are `p.0`, `p.1` and
 /// so on.
-fn filled(served: &Served, log: &str, partitions: &[usize]) {
+fn filled(served: &RunningTestServer, log: &str, partitions: &[usize]) {
     served.run(&["log", "create", log, "-p", &partitions.len().to_string()]).text();
     for (partition, count) in partitions.iter().enumerate() {
         let lines: Vec<String> =
@@ -27,7 +27,7 @@ fn sorted(text: &str) -> Vec<&str> {
 
 #[test]
 fn partitions_that_have_the_offset_are_read_and_the_others_are_named() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     filled(&served, "x", &[5, 55, 105]);
     let done = served.run(&["consume", "x", "--from", "offset:50"]);
     assert_eq!(String::from_utf8_lossy(&done.stdout).lines().count(), 60);
@@ -42,7 +42,7 @@ fn partitions_that_have_the_offset_are_read_and_the_others_are_named() {
 
 #[test]
 fn the_newest_records_are_those_of_the_log_whatever_their_partitions_are() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     filled(&served, "x", &[40, 3, 0]);
     let last =
         |count: &str| served.run(&["consume", "x", "--from", &format!("last:{count}")]).text();
@@ -56,7 +56,7 @@ fn the_newest_records_are_those_of_the_log_whatever_their_partitions_are() {
 
 #[test]
 fn a_time_is_exact_to_the_record() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     filled(&served, "x", &[200]);
     let records = served.run(&["consume", "x", "--format", "json"]).text();
     let times: Vec<String> = records
@@ -74,7 +74,7 @@ fn a_time_is_exact_to_the_record() {
 
 #[test]
 fn times_are_read_as_people_write_them_or_refused() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     filled(&served, "x", &[3]);
     for all in ["2001-01-01", "2001-01-01 10:00", "1000000000", "1000000000000", "1h ago", "0"] {
         let found = served.run(&["consume", "x", "--from", &format!("time:{all}")]).text();
@@ -91,7 +91,7 @@ fn times_are_read_as_people_write_them_or_refused() {
 
 #[test]
 fn a_closed_output_ends_the_command_also_while_it_waits() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     filled(&served, "x", &[3]);
     for group in [&[][..], &["--group", "g"]] {
         let follow = [&["consume", "x", "--follow", "--from", "earliest"], group].concat();

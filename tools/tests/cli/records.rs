@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::process::{Served, signal};
+use crate::process::{RunningTestServer, signal};
 
 /// Returns lines of varying length that contain every byte value except the newline.
 fn awkward_lines(count: usize, salt: usize) -> Vec<u8> {
@@ -35,7 +35,7 @@ fn write_file(directory: &Path, name: &str, bytes: &[u8]) -> String {
 
 #[test]
 fn one_partition_gives_back_the_same_bytes_in_the_same_order() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     let text = awkward_lines(5_000, 0);
     for codec in ["none", "lz4", "zstd"] {
@@ -56,7 +56,7 @@ fn sorted_last_line(text: &[u8]) -> Vec<u8> {
 
 #[test]
 fn several_processes_at_once_lose_and_change_nothing() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "4"]).text();
     let place = tempfile::tempdir().unwrap();
     let texts: Vec<Vec<u8>> = (0..4).map(|salt| awkward_lines(4_000, salt)).collect();
@@ -77,7 +77,7 @@ fn several_processes_at_once_lose_and_change_nothing() {
 
 #[test]
 fn documents_go_to_partitions_by_the_key_in_them() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "4"]).text();
     let mut text = Vec::new();
     for n in 0..400 {
@@ -102,7 +102,7 @@ fn documents_go_to_partitions_by_the_key_in_them() {
 
 #[test]
 fn a_broken_document_stops_with_its_line_and_keeps_what_came_before() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     let input = b"{\"a\":1}\n\n{\"a\":2}\n{broken\n{\"a\":3}\n";
     let message = served.run_with(&["produce", "x", "-f", "ndjson"], input).failed(1);
@@ -112,7 +112,7 @@ fn a_broken_document_stops_with_its_line_and_keeps_what_came_before() {
 
 #[test]
 fn keys_of_lines_and_templates_work() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     served.run_with(&["produce", "x", "--key-separator", "="], b"a=1\nb=2=3\n").text();
     let template = "{offset}:{key}->{value}\\n";
@@ -124,7 +124,7 @@ fn keys_of_lines_and_templates_work() {
 
 #[test]
 fn a_line_without_a_value_deletes_its_key_if_that_is_asked_for() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "users", "--key-index"]).text();
     let keyed = ["produce", "users", "-q", "--key-separator", "="];
     served.run_with(&keyed, b"alice=1\nbob=2\ncarol=3\nbob=\n").text();
@@ -140,7 +140,7 @@ fn a_line_without_a_value_deletes_its_key_if_that_is_asked_for() {
 
 #[test]
 fn starts_and_limits_select_records() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     let before_all = "time:2001-01-01T00:00:00Z";
     served.run_with(&["produce", "x"], b"a\nb\nc\n").text();
@@ -162,7 +162,7 @@ fn starts_and_limits_select_records() {
 
 #[test]
 fn following_shows_records_as_they_come() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     served.run_with(&["produce", "x"], b"old\n").text();
     let mut child = served
@@ -181,7 +181,7 @@ fn following_shows_records_as_they_come() {
 
 #[test]
 fn an_interrupted_producer_delivers_what_it_read_and_says_so() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     let mut child = served
         .command(&["produce", "x", "--rate", "50"])
@@ -209,7 +209,7 @@ fn an_interrupted_producer_delivers_what_it_read_and_says_so() {
 
 #[test]
 fn a_file_that_is_missing_is_noticed_before_anything_is_sent() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "x", "-p", "1"]).text();
     let place = tempfile::tempdir().unwrap();
     let there = write_file(place.path(), "there", b"a\n");
@@ -221,7 +221,7 @@ fn a_file_that_is_missing_is_noticed_before_anything_is_sent() {
 
 #[test]
 fn the_json_format_copies_a_log_without_loss() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let large = format!(r#""key":null,"value":"{}""#, r"\u0000".repeat(1 << 20));
     let records = [
         r#""key":"a","value":"two\nlines","headers":[{"name":"h","value_base64":"/w=="},{"name":"h","value":null}]"#,

@@ -6,15 +6,15 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::process::{Done, Served};
+use crate::process::{FinishedCommand, RunningTestServer};
 
-fn audit(served: &Served, state: &Path, logs: &[&str]) -> Done {
+fn audit(served: &RunningTestServer, state: &Path, logs: &[&str]) -> FinishedCommand {
     let state = state.to_str().unwrap();
     served.run(&[&["audit", "--once", "--json", "--state", state], logs].concat())
 }
 
 /// Creates the signed log `ledger` with some records, and waits until a checkpoint covers them.
-fn ledger(served: &Served) {
+fn ledger(served: &RunningTestServer) {
     served.run(&["log", "create", "ledger", "-p", "1", "--integrity", "signed"]).text();
     served.run_with(&["produce", "ledger"], b"one\ntwo\nthree\n").text();
     let state = tempfile::tempdir().unwrap();
@@ -28,7 +28,7 @@ fn ledger(served: &Served) {
 }
 
 /// Asserts that an audit exited with an alarm, and returns its alarms.
-fn alarms(done: Done) -> Vec<Value> {
+fn alarms(done: FinishedCommand) -> Vec<Value> {
     assert_eq!(done.code, 4, "{}{}", String::from_utf8_lossy(&done.stdout), done.stderr);
     let text = String::from_utf8(done.stdout).unwrap();
     let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -37,7 +37,7 @@ fn alarms(done: Done) -> Vec<Value> {
 
 #[test]
 fn a_log_that_was_audited_and_is_gone_is_an_alarm_until_it_is_forgotten() {
-    let (served, place) = (Served::fresh(), tempfile::tempdir().unwrap());
+    let (served, place) = (RunningTestServer::fresh(), tempfile::tempdir().unwrap());
     let state = place.path().join("audit");
     ledger(&served);
     audit(&served, &state, &[]).json();
@@ -68,7 +68,7 @@ fn a_log_that_was_audited_and_is_gone_is_an_alarm_until_it_is_forgotten() {
 
 #[test]
 fn a_server_that_says_it_is_another_cluster_does_not_hide_its_past() {
-    let (first, second) = (Served::fresh(), Served::fresh());
+    let (first, second) = (RunningTestServer::fresh(), RunningTestServer::fresh());
     let state = tempfile::tempdir().unwrap();
     ledger(&first);
     ledger(&second);
@@ -83,7 +83,7 @@ fn a_server_that_says_it_is_another_cluster_does_not_hide_its_past() {
 fn a_tree_that_stands_still_is_no_sound_audit() {
     let place = tempfile::tempdir().unwrap();
     let (data, state) = (place.path().join("data"), place.path().join("audit"));
-    let served = Served::start(&data, &[]);
+    let served = RunningTestServer::start(&data, &[]);
     ledger(&served);
     audit(&served, &state, &[]).json();
     served.run(&["log", "truncate", "ledger", "--partition", "0", "--before", "2", "--yes"]).text();
@@ -91,7 +91,7 @@ fn a_tree_that_stands_still_is_no_sound_audit() {
     served.stop();
     // The tree nodes and the start of the log are both deleted, so no new record can be proven.
     std::fs::remove_file(data.join("logs/1/0/tree")).unwrap();
-    let served = Served::start(&data, &[]);
+    let served = RunningTestServer::start(&data, &[]);
     served.run_with(&["produce", "ledger"], b"four\n").text();
     let refused = audit(&served, &state, &[]).failed(1);
     assert!(refused.contains("stands still") && refused.contains("ledger"), "{refused}");
@@ -99,7 +99,7 @@ fn a_tree_that_stands_still_is_no_sound_audit() {
 
 #[test]
 fn a_memory_that_another_auditor_holds_is_left_alone() {
-    let (served, state) = (Served::fresh(), tempfile::tempdir().unwrap());
+    let (served, state) = (RunningTestServer::fresh(), tempfile::tempdir().unwrap());
     ledger(&served);
     let path = state.path().join("lock");
     let lock = OpenOptions::new().create(true).append(true).open(path).unwrap();

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::process::{Served, run};
+use crate::process::{RunningTestServer, run};
 
 fn path(directory: &Path) -> &str {
     directory.to_str().unwrap()
@@ -19,14 +19,14 @@ fn lines(from: u64, to: u64) -> Vec<u8> {
 }
 
 /// Returns all records of a log with their offsets, timestamps and ids, sorted.
-fn records(served: &Served, log: &str) -> Vec<String> {
+fn records(served: &RunningTestServer, log: &str) -> Vec<String> {
     let arguments = ["consume", log, "--from", "earliest", "--format", "ndjson-with-metadata"];
     let mut all: Vec<String> = served.run(&arguments).text().lines().map(str::to_owned).collect();
     all.sort();
     all
 }
 
-fn describe(served: &Served, log: &str) -> Value {
+fn describe(served: &RunningTestServer, log: &str) -> Value {
     served.run(&["log", "describe", log, "--json"]).json()
 }
 
@@ -51,7 +51,7 @@ fn batches(data: &Path, log: u64, partition: u32) -> Vec<String> {
 }
 
 /// Kills a backup while a producer is running, resumes it, and then takes another backup.
-fn back_up_under_load(served: &Served, copy: &Path) {
+fn back_up_under_load(served: &RunningTestServer, copy: &Path) {
     let mut load = served
         .command(&["produce", "events"])
         .stdin(Stdio::piped())
@@ -82,7 +82,7 @@ fn back_up_under_load(served: &Served, copy: &Path) {
 fn what_was_backed_up_under_load_comes_back_to_the_record() {
     let place = tempfile::tempdir().unwrap();
     let (data, copy) = (place.path().join("data"), place.path().join("backup"));
-    let served = Served::start(&data, &[]);
+    let served = RunningTestServer::start(&data, &[]);
     served.run(&["log", "create", "gone"]).text();
     served.run(&["log", "create", "events", "-p", "2", "--segment-size", "1MiB"]).text();
     served.run(&["log", "create", "small", "-d", "written"]).text();
@@ -124,7 +124,7 @@ fn what_was_backed_up_under_load_comes_back_to_the_record() {
         }
     }
 
-    let served = Served::start(&data, &[]);
+    let served = RunningTestServer::start(&data, &[]);
     assert_eq!((records(&served, "events"), records(&served, "small")), before);
     for (name, was) in [("events", events), ("small", small)] {
         let is = describe(&served, name);
@@ -150,7 +150,7 @@ fn what_was_backed_up_under_load_comes_back_to_the_record() {
 fn a_damaged_backup_and_a_used_directory_are_refused() {
     let place = tempfile::tempdir().unwrap();
     let (copy, data) = (place.path().join("backup"), place.path().join("data"));
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "events", "-p", "1"]).text();
     served.run_with(&["produce", "events"], &lines(0, 100)).text();
     served.run(&["backup", path(&copy), "--json"]).json();

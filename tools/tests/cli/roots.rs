@@ -3,14 +3,14 @@
 
 use serde_json::Value;
 
-use crate::process::{Done, Served, run};
+use crate::process::{FinishedCommand, RunningTestServer, run};
 use crate::tamper::{Segment, segments};
 
 const RECORDS: u64 = 3000;
 
 /// Fills `data` with a log of several closed segments that a checkpoint covers, then stops the server.
 fn proven(data: &std::path::Path) {
-    let served = Served::start(data, &[]);
+    let served = RunningTestServer::start(data, &[]);
     let create = ["log", "create", "ledger", "-p", "1", "--integrity", "signed"];
     served.run(&[&create[..], &["--segment-size", "1MiB"]].concat()).text();
     let lines = (0..RECORDS).map(|number| format!("entry-{number:06} {}\n", "x".repeat(1000)));
@@ -21,7 +21,7 @@ fn proven(data: &std::path::Path) {
     assert_eq!(served.stop().0, 0);
 }
 
-fn inspect(path: &std::path::Path, flags: &[&str]) -> Done {
+fn inspect(path: &std::path::Path, flags: &[&str]) -> FinishedCommand {
     let path = path.display().to_string();
     run(&[&["inspect", &path], flags].concat())
 }
@@ -55,7 +55,7 @@ fn an_altered_record_of_a_closed_segment_is_found_by_inspect_and_by_a_scrub() {
     assert_eq!(differs["segments"][0]["root"]["state"], "differs", "{differs}");
     assert_eq!(differs["damaged"][0]["first"], offsets.start, "{differs}");
 
-    let served = Served::start(data.path(), &["--set", "scrub.bytes_per_second=0"]);
+    let served = RunningTestServer::start(data.path(), &["--set", "scrub.bytes_per_second=0"]);
     let done = served.run(&["log", "scrub", "ledger"]);
     let text = String::from_utf8(done.stdout.clone()).unwrap();
     assert!(done.failed(4).contains("1 damaged range"));

@@ -5,10 +5,10 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::http::request;
-use crate::process::Served;
+use crate::process::RunningTestServer;
 
 /// Sends a registry request and returns the status and the JSON body of the response.
-fn ask(served: &Served, what: &str, body: &Value) -> (u16, Value) {
+fn send_registry_request(served: &RunningTestServer, what: &str, body: &Value) -> (u16, Value) {
     let head = format!("{what} HTTP/1.1\r\nContent-Type: application/vnd.schemaregistry.v1+json");
     let answer = request(served, &head, body.to_string().as_bytes());
     (answer.status, answer.json())
@@ -25,10 +25,11 @@ fn record(fields: &[&str]) -> Value {
 #[test]
 fn ids_stay_and_are_never_given_again() {
     let place = tempfile::tempdir().unwrap();
-    let start = |place: &Path| Served::start(place, &[]);
+    let start = |place: &Path| RunningTestServer::start(place, &[]);
     let mut served = start(place.path());
-    let id = |served: &Served, subject: &str, schema: &Value| {
-        let (status, answer) = ask(served, &format!("POST /subjects/{subject}/versions"), schema);
+    let id = |served: &RunningTestServer, subject: &str, schema: &Value| {
+        let (status, answer) =
+            send_registry_request(served, &format!("POST /subjects/{subject}/versions"), schema);
         assert_eq!(status, 200, "{answer}");
         answer["id"].as_u64().unwrap()
     };
@@ -39,30 +40,49 @@ fn ids_stay_and_are_never_given_again() {
     let broken = json!({ "schema": json!({ "type": "record", "name": "R", "fields": [
         { "name": "a", "type": "string" }
     ] }).to_string() });
-    let (status, answer) = ask(&served, "POST /subjects/x/versions", &broken);
+    let (status, answer) = send_registry_request(&served, "POST /subjects/x/versions", &broken);
     assert_eq!((status, &answer["error_code"]), (409, &json!(409)));
     assert!(answer["message"].as_str().unwrap().contains("field a of R: int cannot"), "{answer}");
 
-    assert_eq!(ask(&served, "DELETE /subjects/x?permanent=true", &json!(null)).0, 404);
-    assert_eq!(ask(&served, "DELETE /subjects/x", &json!(null)), (200, json!([1, 2])));
-    assert_eq!(ask(&served, "GET /schemas/ids/2", &json!(null)), (200, two.clone()));
-    assert_eq!(ask(&served, "DELETE /subjects/x?permanent=true", &json!(null)).0, 200);
-    assert_eq!(ask(&served, "GET /schemas/ids/2", &json!(null)).1["error_code"], 40403);
+    assert_eq!(
+        send_registry_request(&served, "DELETE /subjects/x?permanent=true", &json!(null)).0,
+        404
+    );
+    assert_eq!(
+        send_registry_request(&served, "DELETE /subjects/x", &json!(null)),
+        (200, json!([1, 2]))
+    );
+    assert_eq!(
+        send_registry_request(&served, "GET /schemas/ids/2", &json!(null)),
+        (200, two.clone())
+    );
+    assert_eq!(
+        send_registry_request(&served, "DELETE /subjects/x?permanent=true", &json!(null)).0,
+        200
+    );
+    assert_eq!(
+        send_registry_request(&served, "GET /schemas/ids/2", &json!(null)).1["error_code"],
+        40403
+    );
 
     assert_eq!(served.stop().0, 0);
     served = start(place.path());
-    assert_eq!(ask(&served, "GET /subjects", &json!(null)), (200, json!(["y/z"])));
+    assert_eq!(
+        send_registry_request(&served, "GET /subjects", &json!(null)),
+        (200, json!(["y/z"]))
+    );
     assert_eq!(id(&served, "x", &one), 1);
     assert_eq!(id(&served, "x", &two), 3, "2 was another schema's");
 }
 
 #[test]
 fn who_registers_at_the_same_time_gets_a_version_of_his_own() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let names: Vec<_> = (0..24).map(|number| format!("f{number}")).collect();
     let mut ids: Vec<_> = std::thread::scope(|scope| {
         let register = |name: &String| {
-            let (status, answer) = ask(&served, "POST /subjects/x/versions", &record(&[name]));
+            let (status, answer) =
+                send_registry_request(&served, "POST /subjects/x/versions", &record(&[name]));
             assert_eq!(status, 200, "{answer}");
             answer["id"].as_u64().unwrap()
         };
@@ -73,5 +93,8 @@ fn who_registers_at_the_same_time_gets_a_version_of_his_own() {
     ids.sort_unstable();
     assert!(ids.iter().copied().eq(1..=24), "{ids:?}");
     let versions: Vec<_> = (1..=24).collect();
-    assert_eq!(ask(&served, "GET /subjects/x/versions", &json!(null)), (200, json!(versions)));
+    assert_eq!(
+        send_registry_request(&served, "GET /subjects/x/versions", &json!(null)),
+        (200, json!(versions))
+    );
 }

@@ -6,11 +6,11 @@ use pyralog_client::blocking::Client;
 use pyralog_client::{ClientConfig, ProducerConfig, Record};
 use serde_json::{Value, json};
 
-use crate::process::{Served, run};
+use crate::process::{RunningTestServer, run};
 
 #[test]
 fn ids_are_dealt_once_and_taken_apart() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let mut seen = BTreeSet::new();
     for format in ["text", "number"] {
         let text = served.run(&["id", "next", "-n", "500", "--format", format]).text();
@@ -55,7 +55,7 @@ fn counts_out_of_range_are_usage_errors_that_name_it() {
 
 #[test]
 fn a_counter_is_created_taken_from_shown_and_raised() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let none = served.run(&["obelisk", "list"]);
     assert!(none.stderr.contains("obelisk create NAME"), "{}", none.stderr);
     let created = served.run(&["obelisk", "create", "orders", "--block", "100"]).text();
@@ -93,7 +93,7 @@ fn a_counter_is_created_taken_from_shown_and_raised() {
 
 #[test]
 fn a_counter_that_is_not_there_and_one_that_cannot_be_are_told_apart() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     for command in ["get", "next", "stat"] {
         let missing = served.run(&["obelisk", command, "nothing"]).failed(1);
         assert!(missing.contains("obelisk list"), "{missing}");
@@ -110,12 +110,12 @@ fn a_counter_that_is_not_there_and_one_that_cannot_be_are_told_apart() {
 #[test]
 fn a_counter_that_cannot_be_opened_has_no_last_number() {
     let data = tempfile::tempdir().unwrap();
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     served.run(&["obelisk", "create", "orders"]).text();
     served.run(&["obelisk", "next", "orders"]).text();
     served.stop();
     std::fs::remove_file(data.path().join("obelisk/orders/sidecar")).unwrap();
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     for form in [&["obelisk", "get", "orders"][..], &["obelisk", "get", "orders", "--json"]] {
         let refused = served.run(form);
         assert_eq!(refused.stdout, b"", "{form:?}");
@@ -125,7 +125,7 @@ fn a_counter_that_cannot_be_opened_has_no_last_number() {
 
 #[test]
 fn a_counter_that_repeats_warns_whoever_makes_it() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let made = served.run(&["obelisk", "create", "cache", "--mode", "unsafe-interval"]);
     assert!(made.stderr.contains("warning: a crash REPEATS"), "{}", made.stderr);
     assert_eq!(made.text(), "created cache (unsafe-interval, synced every 100ms)\n");
@@ -137,7 +137,7 @@ fn a_counter_that_repeats_warns_whoever_makes_it() {
 
 #[test]
 fn the_newest_record_with_a_key_is_printed() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "users", "--key-index", "-p", "3"]).text();
     let input = b"alice:1\nbob:2\nalice:3\n";
     served.run_with(&["produce", "users", "--key-separator", ":", "-q"], input).text();
@@ -162,7 +162,7 @@ fn the_newest_record_with_a_key_is_printed() {
 
 #[test]
 fn a_key_without_a_value_any_more_is_told_as_deleted() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "users", "--key-index"]).text();
     served.run_with(&["produce", "users", "--key-separator", ":", "-q"], b"alice:1\n").text();
     let client = Client::connect([served.address()], ClientConfig::default()).unwrap();
@@ -180,7 +180,7 @@ fn a_key_without_a_value_any_more_is_told_as_deleted() {
 
 #[test]
 fn keys_are_looked_up_only_while_they_are_indexed() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     served.run(&["log", "create", "plain"]).text();
     served.run_with(&["produce", "plain", "--key-separator", ":", "-q"], b"a:1\n").text();
     let refused = served.run(&["log", "get", "plain", "a"]).failed(1);
@@ -199,7 +199,7 @@ fn keys_are_looked_up_only_while_they_are_indexed() {
 fn an_obelisk_deals_and_stores_nothing_and_a_pyramid_the_other_way_round() {
     let data = tempfile::tempdir().unwrap();
     let flags = ["--role", "obelisk", "--set", "ids.slots=512-1023"];
-    let obelisk = Served::start(&data.path().join("obelisk"), &flags);
+    let obelisk = RunningTestServer::start(&data.path().join("obelisk"), &flags);
     assert_eq!(
         (&obelisk.ready["role"], &obelisk.ready["slots"]),
         (&json!("obelisk"), &json!("512-1023"))
@@ -212,7 +212,7 @@ fn an_obelisk_deals_and_stores_nothing_and_a_pyramid_the_other_way_round() {
     assert!(decoded[0]["slot"].as_u64() >= Some(512), "{decoded}");
 
     let flags = ["--role", "pyramid", "--set", "ids.slots=0-511"];
-    let pyramid = Served::start(&data.path().join("pyramid"), &flags);
+    let pyramid = RunningTestServer::start(&data.path().join("pyramid"), &flags);
     let refused = pyramid.run(&["id", "next"]).failed(1);
     assert!(refused.contains("WrongRole") && refused.contains("--role all"), "{refused}");
     pyramid.run(&["obelisk", "create", "orders"]).failed(1);
@@ -236,8 +236,10 @@ fn wrong_roles_slots_and_clusters_name_their_setting() {
     let few = run(&[&serve[..], &few].concat()).failed(2);
     assert!(few.contains("ids.slots = 3") && few.contains("more slots"), "{few}");
 
-    let served =
-        Served::start(data.path(), &["--set", "server.cluster_id=77", "--set", "ids.slots=0-9"]);
+    let served = RunningTestServer::start(
+        data.path(),
+        &["--set", "server.cluster_id=77", "--set", "ids.slots=0-9"],
+    );
     assert_eq!(served.ready["cluster"], 77);
     let second = run(&[&serve[..], &["--role", "obelisk"]].concat()).failed(1);
     assert!(second.contains("is in use by the server with process id"), "{second}");
@@ -249,8 +251,10 @@ fn wrong_roles_slots_and_clusters_name_their_setting() {
 #[test]
 fn the_high_water_mark_is_told_by_the_server_and_by_its_disk() {
     let data = tempfile::tempdir().unwrap();
-    let served =
-        Served::start(data.path(), &["--set", "ids.slots=0-9", "--set", "server.cluster_id=5"]);
+    let served = RunningTestServer::start(
+        data.path(),
+        &["--set", "ids.slots=0-9", "--set", "server.cluster_id=5"],
+    );
     served.run(&["id", "next", "-n", "100"]).text();
     let http = served.ready["http"].as_str().unwrap();
     let told = run(&["obelisk", "stat", "--http", http, "--json"]).json();
@@ -276,7 +280,7 @@ fn the_high_water_mark_is_told_by_the_server_and_by_its_disk() {
     let not_before = format!("ids.not_before={kept_ms}");
     let other = tempfile::tempdir().unwrap();
     let flags = ["--set", &not_before, "--set", "ids.slots=0-9", "--set", "server.cluster_id=5"];
-    let heir = Served::start(other.path(), &flags);
+    let heir = RunningTestServer::start(other.path(), &flags);
     let first = heir.run(&["id", "next"]).text();
     let of =
         |id: &str| run(&["id", "decode", id.trim(), "--json"]).json()[0]["time_unix_ms"].as_u64();

@@ -6,11 +6,11 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::process::{Served, pyralog, run, signal};
+use crate::process::{RunningTestServer, pyralog, run, signal};
 
 #[test]
 fn it_says_where_it_listens_and_stops_cleanly() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     assert_eq!(served.ready["event"], "listening");
     assert_eq!(served.ready["shards"].as_array().unwrap().len(), 2);
     let status = served.run(&["status", "--json"]).json();
@@ -57,7 +57,7 @@ fn people_get_a_banner_and_lines_with_the_addresses() {
 #[test]
 fn a_directory_in_use_is_refused_and_the_running_server_is_unharmed() {
     let data = tempfile::tempdir().unwrap();
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     let directory = data.path().to_str().unwrap();
     let second =
         run(&["serve", "--listen", "127.0.0.1:0", "--http", "off", "--data-dir", directory]);
@@ -68,7 +68,7 @@ fn a_directory_in_use_is_refused_and_the_running_server_is_unharmed() {
 
 #[test]
 fn an_address_in_use_is_refused_with_advice() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let other = tempfile::tempdir().unwrap();
     let directory = other.path().to_str().unwrap();
     let address = served.address();
@@ -83,8 +83,8 @@ fn settings_of_the_server_reach_it_through_every_layer() {
     let file = data.path().join("p.toml");
     std::fs::write(&file, "[server]\nshards = 7\nnode_name = \"from-file\"\n").unwrap();
     let file = file.to_str().unwrap();
-    // `Served` requests two shards with a flag, which overrides the file.
-    let served = Served::start(&data.path().join("data"), &["--config", file]);
+    // `RunningTestServer` requests two shards with a flag, which overrides the file.
+    let served = RunningTestServer::start(&data.path().join("data"), &["--config", file]);
     assert_eq!(served.ready["shards"].as_array().unwrap().len(), 2);
 }
 
@@ -92,7 +92,7 @@ fn settings_of_the_server_reach_it_through_every_layer() {
 fn a_memory_only_server_writes_nothing() {
     let place = tempfile::tempdir().unwrap();
     let flags = ["--memory-only", "--max-memory", "256MiB"];
-    let served = Served::start(place.path(), &flags);
+    let served = RunningTestServer::start(place.path(), &flags);
     assert_eq!(served.ready["data_dir"], serde_json::Value::Null);
     served.run(&["log", "create", "cache", "--memory", "--max-bytes", "64MiB", "-p", "1"]).text();
     served.run_with(&["produce", "cache"], b"a\nb\n").text();
@@ -107,7 +107,7 @@ fn a_memory_only_server_writes_nothing() {
 
 #[test]
 fn metrics_and_health_answer_over_http() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let http = served.ready["http"].as_str().unwrap();
     let get = |path: &str| {
         let mut stream = TcpStream::connect(http).unwrap();

@@ -4,11 +4,11 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::process::{Done, pyralog, run, run_with};
+use crate::process::{FinishedCommand, pyralog, run, run_with};
 
-fn done(mut command: Command) -> Done {
+fn done(mut command: Command) -> FinishedCommand {
     let output = command.output().unwrap();
-    Done {
+    FinishedCommand {
         code: output.status.code().unwrap(),
         stdout: output.stdout,
         stderr: String::from_utf8(output.stderr).unwrap(),

@@ -68,7 +68,7 @@ impl Segment {
     }
 
     /// Returns the offsets and the byte range of the batch that contains `wanted`.
-    fn holder(&self, wanted: &[u8]) -> (Range<u64>, Range<usize>) {
+    fn find_batch_containing(&self, wanted: &[u8]) -> (Range<u64>, Range<usize>) {
         let found = self.bytes.windows(wanted.len()).position(|bytes| bytes == wanted);
         let at = found.expect("it is in the segment");
         let place = self.batches().into_iter().find(|place| place.contains(&at)).unwrap();
@@ -80,7 +80,7 @@ impl Segment {
     /// offsets of the batch.
     pub(crate) fn alter(&mut self, what: &[u8], with: &[u8]) -> Range<u64> {
         assert_eq!(what.len(), with.len());
-        let (offsets, place) = self.holder(what);
+        let (offsets, place) = self.find_batch_containing(what);
         let at = self.bytes.windows(what.len()).position(|bytes| bytes == what).unwrap();
         self.bytes[at..at + with.len()].copy_from_slice(with);
         self.repair(&place);
@@ -89,7 +89,8 @@ impl Segment {
 
     /// Swaps the records of two batches of equal length. Each batch keeps its position and its offsets.
     pub(crate) fn exchange(&mut self, one: &[u8], other: &[u8]) -> Range<u64> {
-        let ((first, a), (second, b)) = (self.holder(one), self.holder(other));
+        let ((first, a), (second, b)) =
+            (self.find_batch_containing(one), self.find_batch_containing(other));
         assert_eq!((a.len(), first.end), (b.len(), second.start), "neighbours of one length");
         for (left, right) in (a.start + LINE..a.end).zip(b.start + LINE..b.end) {
             self.bytes.swap(left, right);
@@ -101,8 +102,8 @@ impl Segment {
 
     /// Truncates the segment before the write group of the batch that contains `before`. Returns the first offset of
     /// that batch.
-    pub(crate) fn cut(&mut self, before: &[u8]) -> u64 {
-        let (offsets, place) = self.holder(before);
+    pub(crate) fn truncate_before_batch(&mut self, before: &[u8]) -> u64 {
+        let (offsets, place) = self.find_batch_containing(before);
         let mark = self.mark_of(&place);
         self.bytes[mark..].fill(0);
         offsets.start

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
-use crate::process::{Served, pyralog, run};
+use crate::process::{RunningTestServer, pyralog, run};
 
 /// Returns distinct lines of 1000 bytes each.
 fn lines(from: usize, count: usize) -> Vec<u8> {
@@ -29,7 +29,7 @@ fn number(value: &Value, field: &str) -> u64 {
 }
 
 /// Polls the server's status until `done` accepts it. Each request takes time, so the loop needs no sleep.
-fn wait_until(served: &Served, done: impl Fn(&Value) -> bool) -> Value {
+fn wait_until(served: &RunningTestServer, done: impl Fn(&Value) -> bool) -> Value {
     loop {
         let status = served.status();
         if done(&status) {
@@ -39,7 +39,7 @@ fn wait_until(served: &Served, done: impl Fn(&Value) -> bool) -> Value {
     }
 }
 
-fn create(served: &Served, name: &str) {
+fn create(served: &RunningTestServer, name: &str) {
     let flags = ["log", "create", name, "-p", "1", "--segment-size", "1MiB"];
     let tiered = ["--tiered", "on", "--local-retention-size", "2MiB"];
     served.run(&[flags.as_slice(), &tiered].concat()).text();
@@ -54,9 +54,9 @@ fn flags(url: &str) -> Vec<String> {
     ]
 }
 
-fn start(data: &Path, flags: &[String], environment: &[(&str, &str)]) -> Served {
+fn start(data: &Path, flags: &[String], environment: &[(&str, &str)]) -> RunningTestServer {
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    Served::start_in(data, &flags, environment)
+    RunningTestServer::start_with_env(data, &flags, environment)
 }
 
 fn files_below(folder: &Path) -> Vec<PathBuf> {
@@ -140,7 +140,7 @@ fn a_reader_is_told_that_the_store_is_away_and_reads_on_when_it_is_back() {
 
 #[test]
 fn a_server_without_a_store_says_what_to_do() {
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let refused = served.run(&["log", "create", "x", "--tiered", "on"]).failed(2);
     assert!(refused.contains("tier.url"), "{refused}");
     let data = tempfile::tempdir().unwrap();

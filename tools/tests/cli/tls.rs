@@ -16,7 +16,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedCipherSuite
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{Done, Served, run};
+use crate::process::{FinishedCommand, RunningTestServer, run};
 
 /// An `ApiVersions` version 0 request with correlation id 7, and the first bytes of its response after the length
 /// prefix.
@@ -45,12 +45,12 @@ impl Data {
         self.path().join("tls").join(name).to_str().unwrap().to_owned()
     }
 
-    fn tls(&self, words: &[&str]) -> Done {
+    fn tls(&self, words: &[&str]) -> FinishedCommand {
         run(&[&["tls"], words, &["--data-dir", self.path().to_str().unwrap()]].concat())
     }
 }
 
-fn port<'s>(served: &'s Served, name: &str) -> &'s str {
+fn port<'s>(served: &'s RunningTestServer, name: &str) -> &'s str {
     served.ready[name].as_str().unwrap()
 }
 
@@ -100,7 +100,7 @@ fn get(path: &str) -> Vec<u8> {
     format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").into_bytes()
 }
 
-fn metrics(served: &Served) -> String {
+fn metrics(served: &RunningTestServer) -> String {
     String::from_utf8(in_plain(port(served, "http"), &get("/metrics"), u64::MAX)).unwrap()
 }
 
@@ -115,7 +115,7 @@ fn until(mut is_there: impl FnMut() -> bool) {
 #[test]
 fn records_pass_encrypted_and_plain_on_the_same_port() {
     let data = Data::with_certificate();
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     let ca = data.file("ca.pem");
     served.run(&["log", "create", "a", "--partitions", "1", "--ca", &ca]).text();
     let lines: String =
@@ -134,7 +134,7 @@ fn records_pass_encrypted_and_plain_on_the_same_port() {
 #[test]
 fn kafka_and_http_take_every_cipher_and_data_right_behind_the_handshake() {
     let data = Data::with_certificate();
-    let served = Served::start(data.path(), &["--kafka", "127.0.0.1:0"]);
+    let served = RunningTestServer::start(data.path(), &["--kafka", "127.0.0.1:0"]);
     let (kafka, http) = (port(&served, "kafka"), port(&served, "http"));
     // Stalled handshakes must not block other connections.
     let _stuck = [kafka, http].map(|address| {
@@ -167,7 +167,7 @@ fn other_machines_must_use_tls_unless_the_server_is_insecure() {
         return pyralog_skip::skip("an IPv4 address other than loopback");
     };
     let at = format!("{own}:0");
-    let served = Served::start(data.path(), &["--listen", &at, "--http", &at]);
+    let served = RunningTestServer::start(data.path(), &["--listen", &at, "--http", &at]);
     let refusal = served.run(&["status"]).failed(1);
     assert!(refusal.contains("requires TLS") && refusal.contains("--ca"), "{refusal}");
     served.run(&["status", "--ca", &data.file("ca.pem")]).text();
@@ -176,7 +176,8 @@ fn other_machines_must_use_tls_unless_the_server_is_insecure() {
     assert_eq!(in_plain(http, &get("/readyz"), 12), b"HTTP/1.1 200");
     assert_eq!(over_tls(&data, http, cipher, &get("/metrics"), 12), b"HTTP/1.1 200");
     served.kill();
-    let served = Served::start(data.path(), &["--listen", &at, "--http", &at, "--insecure"]);
+    let served =
+        RunningTestServer::start(data.path(), &["--listen", &at, "--http", &at, "--insecure"]);
     served.run(&["status"]).text();
     assert!(metrics(&served).starts_with("HTTP/1.1 200"));
 }
@@ -184,7 +185,7 @@ fn other_machines_must_use_tls_unless_the_server_is_insecure() {
 #[test]
 fn a_running_server_follows_its_files_and_keeps_what_works() {
     let (data, other) = (Data::empty(), Data::with_certificate());
-    let served = Served::start(data.path(), &[]);
+    let served = RunningTestServer::start(data.path(), &[]);
     let refusal = served.run(&["status", "--ca", &other.file("ca.pem")]).failed(3);
     assert!(refusal.contains("does not speak TLS"), "{refusal}");
 
@@ -222,11 +223,11 @@ fn a_running_server_follows_its_files_and_keeps_what_works() {
 fn a_client_is_told_what_is_wrong_with_a_certificate() {
     let (data, other) = (Data::with_certificate(), Data::with_certificate());
     // On Linux all of 127/8 is loopback, but the certificate names only 127.0.0.1.
-    let misnamed = Served::start(other.path(), &["--listen", "127.0.0.2:0"]);
+    let misnamed = RunningTestServer::start(other.path(), &["--listen", "127.0.0.2:0"]);
     let refusal = misnamed.run(&["status", "--ca", &other.file("ca.pem")]).failed(3);
     assert!(refusal.contains("tls init --host 127.0.0.2"), "{refusal}");
     let authority = format!("tls.client_ca={}", data.file("ca.pem"));
-    let served = Served::start(data.path(), &["--set", &authority]);
+    let served = RunningTestServer::start(data.path(), &["--set", &authority]);
     let refusal = served.run(&["status", "--ca", &other.file("ca.pem")]).failed(3);
     assert!(refusal.contains("unknown authority"), "{refusal}");
     assert!(served.run(&["status", "--ca", "absent.pem"]).failed(2).contains("absent.pem"));
@@ -262,7 +263,7 @@ fn nodes_share_an_authority_and_settings_name_other_files() {
     let certificate = format!("tls.certificate={}", second.file("server.pem"));
     let key = |data: &Data| format!("tls.key={}", data.file("server.key"));
     let flags = ["--memory-only", "--set", &certificate, "--set"];
-    let served = Served::start(second.path(), &[&flags[..], &[&key(&second)]].concat());
+    let served = RunningTestServer::start(second.path(), &[&flags[..], &[&key(&second)]].concat());
     served.run(&["status", "--ca", &first.file("ca.pem")]).text();
     let serve =
         ["serve", "--listen", "127.0.0.1:0", "--http", "off", "--kafka", "off", "--redis", "off"];

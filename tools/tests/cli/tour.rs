@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
-use crate::process::{Served, pyralog, run, signal};
+use crate::process::{RunningTestServer, pyralog, run, signal};
 
 #[test]
 fn the_tour_verifies_itself_and_leaves_nothing_behind() {
@@ -80,7 +80,7 @@ fn the_block_in_the_readme_works_as_it_stands() {
     assert!(lines.len() + 2 == block.lines().count() && lines.len() > 5, "{block}");
     let script = lines.join("\n").replace("/tmp/", &format!("{}/", place.path().display()));
 
-    let served = Served::fresh();
+    let served = RunningTestServer::fresh();
     let program = Path::new(env!("CARGO_BIN_EXE_pyralog")).parent().unwrap();
     let path = format!("{}:{}", program.display(), std::env::var("PATH").unwrap());
     let output = Command::new("sh")

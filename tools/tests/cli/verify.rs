@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use tempfile::TempDir;
 
-use crate::process::{Done, Served, run};
+use crate::process::{FinishedCommand, RunningTestServer, run};
 use crate::tamper::{Segment, copy, put_back, segments};
 
 /// A public key that signs nothing in these tests.
@@ -15,7 +15,7 @@ const OTHER_KEY: &str = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a6
 /// A server with a short checkpoint interval and a signed single-partition log `ledger`.
 struct Ledger {
     place: TempDir,
-    served: Option<Served>,
+    served: Option<RunningTestServer>,
 }
 
 impl Ledger {
@@ -35,13 +35,13 @@ impl Ledger {
         self.path(name).to_str().unwrap().to_owned()
     }
 
-    fn served(&self) -> &Served {
+    fn served(&self) -> &RunningTestServer {
         self.served.as_ref().expect("it runs")
     }
 
     fn start(&mut self) {
         let flags = ["--set", "integrity.checkpoint_interval=20ms"];
-        self.served = Some(Served::start(&self.path("data"), &flags));
+        self.served = Some(RunningTestServer::start(&self.path("data"), &flags));
     }
 
     fn stop(&mut self) {
@@ -60,12 +60,12 @@ impl Ledger {
             .to_owned()
     }
 
-    fn consume(&self, flags: &[&str]) -> Done {
+    fn consume(&self, flags: &[&str]) -> FinishedCommand {
         self.served().run(&[&["consume", "ledger"], flags].concat())
     }
 
     /// Reads the whole log, and verifies every batch against the server's key and the trust file.
-    fn verify(&self, flags: &[&str]) -> Done {
+    fn verify(&self, flags: &[&str]) -> FinishedCommand {
         let (key, trust) = (self.key(), self.text("trust"));
         let verify = ["--verify", "every", "--key", &key, "--trust", &trust];
         self.consume(&[&verify, flags].concat())

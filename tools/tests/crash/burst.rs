@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pyralog_client::{ConsumerConfig, Durability, LogConfig, ProducerConfig, Record, Stop};
 
-use super::server::{Extra, Ports, ServerProcess};
+use super::server::{ExtraServerOptions, Ports, ServerProcess};
 use super::workload::connect;
 
 /// The memory budget for unwritten records, which is much larger than one record.
@@ -17,7 +17,7 @@ const BURST: u8 = 0;
 #[test]
 fn what_was_acknowledged_as_written_survives_a_kill_in_the_middle_of_a_burst() {
     let directory = tempfile::tempdir().unwrap();
-    let extra = Extra { flags: &["--set", BUDGET], ..Extra::default() };
+    let extra = ExtraServerOptions { flags: &["--set", BUDGET], ..ExtraServerOptions::default() };
     let server = ServerProcess::start_with(directory.path(), Ports::reserve(), 1, extra);
     let client = connect(&server.address());
     let config = LogConfig { durability: Durability::Memory, ..LogConfig::default() };

@@ -12,10 +12,10 @@ use pyralog_client::{
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::disk::Missing;
+use super::disk::MissingPrerequisite;
 use super::full::SmallDisk;
 use super::network::{self, Network, address};
-use super::process::{Served, run};
+use super::process::{RunningTestServer, run};
 use super::server::Ports;
 use super::workload::{DEADLINE, Verdict, Workload, verify};
 use super::{namespace, rounds, seed};
@@ -32,7 +32,7 @@ const SMALL: usize = 1;
 const SMALL_BYTES: u64 = 1 << 30;
 
 /// The network and the disk that only the network partition test uses.
-struct Surroundings {
+struct FaultEnvironment {
     network: Network,
     disk: SmallDisk,
 }
@@ -40,16 +40,16 @@ struct Surroundings {
 struct Cluster {
     place: TempDir,
     token: String,
-    nodes: Vec<Option<Served>>,
+    nodes: Vec<Option<RunningTestServer>>,
     /// Each node keeps its ports across restarts. Otherwise a client loses the cluster if all nodes restart between two of its
     /// metadata refreshes.
     ports: Vec<Ports>,
-    surroundings: Option<Surroundings>,
+    surroundings: Option<FaultEnvironment>,
 }
 
 impl Cluster {
     /// Creates a cluster of three nodes.
-    fn begin(place: TempDir, surroundings: Option<Surroundings>) -> Self {
+    fn begin(place: TempDir, surroundings: Option<FaultEnvironment>) -> Self {
         let (nodes, ports) = (vec![None], vec![Ports::reserve()]);
         let mut cluster = Self { place, token: String::new(), nodes, ports, surroundings };
         let data = cluster.data(0);
@@ -89,16 +89,17 @@ impl Cluster {
         let clients = format!("{host}:{}", self.ports[at].shared);
         let nodes = format!("cluster.listen={host}:0");
         let flags = ["--listen", &clients, "--set", &nodes, "--http", "off", "--name", &name];
-        self.nodes[at] = Some(Served::start_by(&wrap, &self.data(at), &flags));
+        self.nodes[at] = Some(RunningTestServer::start_with_wrapper(&wrap, &self.data(at), &flags));
     }
 
-    fn any(&self) -> &Served {
+    fn any(&self) -> &RunningTestServer {
         self.nodes.iter().flatten().next().unwrap()
     }
 
     /// Returns the comma-separated addresses of all running nodes.
     fn addresses(&self) -> String {
-        let addresses: Vec<&str> = self.nodes.iter().flatten().map(Served::address).collect();
+        let addresses: Vec<&str> =
+            self.nodes.iter().flatten().map(RunningTestServer::address).collect();
         addresses.join(",")
     }
 
@@ -113,7 +114,7 @@ impl Cluster {
     fn write(&self) -> Workload {
         let config = LogConfig { partitions: 4, segment_bytes: 1 << 20, ..LogConfig::default() };
         let workload = Workload::start(&self.addresses(), LOG, config);
-        self.settle();
+        self.wait_for_replicas_in_sync();
         workload
     }
 
@@ -128,14 +129,15 @@ impl Cluster {
         let client = self.client();
         until(|| {
             let leader = client.list_replicas(LOG).ok()?.partitions[0].leader?;
-            let is_it =
-                |node: &Option<Served>| node.as_ref().is_some_and(|it| it.ready["node"] == leader);
+            let is_it = |node: &Option<RunningTestServer>| {
+                node.as_ref().is_some_and(|it| it.ready["node"] == leader)
+            };
             self.nodes.iter().position(is_it)
         })
     }
 
     /// Waits until each partition has three replicas that have caught up with its current end offset.
-    fn settle(&self) {
+    fn wait_for_replicas_in_sync(&self) {
         let client = self.client();
         let mut due = None;
         until(|| {
@@ -176,17 +178,17 @@ fn whatever_happens_to_a_node_no_record_is_lost_or_doubled() {
     let mut cluster = Cluster::begin(tempfile::tempdir().unwrap(), None);
     let workload = cluster.write();
     for at in 0..3 {
-        cluster.suffer(Fault::Killed, at, &workload);
+        cluster.inject_and_clear_fault(Fault::Killed, at, &workload);
     }
     // A suspended node keeps its connections open but does not respond.
-    cluster.suffer(Fault::Halted, cluster.leader(), &workload);
+    cluster.inject_and_clear_fault(Fault::Halted, cluster.leader(), &workload);
 
     // A new node takes over the replicas of a node that is permanently lost.
     cluster.nodes[2].take().unwrap().kill();
     std::fs::remove_dir_all(cluster.data(2)).unwrap();
     cluster.join();
     cluster.any().run(&["cluster", "remove", "node-2"]).text();
-    cluster.settle();
+    cluster.wait_for_replicas_in_sync();
     cluster.check(workload);
 }
 
@@ -217,15 +219,15 @@ const ALL: [Fault; 7] = [
 impl Cluster {
     /// Injects a fault into a node, waits until the writers of all partitions make progress without that node, and then
     /// clears the fault.
-    fn suffer(&mut self, fault: Fault, at: usize, workload: &Workload) {
+    fn inject_and_clear_fault(&mut self, fault: Fault, at: usize, workload: &Workload) {
         println!("node {at}: {fault:?}");
         let others = (0..3).filter(|other| *other != at);
         let cut = |pairs: &[(usize, usize)]| {
             for (from, to) in pairs {
-                network::cut(*from, *to);
+                network::block_traffic(*from, *to);
             }
             workload.wait_for_all();
-            network::heal();
+            network::unblock_all_traffic();
         };
         match fault {
             Fault::Killed | Fault::Restarted => {
@@ -250,16 +252,16 @@ impl Cluster {
             Fault::Full => {
                 let disk = &self.surroundings.as_ref().expect("it has a disk").disk;
                 disk.fill();
-                self.until_behind(SMALL);
+                self.wait_until_lagging(SMALL);
                 workload.wait_for_all();
                 disk.make_room();
             }
         }
-        self.settle();
+        self.wait_for_replicas_in_sync();
     }
 
     /// Waits until a node lags behind the other replicas.
-    fn until_behind(&self, at: usize) {
+    fn wait_until_lagging(&self, at: usize) {
         let (client, node) =
             (self.client(), self.nodes[at].as_ref().unwrap().ready["node"].as_u64());
         until(|| {
@@ -285,7 +287,7 @@ fn links_are_cut_and_a_disk_is_full_and_no_record_is_lost_or_doubled() {
             network.connect()?;
         }
         let disk = SmallDisk::try_new(place.path(), SMALL_BYTES)?;
-        let mut cluster = Cluster::begin(place, Some(Surroundings { network, disk }));
+        let mut cluster = Cluster::begin(place, Some(FaultEnvironment { network, disk }));
         let mut rng = Rng::with_seed(seed());
         for _ in 0..rounds(1) {
             let (mut faults, workload) = (ALL, cluster.write());
@@ -293,11 +295,11 @@ fn links_are_cut_and_a_disk_is_full_and_no_record_is_lost_or_doubled() {
             for fault in faults {
                 // Most faults have the greatest effect on a leader.
                 let at = if rng.bool() { cluster.leader() } else { rng.usize(..3) };
-                cluster.suffer(fault, at, &workload);
+                cluster.inject_and_clear_fault(fault, at, &workload);
             }
             cluster.check(workload);
             cluster.client().delete_log(LOG).unwrap();
         }
-        Ok::<_, Missing>(())
+        Ok::<_, MissingPrerequisite>(())
     });
 }

@@ -42,7 +42,7 @@ const UNMOUNTS: usize = 500;
 
 /// The data that a power failure loses.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Cut {
+pub(crate) enum PowerFailureKind {
     /// Data that the kernel had not yet written to the drive.
     Kernel,
     /// Data that the kernel had not yet written, and data that the drive had not been told to flush.
@@ -51,7 +51,7 @@ pub(crate) enum Cut {
 
 /// A prerequisite that this host lacks, described by the error of the step that failed.
 #[derive(Debug)]
-pub(crate) struct Missing(pub(crate) String);
+pub(crate) struct MissingPrerequisite(pub(crate) String);
 
 /// The simulated disk. Dropping it unmounts its file systems, which also detaches their loop devices.
 pub(crate) struct Disk {
@@ -62,9 +62,9 @@ pub(crate) struct Disk {
 
 impl Disk {
     /// Creates and mounts a disk under `place`, and checks that a power failure loses unsynced data.
-    pub(crate) fn try_new(place: &Path) -> Result<Self, Missing> {
+    pub(crate) fn try_new(place: &Path) -> Result<Self, MissingPrerequisite> {
         if !rustix::process::geteuid().is_root() {
-            return Err(Missing("only root may mount".to_owned()));
+            return Err(MissingPrerequisite("only root may mount".to_owned()));
         }
         let mut disk = Self { place: place.to_owned(), mounted: Vec::new() };
         let cutter = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/crash/cut.c");
@@ -77,11 +77,11 @@ impl Disk {
         disk.format("cache/disk.img", DISK_BYTES)?;
         disk.mount("cache/disk.img", "disk")?;
         for _ in 0..TRIALS {
-            if disk.forgets()? {
+            if disk.loses_unsynced_data()? {
                 return Ok(disk);
             }
         }
-        Err(Missing("the file system kept what was not synced".to_owned()))
+        Err(MissingPrerequisite("the file system kept what was not synced".to_owned()))
     }
 
     /// Returns the directory for the server's data. Initially it contains only `lost+found`.
@@ -90,7 +90,7 @@ impl Disk {
     }
 
     /// Prepares a power failure, so that it can later be triggered without delay.
-    pub(crate) fn arm(&self, cut: Cut) -> Cutter {
+    pub(crate) fn arm(&self, cut: PowerFailureKind) -> PowerFailureTrigger {
         self.try_arm(cut).expect("it was cut before")
     }
 
@@ -103,35 +103,36 @@ impl Disk {
         self.place.join(name).to_str().expect("our own names are text").to_owned()
     }
 
-    fn format(&self, image: &str, bytes: u64) -> Result<(), Missing> {
+    fn format(&self, image: &str, bytes: u64) -> Result<(), MissingPrerequisite> {
         let image = self.path(image);
         File::create_new(&image).unwrap().set_len(bytes).unwrap();
         run("mkfs.ext4", &["-q", "-F", "-N", "8192", &image])
     }
 
-    fn mount(&mut self, image: &str, on: &str) -> Result<(), Missing> {
+    fn mount(&mut self, image: &str, on: &str) -> Result<(), MissingPrerequisite> {
         let directory = self.path(on);
         run("mount", &["-t", "ext4", "-o", MOUNT_OPTIONS, &self.path(image), &directory])?;
         self.mounted.push(directory.into());
         Ok(())
     }
 
-    fn try_arm(&self, cut: Cut) -> Result<Cutter, Missing> {
+    fn try_arm(&self, cut: PowerFailureKind) -> Result<PowerFailureTrigger, MissingPrerequisite> {
         let upper_first = [self.path("cache"), self.path("disk")];
         let places = match cut {
-            Cut::Kernel => &upper_first[1..],
-            Cut::Drive => &upper_first[..],
+            PowerFailureKind::Kernel => &upper_first[1..],
+            PowerFailureKind::Drive => &upper_first[..],
         };
         let mut command = Command::new(self.path("cut"));
         command.args(places).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().map_err(|error| Missing(format!("cut: {error}")))?;
+        let mut child =
+            command.spawn().map_err(|error| MissingPrerequisite(format!("cut: {error}")))?;
         let mut line = String::new();
         BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-        let cutter = Cutter { child };
+        let cutter = PowerFailureTrigger { child };
         if line.is_empty() { Err(cutter.try_cut().unwrap_err()) } else { Ok(cutter) }
     }
 
-    fn try_restore(&mut self) -> Result<(), Missing> {
+    fn try_restore(&mut self) -> Result<(), MissingPrerequisite> {
         self.unmount();
         self.mount("cache.img", "cache")?;
         self.mount("cache/disk.img", "disk")
@@ -152,7 +153,7 @@ impl Disk {
 
     /// Returns whether a power failure loses an unsynced directory entry and an unflushed direct write, and leaves the
     /// previously synced content.
-    fn forgets(&mut self) -> Result<bool, Missing> {
+    fn loses_unsynced_data(&mut self) -> Result<bool, MissingPrerequisite> {
         let (block, name) = (self.directory().join("block"), self.directory().join("name"));
         let before = OpenOptions::new().write(true).create(true).truncate(true).open(&block);
         let before = before.unwrap();
@@ -165,7 +166,7 @@ impl Disk {
         after.write_all_at(&space[aligned..aligned + BLOCK], 0).unwrap();
         File::create(&name).unwrap();
         drop((before, after));
-        self.try_arm(Cut::Drive)?.try_cut()?;
+        self.try_arm(PowerFailureKind::Drive)?.try_cut()?;
         self.try_restore()?;
         let forgot = std::fs::read(&block).unwrap() == [b'a'; BLOCK] && !name.exists();
         for left in [block, name] {
@@ -182,17 +183,17 @@ impl Drop for Disk {
 }
 
 /// A helper process that is ready to trigger the power failure. It keeps the mount points busy.
-pub(crate) struct Cutter {
+pub(crate) struct PowerFailureTrigger {
     child: Child,
 }
 
-impl Cutter {
+impl PowerFailureTrigger {
     /// Triggers the power failure. No later change to the directory is persisted.
     pub(crate) fn cut(self) {
         self.try_cut().expect("it was cut before");
     }
 
-    fn try_cut(mut self) -> Result<(), Missing> {
+    fn try_cut(mut self) -> Result<(), MissingPrerequisite> {
         let mut input = self.child.stdin.take().unwrap();
         // If the helper has already exited, its exit status is checked below.
         input.write_all(b"!").ok();
@@ -200,11 +201,15 @@ impl Cutter {
         let mut said = String::new();
         self.child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
         let status = self.child.wait().unwrap();
-        if status.success() { Ok(()) } else { Err(Missing(format!("cut: {status}, {said}"))) }
+        if status.success() {
+            Ok(())
+        } else {
+            Err(MissingPrerequisite(format!("cut: {status}, {said}")))
+        }
     }
 }
 
-impl Drop for Cutter {
+impl Drop for PowerFailureTrigger {
     fn drop(&mut self) {
         // An error means that the helper has already exited, which is the goal.
         self.child.kill().ok();
@@ -213,12 +218,17 @@ impl Drop for Cutter {
 }
 
 /// Runs an external tool. If the tool fails, returns its output as the error.
-pub(crate) fn run(tool: &str, arguments: &[&str]) -> Result<(), Missing> {
+pub(crate) fn run(tool: &str, arguments: &[&str]) -> Result<(), MissingPrerequisite> {
     let output = Command::new(tool).args(arguments).output();
-    let output = output.map_err(|error| Missing(format!("{tool}: {error}")))?;
+    let output = output.map_err(|error| MissingPrerequisite(format!("{tool}: {error}")))?;
     if output.status.success() {
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr);
-    Err(Missing(format!("{tool} {}: {}, {}", arguments.join(" "), output.status, said.trim())))
+    Err(MissingPrerequisite(format!(
+        "{tool} {}: {}, {}",
+        arguments.join(" "),
+        output.status,
+        said.trim()
+    )))
 }

@@ -14,9 +14,9 @@ use pyralog_client::{
     ClientError, CounterConfig, ErrorCode, ErrorReply, IdConfig, LogConfig, ProducerConfig, Record,
 };
 
-use super::disk::{Missing, run};
+use super::disk::{MissingPrerequisite, run};
 use super::namespace;
-use super::oracle::{BLOCK, COUNTERS, Dealt, Oracle};
+use super::oracle::{BLOCK, COUNTERS, IssuedValues, Oracle};
 use super::server::{Ports, ServerProcess};
 use super::workload::connect;
 
@@ -33,9 +33,9 @@ pub(crate) struct SmallDisk {
 
 impl SmallDisk {
     /// Creates a file system of size `bytes` under `place`.
-    pub(crate) fn try_new(place: &Path, bytes: u64) -> Result<Self, Missing> {
+    pub(crate) fn try_new(place: &Path, bytes: u64) -> Result<Self, MissingPrerequisite> {
         if !rustix::process::geteuid().is_root() {
-            return Err(Missing("only root may mount".to_owned()));
+            return Err(MissingPrerequisite("only root may mount".to_owned()));
         }
         let (image, directory) = (place.join("image"), place.join("disk"));
         File::create_new(&image).unwrap().set_len(bytes).unwrap();
@@ -89,7 +89,7 @@ fn take(client: &Client, oracle: &mut Oracle) {
     for (counter, _) in COUNTERS {
         for _ in 0..20 {
             match client.counter_take(counter, 200) {
-                Ok(taken) => oracle.note(&Dealt::Numbers(counter, taken)),
+                Ok(taken) => oracle.note(&IssuedValues::Numbers(counter, taken)),
                 Err(error) => assert!(no_space(&error), "{counter}: {error}"),
             }
         }
@@ -99,7 +99,7 @@ fn take(client: &Client, oracle: &mut Oracle) {
 fn mint(address: &str, oracle: &mut Oracle) {
     let config = IdConfig { block: 100, low_water: 100, ..IdConfig::default() };
     let mut ids = IdSource::connect([address], config).unwrap();
-    oracle.note(&Dealt::Ids(ids.next_many(1_000).unwrap().collect()));
+    oracle.note(&IssuedValues::Ids(ids.next_many(1_000).unwrap().collect()));
 }
 
 /// Appends records of 100 KiB until the log rejects one. Returns the number of accepted records.
@@ -162,7 +162,7 @@ fn fill_and_go_on(disk: &SmallDisk) {
     take(&client, &mut oracle);
     mint(&address, &mut oracle);
     try_create(&client, "one-more").unwrap();
-    oracle.note(&Dealt::Numbers("one-more", client.counter_take("one-more", 5).unwrap()));
+    oracle.note(&IssuedValues::Numbers("one-more", client.counter_take("one-more", 5).unwrap()));
     server.terminate();
 }
 

@@ -10,7 +10,7 @@ use pyralog_client::{ConsumerConfig, LogConfig, PartitionId, Stop};
 use pyralog_log::proof::checkpoint::{Checkpoint, SignedCheckpoint};
 use pyralog_wire::{Compaction, Integrity};
 
-use super::server::{Extra, Ports, ServerProcess};
+use super::server::{ExtraServerOptions, Ports, ServerProcess};
 use super::workload::{Verdict, Workload, Writer, connect, key, value, verify};
 use super::{rounds, seed};
 
@@ -20,7 +20,7 @@ const PARTITIONS: u32 = 2;
 const KEYS: u64 = 300;
 
 /// The maximum number of polls while waiting for a condition. Each poll is a round trip, so this is not a busy loop.
-const QUESTIONS_MAX: u32 = 100_000;
+const POLL_ATTEMPTS_MAX: u32 = 100_000;
 
 /// Starts a server whose background tasks run continuously.
 fn start(directory: &Path, ports: Ports, shards: u32) -> ServerProcess {
@@ -31,7 +31,12 @@ fn start(directory: &Path, ports: Ports, shards: u32) -> ServerProcess {
         "integrity.checkpoint_interval=10ms",
     ];
     let flags: Vec<&str> = settings.iter().flat_map(|&set| ["--set", set]).collect();
-    ServerProcess::start_with(directory, ports, shards, Extra { flags: &flags, ..Extra::default() })
+    ServerProcess::start_with(
+        directory,
+        ports,
+        shards,
+        ExtraServerOptions { flags: &flags, ..ExtraServerOptions::default() },
+    )
 }
 
 /// Returns the numbers of the records that compaction has left in each partition. Asserts that each record is intact,
@@ -129,7 +134,7 @@ fn checkpoints(client: &Client, log: &str) -> Vec<Option<SignedCheckpoint>> {
 
 /// Polls until the signed checkpoint of each partition covers at least the number of records given in `records`.
 fn caught_up(client: &Client, log: &str, records: &[u64]) -> Vec<SignedCheckpoint> {
-    let all = (0..QUESTIONS_MAX).find_map(|_| {
+    let all = (0..POLL_ATTEMPTS_MAX).find_map(|_| {
         let newest: Option<Vec<_>> = checkpoints(client, log).into_iter().collect();
         newest.filter(|newest| {
             let ends = newest.iter().map(|signed| signed.checkpoint().end_offset.get());

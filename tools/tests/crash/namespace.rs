@@ -6,7 +6,7 @@
 
 use std::process::Command;
 
-use super::disk::Missing;
+use super::disk::MissingPrerequisite;
 
 /// The environment variable that is set in the process inside the namespace.
 const INSIDE: &str = "PYRALOG_CRASH_INSIDE";
@@ -17,12 +17,16 @@ const DONE: &str = "done in a namespace of its own";
 const CANNOT_RUN: &str = "cannot run: ";
 
 /// Runs `body` as the test named `test` in a new namespace.
-pub(crate) fn enter(test: &str, body: impl FnOnce() -> Result<(), Missing>) {
+pub(crate) fn enter(test: &str, body: impl FnOnce() -> Result<(), MissingPrerequisite>) {
     enter_with(&[], test, body);
 }
 
 /// Runs `body` like `enter`, with the additional namespaces `others`, given as `unshare` options.
-pub(crate) fn enter_with(others: &[&str], test: &str, body: impl FnOnce() -> Result<(), Missing>) {
+pub(crate) fn enter_with(
+    others: &[&str],
+    test: &str,
+    body: impl FnOnce() -> Result<(), MissingPrerequisite>,
+) {
     if std::env::var_os(INSIDE).is_none() {
         return from_outside(others, test);
     }

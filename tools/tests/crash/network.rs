@@ -3,7 +3,7 @@
 
 use std::process::{Child, Command};
 
-use super::disk::{Missing, run};
+use super::disk::{MissingPrerequisite, run};
 
 /// The virtual network. The nodes have the addresses 10.0.0.2, 10.0.1.2, …, and each node's link ends in this process's
 /// namespace.
@@ -14,18 +14,18 @@ pub(crate) struct Network {
 
 impl Network {
     /// Creates a network without nodes. The calling process must already be in its own network namespace.
-    pub(crate) fn try_new() -> Result<Self, Missing> {
+    pub(crate) fn try_new() -> Result<Self, MissingPrerequisite> {
         run("ip", &["link", "set", "lo", "up"])?;
         let forward = std::fs::write("/proc/sys/net/ipv4/ip_forward", "1");
-        forward.map_err(|error| Missing(format!("it cannot be a router: {error}")))?;
+        forward.map_err(|error| MissingPrerequisite(format!("it cannot be a router: {error}")))?;
         Ok(Self { keepers: Vec::new() })
     }
 
     /// Creates the namespace of the next node and connects it to the network.
-    pub(crate) fn connect(&mut self) -> Result<(), Missing> {
+    pub(crate) fn connect(&mut self) -> Result<(), MissingPrerequisite> {
         let number = self.keepers.len();
         let keeper = Command::new("unshare").args(["--net", "sleep", "infinity"]).spawn();
-        let keeper = keeper.map_err(|error| Missing(error.to_string()))?;
+        let keeper = keeper.map_err(|error| MissingPrerequisite(error.to_string()))?;
         let (process, cable) = (keeper.id().to_string(), format!("node{number}"));
         self.keepers.push(keeper);
         let ours = std::fs::read_link("/proc/self/ns/net").unwrap();
@@ -69,12 +69,12 @@ pub(crate) fn address(number: usize) -> String {
 }
 
 /// Drops all packets from node `from` to node `to`.
-pub(crate) fn cut(from: usize, to: usize) {
+pub(crate) fn block_traffic(from: usize, to: usize) {
     let (from, to) = (address(from), address(to));
     run("ip", &["rule", "add", "from", &from, "to", &to, "blackhole"]).expect("a rule");
 }
 
 /// Removes all network partitions.
-pub(crate) fn heal() {
+pub(crate) fn unblock_all_traffic() {
     while run("ip", &["rule", "delete", "blackhole"]).is_ok() {}
 }

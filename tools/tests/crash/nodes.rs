@@ -9,8 +9,8 @@ use pyralog_client::{
 };
 use tempfile::TempDir;
 
-use super::oracle::{BLOCK, COUNTERS, Dealt, Oracle};
-use super::server::{Extra, Ports, ServerProcess};
+use super::oracle::{BLOCK, COUNTERS, IssuedValues, Oracle};
+use super::server::{ExtraServerOptions, Ports, ServerProcess};
 use super::workload::{append, connect, numbers};
 
 /// The number of ids in a lease, which is also the number that an id source keeps in reserve.
@@ -38,7 +38,7 @@ impl Node {
     fn start(&mut self, shards: u32) {
         let slots = format!("ids.slots={}", self.slots);
         let flags = ["--role", "obelisk", "--set", "server.cluster_id=77", "--set", &slots];
-        let extra = Extra { flags: &flags, ..Extra::default() };
+        let extra = ExtraServerOptions { flags: &flags, ..ExtraServerOptions::default() };
         self.server = Some(ServerProcess::start_with(self.data.path(), self.ports, shards, extra));
     }
 
@@ -63,7 +63,7 @@ fn mint(ids: &mut IdSource, oracle: &mut Oracle, leases: u32) {
                 outcome => break outcome.unwrap(),
             }
         };
-        oracle.note(&Dealt::Ids(some.collect()));
+        oracle.note(&IssuedValues::Ids(some.collect()));
     }
 }
 
@@ -78,7 +78,7 @@ fn two_nodes_stand_in_for_each_other_and_blocks_for_both() {
     one.kill();
     mint(&mut ids, &mut oracle, 20);
     while ids.leased() < LEASE.into() {
-        oracle.note(&Dealt::Ids(vec![ids.next().unwrap()]));
+        oracle.note(&IssuedValues::Ids(vec![ids.next().unwrap()]));
     }
     other.kill();
     let held: Vec<_> = std::iter::from_fn(|| ids.try_next()).collect();
@@ -87,7 +87,7 @@ fn two_nodes_stand_in_for_each_other_and_blocks_for_both() {
         "the source must keep issuing its leased ids, but had {} ids",
         held.len()
     );
-    oracle.note(&Dealt::Ids(held));
+    oracle.note(&IssuedValues::Ids(held));
     let error = ids.next().unwrap_err();
     assert!(matches!(error, ClientError::NoIds { .. }), "{error:?}");
     assert!(error.to_string().contains("no node dealt ids within 5s; lastly: "), "{error}");
@@ -117,7 +117,7 @@ fn two_nodes_with_one_slot_are_found_out_by_whoever_asks_both() {
 fn exhaust(client: &Client, counter: &'static str, oracle: &mut Oracle) -> ClientError {
     for _ in 0..200 {
         match client.counter_take(counter, 1_000) {
-            Ok(taken) => oracle.note(&Dealt::Numbers(counter, taken)),
+            Ok(taken) => oracle.note(&IssuedValues::Numbers(counter, taken)),
             Err(error) => return error,
         }
     }
@@ -139,15 +139,15 @@ fn make(client: &Client) {
 
 /// Starts the server without a file size limit, gets some ids and counter values, appends records, and kills the
 /// server.
-fn a_good_life(place: (&Path, Ports), oracle: &mut Oracle, work: impl FnOnce(&Client)) {
+fn run_without_faults(place: (&Path, Ports), oracle: &mut Oracle, work: impl FnOnce(&Client)) {
     let server = ServerProcess::start(place.0, place.1, 2);
     let client = connect(&server.address());
     work(&client);
     let config = IdConfig { block: LEASE, low_water: LEASE, ..IdConfig::default() };
     let mut ids = IdSource::connect([server.address()], config).unwrap();
-    oracle.note(&Dealt::Ids(ids.next_many(1_000).unwrap().collect()));
+    oracle.note(&IssuedValues::Ids(ids.next_many(1_000).unwrap().collect()));
     for (counter, _) in COUNTERS {
-        oracle.note(&Dealt::Numbers(counter, client.counter_take(counter, 10).unwrap()));
+        oracle.note(&IssuedValues::Numbers(counter, client.counter_take(counter, 10).unwrap()));
     }
     append(&server.address(), "kept", 10);
     oracle.read(&client, "kept");
@@ -159,12 +159,16 @@ fn a_file_size_limit_is_told_and_nothing_comes_twice() {
     let directory = tempfile::tempdir().unwrap();
     let place = (directory.path(), Ports::reserve());
     let mut oracle = Oracle::default();
-    a_good_life(place, &mut oracle, make);
+    run_without_faults(place, &mut oracle, make);
 
     // The file size limit is 32 or 64 KiB, and the file for standard error already exceeds it.
     let said = directory.path().join("said");
     std::fs::write(&said, vec![b'\n'; 100_000]).unwrap();
-    let extra = Extra { file_blocks: Some(64), stderr: Some(&said), ..Extra::default() };
+    let extra = ExtraServerOptions {
+        file_blocks: Some(64),
+        stderr: Some(&said),
+        ..ExtraServerOptions::default()
+    };
     let server = ServerProcess::start_with(place.0, place.1, 2, extra);
     let client = connect(&server.address());
     for (counter, _) in COUNTERS {
@@ -174,7 +178,7 @@ fn a_file_size_limit_is_told_and_nothing_comes_twice() {
         let last = oracle.highest(counter);
         assert!(last > 20_000, "{counter} was refused after {last}");
         // The failed request has no lasting effect: a request that fits within the limit still succeeds.
-        oracle.note(&Dealt::Numbers(counter, client.counter_take(counter, 1).unwrap()));
+        oracle.note(&IssuedValues::Numbers(counter, client.counter_take(counter, 1).unwrap()));
     }
     let config = IdConfig { wait: Duration::from_secs(2), ..IdConfig::default() };
     let error = IdSource::connect([server.address()], config).unwrap_err();
@@ -191,5 +195,5 @@ fn a_file_size_limit_is_told_and_nothing_comes_twice() {
     client.ping().unwrap();
     server.terminate();
 
-    a_good_life(place, &mut oracle, |_| {});
+    run_without_faults(place, &mut oracle, |_| {});
 }

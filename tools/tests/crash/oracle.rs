@@ -8,7 +8,7 @@ use pyralog_client::{ConsumerConfig, CounterMode, ScarabId, Stop};
 
 /// A result that a client received from the server.
 #[derive(Clone, Debug)]
-pub(crate) enum Dealt {
+pub(crate) enum IssuedValues {
     /// Ids from the id service.
     Ids(Vec<ScarabId>),
     /// A range of numbers from the named counter.
@@ -21,28 +21,28 @@ pub(crate) enum Dealt {
 #[derive(Debug, Default)]
 pub(crate) struct Oracle {
     ids: HashSet<u64>,
-    counters: BTreeMap<&'static str, Seen>,
+    counters: BTreeMap<&'static str, ObservedCounterValues>,
     /// The ids of each partition's records, in offset order.
     records: BTreeMap<u32, Vec<u64>>,
 }
 
 /// The numbers that one counter has issued.
 #[derive(Debug, Default)]
-struct Seen {
+struct ObservedCounterValues {
     numbers: HashSet<u64>,
     highest: u64,
 }
 
 impl Oracle {
     /// Records issued ids or numbers. Panics if any of them was issued before.
-    pub(crate) fn note(&mut self, dealt: &Dealt) {
+    pub(crate) fn note(&mut self, dealt: &IssuedValues) {
         match dealt {
-            Dealt::Ids(ids) => {
+            IssuedValues::Ids(ids) => {
                 for id in ids {
                     assert!(self.ids.insert(id.get()), "the id {id} ({}) came twice", id.get());
                 }
             }
-            Dealt::Numbers(counter, numbers) => {
+            IssuedValues::Numbers(counter, numbers) => {
                 let seen = self.counters.entry(counter).or_default();
                 assert!(numbers.start > 0, "{counter} counts from one, not {numbers:?}");
                 for number in numbers.clone() {
@@ -50,7 +50,7 @@ impl Oracle {
                 }
                 seen.highest = seen.highest.max(numbers.end - 1);
             }
-            Dealt::Record => {}
+            IssuedValues::Record => {}
         }
     }
 
@@ -79,7 +79,7 @@ impl Oracle {
     }
 
     /// Asserts that the server reports, for each counter, a value no lower than the highest number observed.
-    pub(crate) fn check_told(&self, client: &Client) {
+    pub(crate) fn check_reported_counters(&self, client: &Client) {
         for (counter, seen) in &self.counters {
             let told = client.describe_counter(counter).unwrap();
             assert_eq!(told.problem, "", "{told:?}");
@@ -120,16 +120,16 @@ pub(crate) const BLOCK: u64 = 500;
 fn an_id_that_comes_twice_is_seen() {
     let mut oracle = Oracle::default();
     let id = ScarabId::from_raw(7);
-    oracle.note(&Dealt::Ids(vec![id, ScarabId::from_raw(8)]));
-    oracle.note(&Dealt::Ids(vec![id]));
+    oracle.note(&IssuedValues::Ids(vec![id, ScarabId::from_raw(8)]));
+    oracle.note(&IssuedValues::Ids(vec![id]));
 }
 
 #[test]
 #[should_panic(expected = "always: 4 came twice")]
 fn a_number_that_comes_twice_is_seen() {
     let mut oracle = Oracle::default();
-    oracle.note(&Dealt::Numbers("reserved", 1..5));
-    oracle.note(&Dealt::Numbers("always", 3..5));
+    oracle.note(&IssuedValues::Numbers("reserved", 1..5));
+    oracle.note(&IssuedValues::Numbers("always", 3..5));
     assert_eq!((oracle.skipped("always"), oracle.skipped("reserved")), (2, 0));
-    oracle.note(&Dealt::Numbers("always", 4..6));
+    oracle.note(&IssuedValues::Numbers("always", 4..6));
 }

@@ -18,7 +18,7 @@ use std::path::Path;
 use fastrand::Rng;
 use pyralog_client::{Durability, LogConfig};
 
-use super::disk::{Cut, Disk};
+use super::disk::{Disk, PowerFailureKind};
 use super::server::{Ports, ServerProcess};
 use super::workload::{Failures, Verdict, Workload, Writer, append, connect, numbers, verify};
 use super::{namespace, rounds, seed};
@@ -62,7 +62,7 @@ enum Load {
 const LOADS: [Load; 4] = [Load::Crowd, Load::Lone, Load::Mixed, Load::Idle];
 
 /// The running writers of one log.
-struct Running {
+struct RunningLogWriters {
     log: String,
     partitions: usize,
     range: Range<u64>,
@@ -71,11 +71,11 @@ struct Running {
 
 /// The writers of one workload.
 #[derive(Default)]
-struct Act {
+struct WorkloadWriters {
     /// The writers whose acknowledged records must survive.
-    kept: Option<Running>,
+    kept: Option<RunningLogWriters>,
     /// The writers whose acknowledged records may be lost.
-    loose: Option<Running>,
+    loose: Option<RunningLogWriters>,
 }
 
 /// The state of a node that the test keeps across power failures.
@@ -89,18 +89,20 @@ fn lose_power_again_and_again(disk: Disk) {
     let mut node = Node { disk, ports: Ports::reserve(), rng: Rng::with_seed(seed()) };
     let mut server = node.start();
     let address = server.address();
-    let (mut sides, mut at_rest) = (Sides::default(), VecDeque::new());
+    let (mut sides, mut at_rest) = (SideLogs::default(), VecDeque::new());
     let loads = (rounds(6).div_ceil(ROUNDS_PER_LOAD) as usize).next_multiple_of(LOADS.len());
     let first = node.rng.usize(..LOADS.len());
     for (number, &load) in LOADS.iter().cycle().skip(first).take(loads).enumerate() {
-        let act = Act::begin(load, number, &address);
+        let act = WorkloadWriters::begin(load, number, &address);
         for _ in 0..ROUNDS_PER_LOAD {
             println!("{load:?}");
-            node.lose_power(server, |node| node.let_work(&act, &mut sides, &address));
+            node.lose_power(server, |node| node.run_workload_briefly(&act, &mut sides, &address));
             let acknowledged = act.acknowledged();
             if node.rng.u8(..3) == 0 {
                 let booting = ServerProcess::launch(&node.disk.directory(), node.ports, 2);
-                node.lose_power(booting, |node| node.ports.call(node.rng.u32(..2_000)));
+                node.lose_power(booting, |node| {
+                    node.ports.delay_by_connecting(node.rng.u32(..2_000))
+                });
             }
             server = node.start();
             act.check(&address, &acknowledged);
@@ -120,7 +122,7 @@ fn lose_power_again_and_again(disk: Disk) {
     server.terminate();
 }
 
-impl Act {
+impl WorkloadWriters {
     /// Creates the logs of the workload and starts its writers.
     fn begin(load: Load, number: usize, address: &str) -> Self {
         let make = |level: Durability, partitions| {
@@ -142,7 +144,7 @@ impl Act {
             };
             let writers: Vec<_> = (0..partitions).map(writer).collect();
             let workload = Workload::with_writers(address, &log, &writers);
-            Some(Running { log, partitions: partitions as usize, range, workload })
+            Some(RunningLogWriters { log, partitions: partitions as usize, range, workload })
         };
         match load {
             Load::Crowd => Self {
@@ -178,14 +180,14 @@ impl Act {
         if let Some(kept) = &self.kept {
             check_kept(address, &kept.log, acknowledged);
         }
-        if let Some(Running { log, partitions, range, .. }) = &self.loose {
+        if let Some(RunningLogWriters { log, partitions, range, .. }) = &self.loose {
             for (partition, found) in numbers(address, log, *partitions).into_iter().enumerate() {
                 let found: Vec<_> = found.into_iter().filter(|at| range.contains(at)).collect();
                 assert!(found.is_sorted_by(|a, b| a < b), "{log} partition {partition}: {found:?}");
             }
         }
         let client = connect(address);
-        for Running { log, .. } in self.kept.iter().chain(&self.loose) {
+        for RunningLogWriters { log, .. } in self.kept.iter().chain(&self.loose) {
             let described = client.describe_log(log).unwrap();
             assert!(
                 described.partitions.iter().all(|partition| !partition.failed),
@@ -195,28 +197,28 @@ impl Act {
     }
 
     /// Stops the writers. Returns the log whose records must survive, if there is one.
-    fn end(self, address: &str) -> Option<AtRest> {
+    fn end(self, address: &str) -> Option<FinishedLog> {
         let Self { kept, loose } = self;
-        if let Some(Running { log, workload, .. }) = loose {
+        if let Some(RunningLogWriters { log, workload, .. }) = loose {
             workload.stop();
             if kept.as_ref().is_some_and(|kept| kept.log != log) {
                 connect(address).delete_log(&log).unwrap();
             }
         }
-        let Running { log, workload, .. } = kept?;
+        let RunningLogWriters { log, workload, .. } = kept?;
         let sent = workload.stop();
         check_kept(address, &log, &sent);
-        Some(AtRest { log, sent })
+        Some(FinishedLog { log, sent })
     }
 }
 
 /// A log that is no longer written, and the number of records sent to each partition.
-struct AtRest {
+struct FinishedLog {
     log: String,
     sent: Vec<u64>,
 }
 
-impl AtRest {
+impl FinishedLog {
     fn check_and_delete(self, address: &str) {
         check_kept(address, &self.log, &self.sent);
         connect(address).delete_log(&self.log).unwrap();
@@ -248,7 +250,7 @@ impl Node {
 
     /// Triggers a power failure when `moment` returns, kills the server, and restores power.
     fn lose_power(&mut self, server: ServerProcess, moment: impl FnOnce(&mut Self)) {
-        let cut = if self.rng.bool() { Cut::Kernel } else { Cut::Drive };
+        let cut = if self.rng.bool() { PowerFailureKind::Kernel } else { PowerFailureKind::Drive };
         let frozen = self.rng.bool();
         println!("{cut:?} {}", if frozen { "with the server frozen" } else { "under the server" });
         let cutter = self.disk.arm(cut);
@@ -259,7 +261,7 @@ impl Node {
         cutter.cut();
         if !frozen {
             // Give the server time to acknowledge records wrongly, so that the test would detect it.
-            self.ports.call(self.rng.u32(..100));
+            self.ports.delay_by_connecting(self.rng.u32(..100));
         }
         server.kill();
         self.disk.restore();
@@ -267,7 +269,7 @@ impl Node {
 
     /// Waits for some acknowledgements, and creates or deletes a log before or after the wait. The fsync of that
     /// catalog change may thus come just before the power failure or long before it.
-    fn let_work(&mut self, act: &Act, sides: &mut Sides, address: &str) {
+    fn run_workload_briefly(&mut self, act: &WorkloadWriters, sides: &mut SideLogs, address: &str) {
         let (count, change_first) = (self.rng.u64(1..2_000), self.rng.bool());
         if change_first {
             sides.change(address, &mut self.rng);
@@ -281,13 +283,13 @@ impl Node {
 
 /// Extra logs that are created and deleted during the workload, so that power also fails right after a catalog change.
 #[derive(Default)]
-struct Sides {
+struct SideLogs {
     /// The logs that must exist, with the number of records that each must have.
     there: BTreeMap<String, u64>,
     made: u32,
 }
 
-impl Sides {
+impl SideLogs {
     /// Creates a log with some records, or deletes a log. Other logs then overwrite the deleted segments.
     fn change(&mut self, address: &str, rng: &mut Rng) {
         if self.there.len() == 3 || rng.u8(..3) == 0 {

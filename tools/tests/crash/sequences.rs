@@ -17,7 +17,7 @@ use pyralog_client::{
     ClientConfig, CounterConfig, CounterLease, Gaps, IdConfig, LogConfig, ProducerConfig, Record,
 };
 
-use super::oracle::{BLOCK, COUNTERS, Dealt, Oracle};
+use super::oracle::{BLOCK, COUNTERS, IssuedValues, Oracle};
 use super::server::{Ports, ServerProcess};
 use super::workload::connect;
 use super::{rounds, seed};
@@ -43,14 +43,14 @@ type Sender<T> = std::sync::mpsc::SyncSender<T>;
 /// A result that one of the clients received.
 struct Report {
     program: usize,
-    dealt: Dealt,
+    dealt: IssuedValues,
 }
 
 /// The result of a client thread: its counter, and the number of values that it may have lost.
 type Lost = Option<(&'static str, u64)>;
 
 /// The client threads.
-struct Programs {
+struct ClientThreads {
     stopping: Arc<AtomicBool>,
     reports: Receiver<Report>,
     /// Channels that tell each producer thread how many records to append.
@@ -60,15 +60,15 @@ struct Programs {
 
 /// The context of one client thread.
 #[derive(Clone)]
-struct Place {
+struct ClientThreadContext {
     program: usize,
     stopping: Arc<AtomicBool>,
     reports: Sender<Report>,
 }
 
-impl Place {
+impl ClientThreadContext {
     /// Sends a result to the test thread, which reads reports until all clients have stopped.
-    fn tell(&self, dealt: Dealt) {
+    fn send_issued_report(&self, dealt: IssuedValues) {
         let report = Report { program: self.program, dealt };
         self.reports.send(report).expect("reports are read to their end");
     }
@@ -78,7 +78,7 @@ impl Place {
     }
 }
 
-impl Programs {
+impl ClientThreads {
     fn start(address: &str) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
         let (sender, reports) = std::sync::mpsc::sync_channel(REPORTS_MAX);
@@ -93,7 +93,7 @@ impl Programs {
         }
         for (counter, _) in COUNTERS {
             for block in [1, 7] {
-                let client = patient(address);
+                let client = connect_with_long_timeout(address);
                 programs.spawn(&sender, move |place| {
                     let lost = take(&place, &client, counter, block);
                     Some((counter, lost))
@@ -101,7 +101,8 @@ impl Programs {
             }
         }
         for _ in 0..2 {
-            let producer = patient(address).producer(LOG, producer_config()).unwrap();
+            let producer =
+                connect_with_long_timeout(address).producer(LOG, producer_config()).unwrap();
             let (order, orders) = std::sync::mpsc::sync_channel(1);
             programs.orders.push(order);
             programs.spawn(&sender, move |place| {
@@ -115,10 +116,10 @@ impl Programs {
     fn spawn(
         &mut self,
         reports: &Sender<Report>,
-        work: impl FnOnce(Place) -> Lost + Send + 'static,
+        work: impl FnOnce(ClientThreadContext) -> Lost + Send + 'static,
     ) {
         let (program, stopping) = (self.threads.len(), Arc::clone(&self.stopping));
-        let place = Place { program, stopping, reports: reports.clone() };
+        let place = ClientThreadContext { program, stopping, reports: reports.clone() };
         self.threads.push(std::thread::spawn(move || work(place)));
     }
 
@@ -182,7 +183,7 @@ fn source(address: &str) -> IdSource {
     IdSource::connect([address], config).unwrap()
 }
 
-fn patient(address: &str) -> Client {
+fn connect_with_long_timeout(address: &str) -> Client {
     let config = ClientConfig { request_timeout: PATIENCE, ..ClientConfig::default() };
     Client::connect([address], config).unwrap()
 }
@@ -195,16 +196,16 @@ fn producer_config() -> ProducerConfig {
     }
 }
 
-fn mint(place: &Place, mut ids: IdSource) {
+fn mint(place: &ClientThreadContext, mut ids: IdSource) {
     while !place.is_stopping() {
         let some = ids.next_many(20).unwrap();
-        place.tell(Dealt::Ids(some.collect()));
+        place.send_issued_report(IssuedValues::Ids(some.collect()));
     }
 }
 
 /// Takes `block` numbers at a time until the test stops. Returns an upper bound on the numbers that were lost with
 /// responses.
-fn take(place: &Place, client: &Client, name: &'static str, block: u32) -> u64 {
+fn take(place: &ClientThreadContext, client: &Client, name: &'static str, block: u32) -> u64 {
     let lease = CounterLease { block: Some(block), gaps: Gaps::Accept };
     let mut counter = client.counter(name, lease).unwrap();
     while !place.is_stopping() {
@@ -214,19 +215,19 @@ fn take(place: &Place, client: &Client, name: &'static str, block: u32) -> u64 {
             assert_eq!(number, end, "a lease is a range");
             end += 1;
         }
-        place.tell(Dealt::Numbers(name, first..end));
+        place.send_issued_report(IssuedValues::Numbers(name, first..end));
     }
     counter.lost()
 }
 
 /// Appends the number of records that each message on `orders` requests.
-fn append(place: &Place, mut producer: Producer, orders: Receiver<u32>) {
+fn append(place: &ClientThreadContext, mut producer: Producer, orders: Receiver<u32>) {
     for count in orders {
         let deliveries: Vec<_> =
             (0..count).map(|_| producer.send(Record::new(b"a record")).unwrap()).collect();
         for delivery in deliveries {
             delivery.wait().unwrap();
-            place.tell(Dealt::Record);
+            place.send_issued_report(IssuedValues::Record);
         }
     }
 }
@@ -249,14 +250,14 @@ fn no_id_and_no_number_comes_twice_through_sigkills() {
     let address = server.address();
     make(&connect(&address));
     let mut oracle = Oracle::default();
-    let programs = Programs::start(&address);
+    let programs = ClientThreads::start(&address);
     let kills = rounds(15);
     programs.watch_all(&mut oracle);
     for round in 0..kills {
         programs.watch(&mut oracle, &mut rng);
         server.kill();
         server = ServerProcess::start(directory.path(), ports, rng.u32(1..=3));
-        oracle.check_told(&connect(&address));
+        oracle.check_reported_counters(&connect(&address));
         if round % ROUNDS_PER_READING == 0 {
             oracle.read(&connect(&address), LOG);
         }

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// Optional settings for starting a server.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Extra<'a> {
+pub(crate) struct ExtraServerOptions<'a> {
     /// Additional flags.
     pub(crate) flags: &'a [&'a str],
     /// The file size limit for `ulimit -f`, in blocks of 512 or 1024 bytes depending on the shell.
@@ -56,7 +56,7 @@ impl Ports {
 
     /// Makes `count` connection attempts and ignores the results. This gives other processes time to run, without using
     /// a clock.
-    pub(crate) fn call(self, count: u32) {
+    pub(crate) fn delay_by_connecting(self, count: u32) {
         for _ in 0..count {
             drop(TcpStream::connect(("127.0.0.1", self.shared)));
         }
@@ -72,7 +72,7 @@ pub(crate) struct ServerProcess {
 impl ServerProcess {
     /// Starts a server and waits until it reports that it is listening.
     pub(crate) fn start(directory: &Path, ports: Ports, shards: u32) -> Self {
-        Self::start_with(directory, ports, shards, Extra::default())
+        Self::start_with(directory, ports, shards, ExtraServerOptions::default())
     }
 
     /// Starts a server like `start`, with the settings in `extra`.
@@ -80,7 +80,7 @@ impl ServerProcess {
         directory: &Path,
         ports: Ports,
         shards: u32,
-        extra: Extra<'_>,
+        extra: ExtraServerOptions<'_>,
     ) -> Self {
         let mut server = Self::launch_with(directory, ports, shards, extra);
         let mut output = BufReader::new(server.child.stdout.take().unwrap());
@@ -97,10 +97,15 @@ impl ServerProcess {
 
     /// Starts a server without waiting until it is ready.
     pub(crate) fn launch(directory: &Path, ports: Ports, shards: u32) -> Self {
-        Self::launch_with(directory, ports, shards, Extra::default())
+        Self::launch_with(directory, ports, shards, ExtraServerOptions::default())
     }
 
-    fn launch_with(directory: &Path, ports: Ports, shards: u32, extra: Extra<'_>) -> Self {
+    fn launch_with(
+        directory: &Path,
+        ports: Ports,
+        shards: u32,
+        extra: ExtraServerOptions<'_>,
+    ) -> Self {
         let binary = env!("CARGO_BIN_EXE_pyralog");
         let mut command = match extra.file_blocks {
             None => Command::new(binary),

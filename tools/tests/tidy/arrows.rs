@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::none;
+use crate::assert_no_violations;
 use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
@@ -100,13 +100,13 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
 
 /// A dependency of a package.
 #[derive(Clone, Debug)]
-struct Arrow {
+struct PackageDependency {
     from: String,
     to: String,
     development: bool,
 }
 
-fn metadata() -> (Vec<Arrow>, BTreeMap<String, String>) {
+fn metadata() -> (Vec<PackageDependency>, BTreeMap<String, String>) {
     let metadata = cargo_metadata(&["--no-deps"]);
     let (mut arrows, mut folders) = (Vec::new(), BTreeMap::new());
     for package in metadata["packages"].as_array().unwrap() {
@@ -115,7 +115,7 @@ fn metadata() -> (Vec<Arrow>, BTreeMap<String, String>) {
         let folder = manifest.parent().unwrap().strip_prefix(root()).unwrap();
         folders.insert(format!("{}/", folder.display()), name.clone());
         for dependency in package["dependencies"].as_array().unwrap() {
-            arrows.push(Arrow {
+            arrows.push(PackageDependency {
                 from: name.clone(),
                 to: dependency["name"].as_str().unwrap().to_owned(),
                 development: dependency["kind"] == "dev",
@@ -127,7 +127,7 @@ fn metadata() -> (Vec<Arrow>, BTreeMap<String, String>) {
 }
 
 /// Returns a violation for each dependency between workspace packages that the design does not allow.
-fn wrong_arrows(arrows: &[Arrow]) -> Vec<String> {
+fn forbidden_dependencies(arrows: &[PackageDependency]) -> Vec<String> {
     let wrong = arrows.iter().filter(|arrow| {
         if arrow.development || !arrow.to.starts_with("pyralog") {
             return false;
@@ -142,7 +142,7 @@ fn wrong_arrows(arrows: &[Arrow]) -> Vec<String> {
 }
 
 /// Returns a violation for each manifest that depends on a restricted library without permission.
-fn wrong_libraries(arrows: &[Arrow]) -> Vec<String> {
+fn forbidden_libraries(arrows: &[PackageDependency]) -> Vec<String> {
     let wrong = arrows.iter().filter(|arrow| {
         let guard = GUARDED.iter().find(|(library, ..)| *library == arrow.to);
         guard.is_some_and(|(_, _, allowed)| !allowed.contains(&arrow.from.as_str()))
@@ -151,7 +151,7 @@ fn wrong_libraries(arrows: &[Arrow]) -> Vec<String> {
 }
 
 /// Returns a violation for each use of a restricted library in a source file of a package that may not use it.
-fn wrong_names(package: &str, file: &File) -> Vec<String> {
+fn forbidden_library_uses(package: &str, file: &File) -> Vec<String> {
     let mut complaints = Vec::new();
     for (index, line) in file.text.lines().enumerate() {
         let code = line.split("//").next().unwrap_or_default();
@@ -169,28 +169,29 @@ fn wrong_names(package: &str, file: &File) -> Vec<String> {
     complaints
 }
 
-fn arrow(from: &str, to: &str) -> Arrow {
-    Arrow { from: from.to_owned(), to: to.to_owned(), development: false }
+fn arrow(from: &str, to: &str) -> PackageDependency {
+    PackageDependency { from: from.to_owned(), to: to.to_owned(), development: false }
 }
 
 #[test]
 fn arrows_between_packages_are_those_of_the_design() {
     let (arrows, _) = metadata();
-    none(&wrong_arrows(&arrows));
+    assert_no_violations(&forbidden_dependencies(&arrows));
 }
 
 #[test]
 fn guarded_libraries_are_named_where_they_belong_only() {
     let (arrows, folders) = metadata();
-    let mut complaints = wrong_libraries(&arrows);
+    let mut complaints = forbidden_libraries(&arrows);
     let ours = |file: &File| !file.path.starts_with("tools/tests/tidy/");
     for file in sources().into_iter().filter(ours) {
         // Choose the longest directory that contains the file, so that `shard/runtime/` takes precedence over `shard/`.
         let holds = folders.iter().filter(|(folder, _)| file.path.starts_with(folder.as_str()));
         let package = holds.max_by_key(|(folder, _)| folder.len()).map(|(_, package)| package);
-        complaints.extend(package.map_or(Vec::new(), |package| wrong_names(package, &file)));
+        complaints
+            .extend(package.map_or(Vec::new(), |package| forbidden_library_uses(package, &file)));
     }
-    none(&complaints);
+    assert_no_violations(&complaints);
 }
 
 /// The modules of the query program that may use Tokio: its threads and its HTTP server.
@@ -203,10 +204,10 @@ fn queries_reach_tokio_over_a_bridge() {
     let files: Vec<File> = sources().into_iter().filter(ours).collect();
     assert!(files.len() > 10, "only {} files were found", files.len());
     // Check the files as if they belonged to a package that must not use Tokio.
-    none(
+    assert_no_violations(
         &files
             .iter()
-            .flat_map(|file| wrong_names("pyralog-text", file))
+            .flat_map(|file| forbidden_library_uses("pyralog-text", file))
             .filter(|wrong| wrong.ends_with("tokio"))
             .collect::<Vec<_>>(),
     );
@@ -220,17 +221,20 @@ fn a_wrong_arrow_is_noticed() {
         arrow("pyralog-unheard", "pyralog-log"),
         arrow("pyralog-perf", "pyralog"),
     ];
-    assert_eq!(wrong_arrows(&wrong).len(), wrong.len());
-    let test_only = Arrow { development: true, ..arrow("pyralog-log", "pyralog-wire") };
-    assert_eq!(wrong_arrows(&[test_only, arrow("pyralog-log", "crc32c")]).len(), 0);
+    assert_eq!(forbidden_dependencies(&wrong).len(), wrong.len());
+    let test_only = PackageDependency { development: true, ..arrow("pyralog-log", "pyralog-wire") };
+    assert_eq!(forbidden_dependencies(&[test_only, arrow("pyralog-log", "crc32c")]).len(), 0);
 }
 
 #[test]
 fn a_library_out_of_place_is_noticed() {
-    assert_eq!(wrong_libraries(&[arrow("pyralog-log", "glommio")]).len(), 1);
-    assert_eq!(wrong_libraries(&[arrow("pyralog-runtime", "glommio")]).len(), 0);
+    assert_eq!(forbidden_libraries(&[arrow("pyralog-log", "glommio")]).len(), 1);
+    assert_eq!(forbidden_libraries(&[arrow("pyralog-runtime", "glommio")]).len(), 0);
     let file = |text: &str| File { path: "a.rs".to_owned(), text: text.to_owned() };
-    assert_eq!(wrong_names("pyralog-log", &file("use tokio::time;\n")).len(), 1);
-    assert_eq!(wrong_names("pyralog-log", &file("// tokio::time\nmy_tokio::x\n")).len(), 0);
-    assert_eq!(wrong_names("pyralog-client", &file("use tokio::time;\n")).len(), 0);
+    assert_eq!(forbidden_library_uses("pyralog-log", &file("use tokio::time;\n")).len(), 1);
+    assert_eq!(
+        forbidden_library_uses("pyralog-log", &file("// tokio::time\nmy_tokio::x\n")).len(),
+        0
+    );
+    assert_eq!(forbidden_library_uses("pyralog-client", &file("use tokio::time;\n")).len(), 0);
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::none;
+use crate::assert_no_violations;
 use crate::tree::{File, files, root, sources};
 
 /// The top-level directories of the repository. Text that starts with one of them is treated as a path.
@@ -89,7 +89,7 @@ fn paths_in_documents_exist() {
             }
         }
     }
-    none(&complaints);
+    assert_no_violations(&complaints);
 }
 
 #[test]
@@ -105,7 +105,9 @@ fn the_rules_of_replication_name_tests_that_exist() {
         let head = format!("fn {test}()");
         sources.iter().any(|file| file.text.contains(&head))
     };
-    none(&tests.into_iter().filter(|test| !exists(test)).map(str::to_owned).collect::<Vec<_>>());
+    assert_no_violations(
+        &tests.into_iter().filter(|test| !exists(test)).map(str::to_owned).collect::<Vec<_>>(),
+    );
 }
 
 #[test]

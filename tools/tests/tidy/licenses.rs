@@ -1,6 +1,6 @@
 //! Every dependency must be available under a licence that lets users ship Pyralog without publishing their own code.
 
-use crate::none;
+use crate::assert_no_violations;
 use crate::tree::cargo_metadata;
 
 const PERMISSIVE: [&str; 13] = [
@@ -38,7 +38,9 @@ fn dependencies_have_permissive_licenses() {
         (package["name"].as_str().unwrap(), package["license"].as_str().unwrap_or("unknown"))
     });
     let rejected = licensed.filter(|it| !is_permissive(it.1) && !EXCEPTIONS.contains(it));
-    none(&rejected.map(|(name, license)| format!("{name}: {license}")).collect::<Vec<_>>());
+    assert_no_violations(
+        &rejected.map(|(name, license)| format!("{name}: {license}")).collect::<Vec<_>>(),
+    );
 }
 
 #[test]

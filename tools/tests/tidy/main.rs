@@ -12,6 +12,6 @@ mod sources;
 mod tree;
 
 /// Asserts that `complaints` is empty. On failure, prints one violation per line.
-fn none(complaints: &[String]) {
+fn assert_no_violations(complaints: &[String]) {
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }

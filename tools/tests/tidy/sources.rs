@@ -1,6 +1,6 @@
 //! Rules for Rust source files: length, first line, names, unsafe code and simulation-specific code.
 
-use crate::none;
+use crate::assert_no_violations;
 use crate::tree::{File, files, root, sources};
 
 /// The maximum number of lines in a source file, excluding its tests.
@@ -139,7 +139,7 @@ fn sources_are_short_and_say_what_they_are() {
     let sources = sources();
     let long = sources.iter().filter_map(too_long);
     let unsaid = sources.iter().filter_map(first_line);
-    none(&long.chain(unsaid).collect::<Vec<_>>());
+    assert_no_violations(&long.chain(unsaid).collect::<Vec<_>>());
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn a_long_or_silent_source_is_noticed() {
 
 #[test]
 fn names_of_modules_say_something() {
-    none(&sources().iter().flat_map(names).collect::<Vec<_>>());
+    assert_no_violations(&sources().iter().flat_map(names).collect::<Vec<_>>());
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn unsafe_code_is_listed() {
     let complaints = sources().iter().flat_map(|file| unlisted_unsafe(file, &listed)).collect();
     let ours = |complaint: &String| !complaint.starts_with("tools/tests/tidy/");
     let complaints: Vec<String> = Vec::into_iter(complaints).filter(ours).collect();
-    none(&complaints);
+    assert_no_violations(&complaints);
 }
 
 #[test]
@@ -206,13 +206,13 @@ fn every_crate_forbids_unsafe_code() {
         })
         .map(|file| format!("{}: must forbid unsafe code", file.path))
         .collect();
-    none(&complaints);
+    assert_no_violations(&complaints);
 }
 
 #[test]
 fn only_the_runtime_knows_about_simulation() {
     let files = sources().into_iter().filter(|file| !file.path.starts_with("tools/tests/tidy/"));
-    none(&files.flat_map(|file| simulation(&file)).collect::<Vec<_>>());
+    assert_no_violations(&files.flat_map(|file| simulation(&file)).collect::<Vec<_>>());
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn simulation_elsewhere_is_noticed() {
 #[test]
 fn no_file_names_a_path_of_one_machine() {
     let files = files().into_iter().filter(|file| !file.path.starts_with("tools/tests/tidy/"));
-    none(&files.flat_map(|file| machine_paths(&file)).collect::<Vec<_>>());
+    assert_no_violations(&files.flat_map(|file| machine_paths(&file)).collect::<Vec<_>>());
 }
 
 #[test]

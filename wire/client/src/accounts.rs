@@ -4,7 +4,7 @@ use pyralog_wire::message::{Account, ChangeAccount, ListAccounts, WhoAmI};
 use pyralog_wire::rights::Rights;
 use pyralog_wire::scram::Verifier;
 
-use crate::ask::{Repeat, answer};
+use crate::ask::{RetrySafety, answer};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::security::random;
@@ -17,7 +17,11 @@ impl Client {
     /// Returns `LoginRequired` if the account was deleted, has expired or has a new password. Can also fail with the
     /// errors common to all requests.
     pub async fn rights(&self) -> Result<Rights, ClientError> {
-        answer!(WhoAmI, self.call(WhoAmI {}, Repeat::Harmless).await?, "the rights of an account")
+        answer!(
+            WhoAmI,
+            self.call(WhoAmI {}, RetrySafety::Harmless).await?,
+            "the rights of an account"
+        )
     }
 
     /// Returns all users, roles and tokens, sorted by name. A client that is not an admin gets only its own accounts.
@@ -28,7 +32,7 @@ impl Client {
         let mut accounts: Vec<Account> = Vec::new();
         loop {
             let after = accounts.last().map_or_else(String::new, |last| last.name.clone());
-            let response = self.call(ListAccounts { after }, Repeat::Harmless).await?;
+            let response = self.call(ListAccounts { after }, RetrySafety::Harmless).await?;
             let page = answer!(ListAccounts, response, "a page of accounts")?;
             let more = page.more && !page.accounts.is_empty();
             accounts.extend(page.accounts);
@@ -44,7 +48,7 @@ impl Client {
     /// Fails if the server rejects the change, or with the errors common to all requests. After a lost connection or a
     /// timeout, the change may still have been applied.
     pub async fn change_account(&self, change: ChangeAccount) -> Result<(), ClientError> {
-        answer!(ChangeAccount, self.call(change, Repeat::Harmful).await?, "a change").map(drop)
+        answer!(ChangeAccount, self.call(change, RetrySafety::Harmful).await?, "a change").map(drop)
     }
 
     /// Derives the verifier that a server stores for a password, using a new salt. Takes a few milliseconds.

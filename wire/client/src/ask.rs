@@ -13,8 +13,8 @@ use crate::client::Client;
 use crate::directory::{ClusterId, LogIdentity, Target};
 use crate::error::ClientError;
 use crate::exchange::Answered;
-use crate::fleet::rest_after;
-use crate::link::{Ending, Link, Outgoing, ReplyTo, Undone};
+use crate::fleet::backoff_after_error;
+use crate::link::{Link, Outgoing, ReplyTo, RequestFailure, RequestResult};
 
 /// The time that must remain for another attempt, in addition to the duration of the previous attempt. It covers a new
 /// connection and a round trip.
@@ -62,7 +62,10 @@ impl RoutedLog {
 }
 
 /// Converts an `UnknownLog` response to a `ClientError::UnknownLog` that includes the log's name.
-pub(crate) fn named<T>(log: &str, outcome: Result<T, ClientError>) -> Result<T, ClientError> {
+pub(crate) fn name_unknown_log<T>(
+    log: &str,
+    outcome: Result<T, ClientError>,
+) -> Result<T, ClientError> {
     match outcome {
         Err(ClientError::Server(reply)) if reply.is(ErrorCode::UnknownLog) => {
             Err(ClientError::UnknownLog { name: log.to_owned() })
@@ -79,7 +82,7 @@ pub(crate) fn is_temporary(reply: &ErrorReply) -> bool {
 
 /// Whether a request may be retried when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Repeat {
+pub(crate) enum RetrySafety {
     /// The request is read-only or idempotent, so a retry is safe.
     Harmless,
     /// The request changes state, so a retry is not safe.
@@ -96,13 +99,13 @@ pub(crate) struct Deadline {
 }
 
 impl Deadline {
-    fn passed(&self) -> ClientError {
+    fn deadline_timeout_error(&self) -> ClientError {
         ClientError::Timeout { operation: self.operation, after: self.after }
     }
 }
 
 /// The result of a successful request.
-pub(crate) struct Called {
+pub(crate) struct CallResponse {
     /// The cluster that responded.
     pub(crate) cluster: ClusterId,
     pub(crate) response: Response,
@@ -129,7 +132,7 @@ impl Client {
     /// Sleeps for `delay`. Fails with a timeout if the deadline `by` expires first.
     pub(crate) async fn pause(&self, delay: Duration, by: Deadline) -> Result<(), ClientError> {
         let host = self.host();
-        host.by(by.at, host.sleep(delay)).await.ok_or_else(|| by.passed())
+        host.by(by.at, host.sleep(delay)).await.ok_or_else(|| by.deadline_timeout_error())
     }
 
     /// Returns an open connection for requests that identify `log` by its id. Log ids are valid only within one
@@ -163,26 +166,26 @@ impl Client {
                 None => self.hub().link(target).await,
             }
         };
-        self.host().by(by.at, link).await.unwrap_or_else(|| Err(by.passed()))
+        self.host().by(by.at, link).await.unwrap_or_else(|| Err(by.deadline_timeout_error()))
     }
 
     /// Sends a request over a connection and waits for the response. If the deadline expires, the connection is reset,
     /// because the peer may be dead.
-    pub(crate) async fn ask(
+    pub(crate) async fn request_on_link(
         &self,
         link: &Link,
         request: Request,
         payload: Option<Arc<Vec<u8>>>,
         by: Deadline,
-    ) -> Ending {
+    ) -> RequestResult {
         let (reply, answer) = oneshot::channel();
         link.send(Outgoing { request, payload, reply_to: ReplyTo::One(reply) });
         match self.host().by(by.at, answer).await {
             Some(Ok(ending)) => ending,
-            Some(Err(_dropped)) => Err(Undone::Lost(ClientError::Closed)),
+            Some(Err(_dropped)) => Err(RequestFailure::Lost(ClientError::Closed)),
             None => {
                 link.reset();
-                Err(Undone::Lost(by.passed()))
+                Err(RequestFailure::Lost(by.deadline_timeout_error()))
             }
         }
     }
@@ -192,7 +195,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails on a permanent error, or returns [`ClientError::Timeout`] if the deadline expires.
-    pub(crate) async fn ask_owner(
+    pub(crate) async fn request_from_owner(
         &self,
         log: &RoutedLog,
         partition: PartitionId,
@@ -200,11 +203,11 @@ impl Client {
         by: Deadline,
     ) -> Result<Option<Answered>, ClientError> {
         let request = request.into();
-        self.ask_source(log, (partition, request.level()), request, by).await
+        self.request_from_source(log, (partition, request.level()), request, by).await
     }
 
-    /// Works like [`Client::ask_owner`], but takes the read level that selects the owner or any replica as an argument.
-    pub(crate) async fn ask_source(
+    /// Works like [`Client::request_from_owner`], but takes the read level that selects the owner or any replica as an argument.
+    pub(crate) async fn request_from_source(
         &self,
         log: &RoutedLog,
         (partition, level): (PartitionId, pyralog_wire::message::ReadLevel),
@@ -213,9 +216,11 @@ impl Client {
     ) -> Result<Option<Answered>, ClientError> {
         let target = self.source(log, partition, level).await;
         let error = match self.link(target, Some(log), by).await {
-            Ok(link) => match self.ask(&link, request, None, by).await {
+            Ok(link) => match self.request_on_link(&link, request, None, by).await {
                 Ok(answered) => return Ok(Some(answered)),
-                Err(Undone::Lost(error @ ClientError::Timeout { .. })) => return Err(error),
+                Err(RequestFailure::Lost(error @ ClientError::Timeout { .. })) => {
+                    return Err(error);
+                }
                 Err(undone) => undone.into(),
             },
             Err(
@@ -252,21 +257,22 @@ impl Client {
     pub(crate) async fn call(
         &self,
         request: impl Into<Request>,
-        repeat: Repeat,
+        repeat: RetrySafety,
     ) -> Result<Response, ClientError> {
         let after = self.config().request_timeout;
         Ok(self.call_within(after, None, request.into(), repeat).await?.response)
     }
 
     /// Sends an idempotent request that identifies `log` by its id, and waits for the response.
-    pub(crate) async fn call_about(
+    pub(crate) async fn call_for_log(
         &self,
         log: &RoutedLog,
         request: impl Into<Request>,
-    ) -> Result<Called, ClientError> {
+    ) -> Result<CallResponse, ClientError> {
         let after = self.config().request_timeout;
-        let called = self.call_within(after, Some(log), request.into(), Repeat::Harmless).await;
-        named(log.name(), called)
+        let called =
+            self.call_within(after, Some(log), request.into(), RetrySafety::Harmless).await;
+        name_unknown_log(log.name(), called)
     }
 
     /// Sends a request over any connection and waits for the response. A request is retried once, if that is safe,
@@ -279,8 +285,8 @@ impl Client {
         after: Duration,
         log: Option<&RoutedLog>,
         request: Request,
-        repeat: Repeat,
-    ) -> Result<Called, ClientError> {
+        repeat: RetrySafety,
+    ) -> Result<CallResponse, ClientError> {
         let by = self.deadline(request.kind().name(), after);
         // `failure` is the error to report at the deadline. An unknown outcome takes precedence over any later
         // rejection.
@@ -290,11 +296,12 @@ impl Client {
             let link = link.map_err(|error| {
                 failure.take().filter(|_| error.is_unavailable()).unwrap_or(error)
             })?;
-            let (sent, may_repeat) = (self.host().now(), is_first && repeat == Repeat::Harmless);
-            match self.ask(&link, request.clone(), None, by).await {
+            let (sent, may_repeat) =
+                (self.host().now(), is_first && repeat == RetrySafety::Harmless);
+            match self.request_on_link(&link, request.clone(), None, by).await {
                 Ok(Answered { reply: Reply::Done(response), payload }) => {
                     let payload = payload.unwrap_or_default();
-                    return Ok(Called { cluster: link.cluster(), response, payload });
+                    return Ok(CallResponse { cluster: link.cluster(), response, payload });
                 }
                 Ok(Answered { reply: Reply::Refused(reply), .. }) => {
                     // The node forwarded the request and then lost the connection that it used for forwarding.
@@ -306,7 +313,7 @@ impl Client {
                     link.note_refusal();
                     refusals += 1;
                     let delay = self.config().backoff().delay(refusals, &mut self.rng());
-                    let (delay, now) = (delay.max(rest_after(&reply)), self.host().now());
+                    let (delay, now) = (delay.max(backoff_after_error(&reply)), self.host().now());
                     let unknown = failure.take().filter(ClientError::is_outcome_unknown);
                     let error = unknown.unwrap_or(ClientError::Server(reply));
                     // Give up early, because an attempt that the deadline interrupts would have an unknown outcome.
@@ -317,9 +324,11 @@ impl Client {
                     self.host().sleep(delay).await;
                     continue;
                 }
-                Err(Undone::Lost(error @ ClientError::Timeout { .. })) => return Err(error),
-                Err(Undone::Unsent(_)) if is_first => {}
-                Err(Undone::Lost(error)) if may_repeat => {
+                Err(RequestFailure::Lost(error @ ClientError::Timeout { .. })) => {
+                    return Err(error);
+                }
+                Err(RequestFailure::Unsent(_)) if is_first => {}
+                Err(RequestFailure::Lost(error)) if may_repeat => {
                     failure = Some(error).filter(|_| link.has_others);
                 }
                 Err(undone) => return Err(undone.into()),

@@ -36,14 +36,14 @@ use crate::{
 
 /// The Tokio runtime that runs the client's tasks on the background thread.
 #[derive(Debug)]
-struct Engine {
+struct BackgroundRuntime {
     /// `None` only during `drop`.
     runtime: Option<Runtime>,
 }
 
-impl Engine {
+impl BackgroundRuntime {
     fn start() -> Result<Arc<Self>, ClientError> {
-        outside()?;
+        check_outside_runtime()?;
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(1).thread_name("pyralog-client").enable_io().enable_time();
         let runtime = builder.build().map_err(|source| ClientError::Connect {
@@ -58,7 +58,7 @@ impl Engine {
         &self,
         work: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
-        outside()?;
+        check_outside_runtime()?;
         self.runtime.as_ref().ok_or(ClientError::Closed)?.block_on(work)
     }
 
@@ -76,7 +76,7 @@ impl Engine {
     }
 }
 
-impl Drop for Engine {
+impl Drop for BackgroundRuntime {
     /// Shuts the runtime down without waiting, because the last handle may be dropped on a thread that must not block.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
@@ -86,7 +86,7 @@ impl Drop for Engine {
 }
 
 /// Returns an error if the calling thread belongs to a Tokio runtime and so must not block.
-fn outside() -> Result<(), ClientError> {
+fn check_outside_runtime() -> Result<(), ClientError> {
     if Handle::try_current().is_ok() { Err(ClientError::InsideRuntime) } else { Ok(()) }
 }
 
@@ -98,7 +98,7 @@ macro_rules! types {
         #[derive(Debug)]
         pub struct $name {
             inner: crate::$name,
-            engine: Arc<Engine>,
+            engine: Arc<BackgroundRuntime>,
         }
     )*};
 }
@@ -252,7 +252,7 @@ impl Client {
         config: ClientConfig,
         security: Security,
     ) -> Result<Self, ClientError> {
-        let engine = Engine::start()?;
+        let engine = BackgroundRuntime::start()?;
         let inner = engine.wait(crate::Client::connect_with(addresses, config, security))?;
         Ok(Self { inner, engine })
     }
@@ -318,7 +318,7 @@ impl Producer {
         loop {
             match self.inner.try_send(record) {
                 Ok(inner) => return Ok(Delivery { inner, engine: Arc::clone(&self.engine) }),
-                Err(ClientError::BufferFull) => self.engine.wait(self.inner.room())?,
+                Err(ClientError::BufferFull) => self.engine.wait(self.inner.wait_for_room())?,
                 Err(error) => return Err(error),
             }
         }
@@ -331,7 +331,7 @@ impl Producer {
     pub fn send_detached(&mut self, record: Record<'_>) -> Result<(), ClientError> {
         loop {
             match self.inner.try_send_detached(record) {
-                Err(ClientError::BufferFull) => self.engine.wait(self.inner.room())?,
+                Err(ClientError::BufferFull) => self.engine.wait(self.inner.wait_for_room())?,
                 outcome => return outcome,
             }
         }
@@ -539,7 +539,7 @@ impl IdSource {
         config: IdConfig,
         security: Security,
     ) -> Result<Self, ClientError> {
-        let engine = Engine::start()?;
+        let engine = BackgroundRuntime::start()?;
         let inner = engine.wait(crate::IdSource::connect_with(addresses, config, security))?;
         Ok(Self { inner, engine })
     }

@@ -14,16 +14,16 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, LogChanges, LogConfig, LogStorage, name};
 use tokio::sync::watch;
 
-use crate::ask::{Repeat, RoutedLog, answer, named};
+use crate::ask::{RetrySafety, RoutedLog, answer, name_unknown_log};
 use crate::config::{ClientConfig, ConsumerConfig, ProducerConfig, StartFrom, Stop};
-use crate::consumer::{Consumer, Start};
+use crate::consumer::{Consumer, PartitionStart};
 use crate::directory::Target;
 use crate::error::ClientError;
 use crate::host::{Host, Tokio};
-use crate::hub::{Hub, ServerInfo, Welcomed};
+use crate::hub::{Hub, LastHandshake, ServerInfo};
 use crate::limits::ADDRESSES_MAX;
 use crate::producer::Producer;
-use crate::read_level::{Nearest, Terms};
+use crate::read_level::{NearestReplicaCache, RequestOptions};
 use crate::security::Security;
 use crate::verify::Verification;
 
@@ -34,7 +34,7 @@ use crate::verify::Verification;
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
-    terms: Arc<Terms>,
+    terms: Arc<RequestOptions>,
 }
 
 #[derive(Debug)]
@@ -42,9 +42,9 @@ struct Shared {
     host: Arc<dyn Host>,
     hub: Hub,
     config: Arc<ClientConfig>,
-    welcomed: watch::Receiver<Option<Welcomed>>,
+    welcomed: watch::Receiver<Option<LastHandshake>>,
     clock: Clock,
-    nearest: Nearest,
+    nearest: NearestReplicaCache,
 }
 
 /// An estimate of the server's wall clock: its time at the first handshake, advanced by the local monotonic clock.
@@ -111,11 +111,11 @@ impl Client {
         let (hub, welcomed) = Hub::start(&host, addresses, Arc::clone(&config));
         hub.link(Target::Any).await?;
         let began = match &*welcomed.borrow() {
-            Some(Welcomed { server_time, at, .. }) => server_time.checked_add_us(-micros(*at)),
+            Some(LastHandshake { server_time, at, .. }) => server_time.checked_add_us(-micros(*at)),
             None => return Err(ClientError::Closed),
         };
         let clock = Clock { host: Arc::clone(&host), began: began.unwrap_or_default() };
-        let nearest = Nearest::default();
+        let nearest = NearestReplicaCache::default();
         let shared = Arc::new(Shared { host, hub, config, welcomed, clock, nearest });
         Ok(Self { shared, terms: Arc::default() })
     }
@@ -149,7 +149,7 @@ impl Client {
         log: &str,
         config: LogConfig,
     ) -> Result<LogDescription, ClientError> {
-        self.create(log, config, Repeat::Harmful).await
+        self.create(log, config, RetrySafety::Harmful).await
     }
 
     /// Creates a log, or opens the existing log with this name, and returns its description. `config` applies only if
@@ -162,7 +162,7 @@ impl Client {
         log: &str,
         config: LogConfig,
     ) -> Result<LogDescription, ClientError> {
-        match self.create(log, config, Repeat::Harmless).await {
+        match self.create(log, config, RetrySafety::Harmless).await {
             Err(error) if error.code() == Some(ErrorCode::LogExists) => {
                 self.describe_log(log).await
             }
@@ -174,9 +174,9 @@ impl Client {
         &self,
         log: &str,
         config: LogConfig,
-        repeat: Repeat,
+        repeat: RetrySafety,
     ) -> Result<LogDescription, ClientError> {
-        let request = CreateLog { name: checked(log)?, config };
+        let request = CreateLog { name: checked_log_name(log)?, config };
         answer!(CreateLog, self.call(request, repeat).await?, "the description of a log")
     }
 
@@ -185,10 +185,10 @@ impl Client {
     /// # Errors
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     pub async fn describe_log(&self, log: &str) -> Result<LogDescription, ClientError> {
-        let request = DescribeLog { name: checked(log)? };
+        let request = DescribeLog { name: checked_log_name(log)? };
         answer!(
             DescribeLog,
-            named(log, self.call(request, Repeat::Harmless).await)?,
+            name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?,
             "the description of a log"
         )
     }
@@ -203,7 +203,7 @@ impl Client {
             let after = logs.last().map_or_else(String::new, |log| log.name.clone());
             let limit = LIST_PAGE_LOGS_MAX;
             let request = ListLogs { prefix: prefix.to_owned(), after, limit };
-            let response = self.call(request, Repeat::Harmless).await?;
+            let response = self.call(request, RetrySafety::Harmless).await?;
             let page = answer!(ListLogs, response, "a page of logs")?;
             let more = page.more && !page.logs.is_empty();
             logs.extend(page.logs);
@@ -223,11 +223,11 @@ impl Client {
         log: &str,
         changes: LogChanges,
     ) -> Result<LogDescription, ClientError> {
-        let request = AlterLog { name: checked(log)?, changes };
+        let request = AlterLog { name: checked_log_name(log)?, changes };
         // Setting a value is idempotent, so the request is safe to retry.
         answer!(
             AlterLog,
-            named(log, self.call(request, Repeat::Harmless).await)?,
+            name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?,
             "the description of a log"
         )
     }
@@ -238,8 +238,8 @@ impl Client {
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     /// After a lost connection or a timeout the log may have been deleted.
     pub async fn delete_log(&self, log: &str) -> Result<LogId, ClientError> {
-        let request = DeleteLog { name: checked(log)? };
-        let deleted = named(log, self.call(request, Repeat::Harmful).await)?;
+        let request = DeleteLog { name: checked_log_name(log)? };
+        let deleted = name_unknown_log(log, self.call(request, RetrySafety::Harmful).await)?;
         answer!(DeleteLog, deleted, "a deletion").map(|deleted| deleted.id)
     }
 
@@ -248,7 +248,7 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn stats(&self) -> Result<NodeStats, ClientError> {
-        answer!(Stats, self.call(Stats {}, Repeat::Harmless).await?, "statistics")
+        answer!(Stats, self.call(Stats {}, RetrySafety::Harmless).await?, "statistics")
     }
 
     /// Pings the server and returns the round-trip time.
@@ -257,7 +257,7 @@ impl Client {
     /// Fails with a connection, timeout or server error.
     pub async fn ping(&self) -> Result<Duration, ClientError> {
         let sent = self.host().now();
-        answer!(Ping, self.call(Ping { token: 0 }, Repeat::Harmless).await?, "a pong")?;
+        answer!(Ping, self.call(Ping { token: 0 }, RetrySafety::Harmless).await?, "a pong")?;
         Ok(self.host().now().saturating_sub(sent))
     }
 
@@ -272,8 +272,8 @@ impl Client {
     /// Returns the result of [`Client::metadata`] together with the cluster that issued the log's id.
     pub(crate) async fn route(&self, log: &str) -> Result<RoutedLog, ClientError> {
         let (request, after) =
-            (Metadata { names: vec![checked(log)?] }, self.config().request_timeout);
-        let called = self.call_within(after, None, request.into(), Repeat::Harmless).await?;
+            (Metadata { names: vec![checked_log_name(log)?] }, self.config().request_timeout);
+        let called = self.call_within(after, None, request.into(), RetrySafety::Harmless).await?;
         let mut routes = answer!(Metadata, called.response, "routes")?;
         self.shared.hub.learn(called.cluster, routes.shards).await;
         let found = routes.logs.pop().filter(|route| route.name == log);
@@ -324,7 +324,7 @@ impl Client {
         let (partition, before) = (partition.into(), before.into());
         let log = self.route_to(log, partition).await?;
         let request = TruncateLog { log: log.route.id, partition, before };
-        let truncated = self.call_about(&log, request).await?.response;
+        let truncated = self.call_for_log(&log, request).await?.response;
         answer!(TruncateLog, truncated, "the oldest offset").map(|truncated| truncated.low)
     }
 
@@ -414,7 +414,7 @@ impl Client {
             let proving =
                 |verification: &Verification| verification.partition(self, log, partition);
             let proving = verification.as_ref().map(proving).transpose()?;
-            begins.push(Start { partition, from, proving });
+            begins.push(PartitionStart { partition, from, proving });
         }
         Ok(Consumer::start(self, log, config, begins, verification))
     }
@@ -430,14 +430,14 @@ impl Client {
         self.check_session(log)?;
         let level = self.level(&self.token(log), partition);
         let request = FindOffset { log: log.route.id, partition, at: at.into(), level };
-        let found = self.call_about(log, request).await?.response;
+        let found = self.call_for_log(log, request).await?.response;
         let found = answer!(FindOffset, found, "an offset")?;
         if !matches!(at, StartFrom::Time(_)) || found.offset >= found.high {
             return Ok(found);
         }
         let config =
             ConsumerConfig { bytes_max: 1, stop: Stop::AtEnd, ..ConsumerConfig::default() };
-        let start = Start { partition, from: at, proving: None };
+        let start = PartitionStart { partition, from: at, proving: None };
         let mut consumer = Consumer::start(self, log, &config, vec![start], None);
         let first = self.host().within(self.config().request_timeout, consumer.next()).await;
         // If the batch cannot be read, return its offset. A consumer that starts there reports the cause.
@@ -449,15 +449,15 @@ impl Client {
     }
 
     /// Returns a client that shares these connections but uses other acks and read options.
-    pub(crate) fn with_terms(&self, terms: Terms) -> Self {
+    pub(crate) fn with_terms(&self, terms: RequestOptions) -> Self {
         Self { shared: Arc::clone(&self.shared), terms: Arc::new(terms) }
     }
 
-    pub(crate) fn terms(&self) -> &Terms {
+    pub(crate) fn terms(&self) -> &RequestOptions {
         &self.terms
     }
 
-    pub(crate) fn nearest(&self) -> &Nearest {
+    pub(crate) fn nearest(&self) -> &NearestReplicaCache {
         &self.shared.nearest
     }
 
@@ -483,7 +483,7 @@ impl Client {
 }
 
 /// Validates a log name and returns an owned copy.
-pub(crate) fn checked(log: &str) -> Result<String, ClientError> {
+pub(crate) fn checked_log_name(log: &str) -> Result<String, ClientError> {
     name::check_existing(log).map_err(ClientError::Name)?;
     Ok(log.to_owned())
 }

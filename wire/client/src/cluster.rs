@@ -8,8 +8,8 @@ use pyralog_wire::message::{
     MoveLeader, PartitionDescription, RenewToken, SetReplicas,
 };
 
-use crate::ask::{Repeat, answer, named};
-use crate::client::{Client, checked};
+use crate::ask::{RetrySafety, answer, name_unknown_log};
+use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;
 
 impl Client {
@@ -18,7 +18,7 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, ClientError> {
-        let described = self.call(DescribeCluster {}, Repeat::Harmless).await?;
+        let described = self.call(DescribeCluster {}, RetrySafety::Harmless).await?;
         answer!(DescribeCluster, described, "the description of a cluster")
     }
 
@@ -27,7 +27,7 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn describe_health(&self) -> Result<ClusterHealth, ClientError> {
-        let described = self.call(DescribeHealth {}, Repeat::Harmless).await?;
+        let described = self.call(DescribeHealth {}, RetrySafety::Harmless).await?;
         answer!(DescribeHealth, described, "the health of a cluster")
     }
 
@@ -36,8 +36,8 @@ impl Client {
     /// # Errors
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist, or with a connection, timeout or server error.
     pub async fn list_replicas(&self, log: &str) -> Result<LogReplicas, ClientError> {
-        let request = ListReplicas { name: checked(log)? };
-        let listed = named(log, self.call(request, Repeat::Harmless).await)?;
+        let request = ListReplicas { name: checked_log_name(log)? };
+        let listed = name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?;
         answer!(ListReplicas, listed, "the replicas of a log")
     }
 
@@ -51,8 +51,9 @@ impl Client {
         log: &str,
         partition: impl Into<PartitionId>,
     ) -> Result<PartitionDescription, ClientError> {
-        let request = DescribePartition { name: checked(log)?, partition: partition.into() };
-        let described = named(log, self.call(request, Repeat::Harmless).await)?;
+        let request =
+            DescribePartition { name: checked_log_name(log)?, partition: partition.into() };
+        let described = name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?;
         answer!(DescribePartition, described, "the description of a partition")
     }
 
@@ -69,8 +70,8 @@ impl Client {
         replicas: u32,
         quorum: u32,
     ) -> Result<LogReplicas, ClientError> {
-        let request = SetReplicas { name: checked(log)?, replicas, quorum };
-        let set = named(log, self.call(request, Repeat::Harmless).await)?;
+        let request = SetReplicas { name: checked_log_name(log)?, replicas, quorum };
+        let set = name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?;
         answer!(SetReplicas, set, "the replicas of a log")
     }
 
@@ -85,8 +86,8 @@ impl Client {
         partition: impl Into<PartitionId>,
         to: Option<u64>,
     ) -> Result<LogReplicas, ClientError> {
-        let request = MoveLeader { name: checked(log)?, partition: partition.into(), to };
-        let moved = named(log, self.call(request, Repeat::Harmless).await)?;
+        let request = MoveLeader { name: checked_log_name(log)?, partition: partition.into(), to };
+        let moved = name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?;
         answer!(MoveLeader, moved, "the replicas of a log")
     }
 
@@ -102,7 +103,7 @@ impl Client {
         node: ClusterNode,
     ) -> Result<ClusterJoined, ClientError> {
         let (number, request) = (node.node, JoinCluster::with_token(token, node));
-        let joined = self.call(request, Repeat::Harmless).await?;
+        let joined = self.call(request, RetrySafety::Harmless).await?;
         let joined = answer!(JoinCluster, joined, "the members of a cluster")?;
         if joined.knows(token, number) {
             Ok(joined)
@@ -118,7 +119,7 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn renew_token(&self) -> Result<(), ClientError> {
-        let renewed = self.call(RenewToken {}, Repeat::Harmless).await?;
+        let renewed = self.call(RenewToken {}, RetrySafety::Harmless).await?;
         answer!(RenewToken, renewed, "a confirmation that the token was renewed").map(drop)
     }
 
@@ -132,7 +133,7 @@ impl Client {
         change: MemberChange,
     ) -> Result<ClusterDescription, ClientError> {
         let request = ChangeMember { node, change };
-        let changed = self.call(request, Repeat::Harmless).await?;
+        let changed = self.call(request, RetrySafety::Harmless).await?;
         answer!(ChangeMember, changed, "the description of a cluster")
     }
 }

@@ -361,7 +361,7 @@ mod tests {
     use super::*;
 
     /// Returns the name of the setting that a check rejected, or an empty string.
-    fn complaint(checked: Result<(), ClientError>) -> &'static str {
+    fn rejected_setting(checked: Result<(), ClientError>) -> &'static str {
         match checked {
             Ok(()) => "",
             Err(ClientError::Config { setting, .. }) => setting,
@@ -371,36 +371,36 @@ mod tests {
 
     #[test]
     fn defaults_are_in_range() {
-        assert_eq!(complaint(ClientConfig::default().check()), "");
-        assert_eq!(complaint(ProducerConfig::default().check()), "");
-        assert_eq!(complaint(ConsumerConfig::default().check()), "");
+        assert_eq!(rejected_setting(ClientConfig::default().check()), "");
+        assert_eq!(rejected_setting(ProducerConfig::default().check()), "");
+        assert_eq!(rejected_setting(ConsumerConfig::default().check()), "");
     }
 
     #[test]
     fn what_is_out_of_range_is_named() {
         let client = ClientConfig::default();
         let zero = ClientConfig { request_timeout: Duration::ZERO, ..client.clone() };
-        assert_eq!(complaint(zero.check()), "request_timeout");
+        assert_eq!(rejected_setting(zero.check()), "request_timeout");
         let crossed = ClientConfig { backoff_min: Duration::from_secs(9), ..client };
-        assert_eq!(complaint(crossed.check()), "backoff_min");
+        assert_eq!(rejected_setting(crossed.check()), "backoff_min");
 
         let producer = ProducerConfig::default();
         let nine = ProducerConfig { in_flight: 9, ..producer.clone() };
-        assert_eq!(complaint(nine.check()), "in_flight");
+        assert_eq!(rejected_setting(nine.check()), "in_flight");
         let tight = ProducerConfig { buffer_bytes: 1 << 20, ..producer.clone() };
-        assert_eq!(complaint(tight.check()), "buffer_bytes");
+        assert_eq!(rejected_setting(tight.check()), "buffer_bytes");
         let endless = ProducerConfig { delivery_timeout: Duration::MAX, ..producer };
-        assert_eq!(complaint(endless.check()), "delivery_timeout");
+        assert_eq!(rejected_setting(endless.check()), "delivery_timeout");
 
         let consumer = ConsumerConfig::default();
         let crossed = ConsumerConfig { bytes_min: 2, bytes_max: 1, ..consumer.clone() };
-        assert_eq!(complaint(crossed.check()), "bytes_min");
+        assert_eq!(rejected_setting(crossed.check()), "bytes_min");
         let twice = vec![PartitionId::new(1), PartitionId::ZERO, PartitionId::new(1)];
         let twice = ConsumerConfig { partitions: twice, ..consumer.clone() };
-        assert_eq!(complaint(twice.check()), "partitions");
+        assert_eq!(rejected_setting(twice.check()), "partitions");
         let rarely = ConsumerConfig { verify: Verify::Sampled(0), ..consumer.clone() };
-        assert_eq!(complaint(rarely.check()), "verify");
+        assert_eq!(rejected_setting(rarely.check()), "verify");
         let idle = ConsumerConfig { trust_file: Some("trust".into()), ..consumer };
-        assert_eq!(complaint(idle.check()), "verify");
+        assert_eq!(rejected_setting(idle.check()), "verify");
     }
 }

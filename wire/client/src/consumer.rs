@@ -9,11 +9,11 @@ use crate::ask::RoutedLog;
 use crate::client::Client;
 use crate::config::{ConsumerConfig, StartFrom};
 use crate::error::ClientError;
-use crate::fetch::{self, Report, Seek, What};
+use crate::fetch::{self, FetchEvent, FetchReport, Seek};
 use crate::fetched::FetchedBatch;
 use crate::growth;
 use crate::session_token::SessionToken;
-use crate::verify::{Proving, Verification};
+use crate::verify::{PartitionVerification, Verification};
 
 /// Reads the records of one log, in order within each partition. A consumer that reads all partitions with
 /// `Stop::Never` also reads partitions that are added later. It finds them within seconds and starts at their first
@@ -24,7 +24,7 @@ use crate::verify::{Proving, Verification};
 /// consumer does not affect other consumers.
 #[derive(Debug)]
 pub struct Consumer {
-    reports: mpsc::Receiver<Report>,
+    reports: mpsc::Receiver<FetchReport>,
     partitions: BTreeMap<PartitionId, Partition>,
     ready: VecDeque<FetchedBatch>,
     token: SessionToken,
@@ -32,11 +32,11 @@ pub struct Consumer {
 
 /// The start position and verification of one partition.
 #[derive(Debug)]
-pub(crate) struct Start {
+pub(crate) struct PartitionStart {
     pub(crate) partition: PartitionId,
     pub(crate) from: StartFrom,
     /// The partition's verifier, if verification is enabled.
-    pub(crate) proving: Option<Proving>,
+    pub(crate) proving: Option<PartitionVerification>,
 }
 
 /// The consumer's state for one partition.
@@ -64,12 +64,12 @@ impl Consumer {
         client: &Client,
         log: &RoutedLog,
         config: &ConsumerConfig,
-        starts: Vec<Start>,
+        starts: Vec<PartitionStart>,
         verification: Option<Verification>,
     ) -> Self {
         // The queue holds one report, so each task keeps its report until the consumer has room for it.
         let (report, reports) = mpsc::channel(1);
-        let begin = |start: Start| {
+        let begin = |start: PartitionStart| {
             let (partition, generation, position) = (start.partition, 0, position_of(start.from));
             let seeks = fetch::start(client, log, config, start, report.clone());
             (partition, Partition { seeks, generation, state: State::Reading, position })
@@ -103,21 +103,21 @@ impl Consumer {
                 return Ok(None);
             }
             let report = self.reports.recv().await.ok_or(ClientError::Closed)?;
-            let Report { partition: number, generation, what } = report;
+            let FetchReport { partition: number, generation, what } = report;
             let is_unknown = !self.partitions.contains_key(&number);
             let known = self.partitions.get_mut(&number);
             match (what, known.filter(|partition| partition.generation == generation)) {
-                (What::Begun(seeks), _) => {
+                (FetchEvent::Begun(seeks), _) => {
                     let (state, position) = (State::Reading, Some(Offset::ZERO));
                     let begun = Partition { seeks, generation, state, position };
                     self.partitions.insert(number, begun);
                 }
                 // A newly added partition could not be started; see `growth`.
-                (What::Failed(error), None) if is_unknown => return Err(error),
+                (FetchEvent::Failed(error), None) if is_unknown => return Err(error),
                 (_, None) => {}
-                (What::Batches(batches), Some(_)) => self.ready.extend(batches),
-                (What::Finished, Some(partition)) => partition.state = State::Finished,
-                (What::Failed(error), Some(partition)) => {
+                (FetchEvent::Batches(batches), Some(_)) => self.ready.extend(batches),
+                (FetchEvent::Finished, Some(partition)) => partition.state = State::Finished,
+                (FetchEvent::Failed(error), Some(partition)) => {
                     partition.state = State::Failed;
                     return Err(error);
                 }

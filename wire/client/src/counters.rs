@@ -20,7 +20,7 @@ use pyralog_wire::message::{
 use pyralog_wire::name::{self, NameError};
 use pyralog_wire::{ErrorCode, Retry};
 
-use crate::ask::{Repeat, answer};
+use crate::ask::{RetrySafety, answer};
 use crate::client::Client;
 use crate::config::range;
 use crate::error::ClientError;
@@ -62,8 +62,8 @@ impl Client {
         counter: &str,
         config: CounterConfig,
     ) -> Result<CounterInfo, ClientError> {
-        let request = CreateCounter { name: checked(counter)?, config };
-        let answer = self.call(request, Repeat::Harmless).await?;
+        let request = CreateCounter { name: checked_counter_name(counter)?, config };
+        let answer = self.call(request, RetrySafety::Harmless).await?;
         answer!(CreateCounter, answer, "the description of a counter")
     }
 
@@ -78,8 +78,8 @@ impl Client {
     /// error, such as an unknown counter or a failure to connect, no numbers were allocated.
     pub async fn counter_take(&self, counter: &str, count: u32) -> Result<Range<u64>, ClientError> {
         range("count", count as usize, 1..=COUNTER_LEASE_MAX as usize)?;
-        let request = TakeNumbers { name: checked(counter)?, count };
-        let response = match self.call(request, Repeat::Harmful).await {
+        let request = TakeNumbers { name: checked_counter_name(counter)?, count };
+        let response = match self.call(request, RetrySafety::Harmful).await {
             Ok(response) => response,
             Err(source) if source.is_outcome_unknown() => {
                 let (counter, source) = (counter.to_owned(), Box::new(source));
@@ -99,8 +99,8 @@ impl Client {
     /// # Errors
     /// Fails if the counter does not exist, or with a connection, timeout or server error.
     pub async fn describe_counter(&self, counter: &str) -> Result<CounterInfo, ClientError> {
-        let request = DescribeCounter { name: checked(counter)? };
-        let answer = self.call(request, Repeat::Harmless).await?;
+        let request = DescribeCounter { name: checked_counter_name(counter)? };
+        let answer = self.call(request, RetrySafety::Harmless).await?;
         answer!(DescribeCounter, answer, "the description of a counter")
     }
 
@@ -114,7 +114,7 @@ impl Client {
             let after = counters.last().map_or_else(String::new, |counter| counter.name.clone());
             let limit = LIST_PAGE_COUNTERS_MAX;
             let request = ListCounters { prefix: prefix.to_owned(), after, limit };
-            let response = self.call(request, Repeat::Harmless).await?;
+            let response = self.call(request, RetrySafety::Harmless).await?;
             let page = answer!(ListCounters, response, "a page of counters")?;
             let more = page.more && !page.counters.is_empty();
             counters.extend(page.counters);
@@ -135,9 +135,9 @@ impl Client {
         counter: &str,
         value: u64,
     ) -> Result<CounterInfo, ClientError> {
-        let request = RaiseCounter { name: checked(counter)?, value };
+        let request = RaiseCounter { name: checked_counter_name(counter)?, value };
         // Raising a counter is idempotent, so the request is safe to retry.
-        let answer = self.call(request, Repeat::Harmless).await?;
+        let answer = self.call(request, RetrySafety::Harmless).await?;
         answer!(RaiseCounter, answer, "the description of a counter")
     }
 
@@ -258,8 +258,8 @@ impl Counter {
                 self.lost += u64::from(*at_most);
             }
             failures += 1;
-            let delay = backoff.delay(failures, &mut rng).max(asked_delay(&error));
-            let may_pass = may_pass(&error, self.accepts_gaps);
+            let delay = backoff.delay(failures, &mut rng).max(requested_backoff(&error));
+            let may_pass = should_retry(&error, self.accepts_gaps);
             if !may_pass || host.now() + delay >= until {
                 return Err(error);
             }
@@ -270,7 +270,7 @@ impl Counter {
 }
 
 /// Returns whether the request should be retried after `error`.
-fn may_pass(error: &ClientError, accepts_gaps: bool) -> bool {
+fn should_retry(error: &ClientError, accepts_gaps: bool) -> bool {
     match error {
         ClientError::Connect { .. } => true,
         ClientError::NumbersLost { source, .. } => {
@@ -291,15 +291,15 @@ fn may_pass(error: &ClientError, accepts_gaps: bool) -> bool {
 }
 
 /// Returns the minimum backoff that the server's error calls for.
-fn asked_delay(error: &ClientError) -> Duration {
+fn requested_backoff(error: &ClientError) -> Duration {
     match error {
-        ClientError::Server(reply) => crate::fleet::rest_after(reply),
+        ClientError::Server(reply) => crate::fleet::backoff_after_error(reply),
         _ => Duration::ZERO,
     }
 }
 
 /// Validates a counter name and returns an owned copy.
-fn checked(counter: &str) -> Result<String, ClientError> {
+fn checked_counter_name(counter: &str) -> Result<String, ClientError> {
     name::check(counter).map_err(ClientError::Name)?;
     if counter.len() > COUNTER_NAME_BYTES_MAX {
         let bytes = counter.len();
@@ -322,27 +322,30 @@ mod tests {
     fn lost_numbers_are_passed_over_only_where_gaps_are_accepted() {
         let timeout =
             lost(ClientError::Timeout { operation: "TakeNumbers", after: Duration::ZERO });
-        assert!(may_pass(&timeout, true) && !may_pass(&timeout, false));
+        assert!(should_retry(&timeout, true) && !should_retry(&timeout, false));
         assert!(timeout.is_outcome_unknown() && timeout.to_string().contains("invoices"));
         let broken = lost(ClientError::Server(ErrorCode::StorageFailed.into()));
-        assert!(!may_pass(&broken, true), "a broken disk does not pass");
+        assert!(!should_retry(&broken, true), "a broken disk does not pass");
     }
 
     #[test]
     fn what_dealt_nothing_is_tried_again_if_it_may_pass() {
         let server = |code: ErrorCode| ClientError::Server(ErrorReply::from(code));
-        assert!(may_pass(&server(ErrorCode::Busy), false));
-        assert!(may_pass(&server(ErrorCode::ShuttingDown), false));
-        assert!(!may_pass(&server(ErrorCode::WrongRole), true));
-        assert!(!may_pass(&server(ErrorCode::UnknownCounter), true));
-        assert!(!may_pass(&server(ErrorCode::CounterBehind), true));
+        assert!(should_retry(&server(ErrorCode::Busy), false));
+        assert!(should_retry(&server(ErrorCode::ShuttingDown), false));
+        assert!(!should_retry(&server(ErrorCode::WrongRole), true));
+        assert!(!should_retry(&server(ErrorCode::UnknownCounter), true));
+        assert!(!should_retry(&server(ErrorCode::CounterBehind), true));
     }
 
     #[test]
     fn names_are_checked_before_anything_is_sent() {
-        assert!(checked("orders.eu-1").is_ok());
-        assert!(matches!(checked("a/b"), Err(ClientError::Name(_))));
+        assert!(checked_counter_name("orders.eu-1").is_ok());
+        assert!(matches!(checked_counter_name("a/b"), Err(ClientError::Name(_))));
         let long = "x".repeat(COUNTER_NAME_BYTES_MAX + 1);
-        assert!(matches!(checked(&long), Err(ClientError::Name(NameError::TooLong { .. }))));
+        assert!(matches!(
+            checked_counter_name(&long),
+            Err(ClientError::Name(NameError::TooLong { .. }))
+        ));
     }
 }

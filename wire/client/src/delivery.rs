@@ -29,14 +29,14 @@ pub struct RecordMetadata {
 
 /// The outcome of a batch, shared by the deliveries of its records and set once.
 #[derive(Debug, Default)]
-struct Settlement {
+struct SharedBatchOutcome {
     outcome: OnceLock<Result<Appended, ClientError>>,
     settled: Arc<Notify>,
 }
 
 /// The handle that sets the outcome of a batch. If it is dropped first, the outcome is [`ClientError::Closed`].
 #[derive(Debug, Default)]
-pub(crate) struct Promise(Arc<Settlement>);
+pub(crate) struct Promise(Arc<SharedBatchOutcome>);
 
 impl Promise {
     /// Sets the outcome and wakes all deliveries of the batch.
@@ -68,7 +68,7 @@ impl Drop for Promise {
 /// It allocates only if it has to wait. Once one delivery of a batch has resolved, the others are ready immediately.
 #[must_use = "only this `Delivery` and `flush` report the outcome of the record"]
 pub struct Delivery {
-    settlement: Arc<Settlement>,
+    settlement: Arc<SharedBatchOutcome>,
     partition: PartitionId,
     index: u32,
     waiting: Option<Pin<Box<OwnedNotified>>>,

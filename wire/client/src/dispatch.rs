@@ -408,16 +408,16 @@ impl Dispatcher {
             Event::Answered { partition, ordinal, attempt, answer } => {
                 let (window, mut cx) = self.window(now, partition, out);
                 if window.answered(&mut cx, ordinal, attempt, answer) {
-                    self.doubt(partition, out);
+                    self.invalidate_route(partition, out);
                 }
                 self.advance(now, partition, out);
             }
             Event::Routed { shards } => self.routed(now, &shards, out),
             Event::Unrouted => self.unrouted(now),
-            Event::LogGone => self.gone(now, Failure::LogGone, out),
-            Event::LogReplaced => self.gone(now, Failure::LogReplaced, out),
+            Event::LogGone => self.fail_all_partitions(now, Failure::LogGone, out),
+            Event::LogReplaced => self.fail_all_partitions(now, Failure::LogReplaced, out),
             Event::Flush => {
-                self.windows.iter_mut().for_each(Window::hurry);
+                self.windows.iter_mut().for_each(Window::mark_open_batch_urgent);
                 self.advance_all(now, out);
             }
             Event::Tick => {}
@@ -437,7 +437,7 @@ impl Dispatcher {
 
     /// Marks the route of a partition as possibly stale. Nothing is sent to the partition until a refresh confirms the
     /// route.
-    fn doubt(&mut self, partition: PartitionId, out: &mut Vec<Command>) {
+    fn invalidate_route(&mut self, partition: PartitionId, out: &mut Vec<Command>) {
         self.routes[index(partition)] = None;
         if self.refresh == Refresh::No && self.gone.is_none() {
             self.refresh = Refresh::Asked;
@@ -468,7 +468,7 @@ impl Dispatcher {
     }
 
     /// Fails all current and future batches, because the log was deleted or replaced.
-    fn gone(&mut self, now: Duration, failure: Failure, out: &mut Vec<Command>) {
+    fn fail_all_partitions(&mut self, now: Duration, failure: Failure, out: &mut Vec<Command>) {
         self.gone = Some(failure);
         self.refresh = Refresh::No;
         self.advance_all(now, out);
@@ -495,7 +495,7 @@ impl Dispatcher {
         if let Some(failure) = &gone {
             window.fail_all(&mut cx, failure);
             // Lingering is pointless now, because the open batch must fail too.
-            window.hurry();
+            window.mark_open_batch_urgent();
         }
         window.advance(&mut cx, route);
         let due = self.windows[at].due(&self.policy, now);

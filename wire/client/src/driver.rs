@@ -25,9 +25,9 @@ use crate::growth;
 use crate::host::Job;
 use crate::ledger::DeliveredBatch;
 use crate::limits::{HANDOFF_MAX, SPARE_BATCHES_MAX};
-use crate::link::{Ending, Link, Outgoing, ReplyTo, Token, Undone};
-use crate::producer::Workshop;
-use crate::slot::Open;
+use crate::link::{AttemptToken, Link, Outgoing, ReplyTo, RequestFailure, RequestResult};
+use crate::producer::ProducerShared;
+use crate::slot::OpenBatchBuilder;
 use crate::stage::Stage;
 use crate::window::Sealed;
 
@@ -40,26 +40,26 @@ pub(crate) enum Handoff {
     /// The producer opened a new batch.
     Opened(u32, Ordinal, Duration),
     /// A batch accepts no more records.
-    Sealed(u32, Box<Open>),
+    Sealed(u32, Box<OpenBatchBuilder>),
     /// Send all batches, and reply when all of them are resolved.
     Flush(oneshot::Sender<Result<(), ClientError>>),
 }
 
 /// A result from a helper task.
-enum Notice {
+enum HelperResult {
     Linked(u16, Result<Link, ClientError>),
     Routed(Result<RoutedLog, ClientError>),
 }
 
 /// The connection to a shard, or the requests that are queued in order while it is being opened.
-enum Road {
+enum ShardConnection {
     Open(Link),
     Building(Vec<Outgoing>),
 }
 
 /// An unresolved batch.
 struct Batch {
-    stage: Stage<Box<Open>>,
+    stage: Stage<Box<OpenBatchBuilder>>,
     promise: Option<Promise>,
     records: u32,
     charged: usize,
@@ -70,7 +70,7 @@ struct Batch {
 pub(crate) fn start(
     client: Client,
     log: RoutedLog,
-    workshop: Arc<Workshop>,
+    workshop: Arc<ProducerShared>,
     dispatcher: Dispatcher,
 ) -> mpsc::Sender<Handoff> {
     let (handoff, handoffs) = mpsc::channel(HANDOFF_MAX);
@@ -100,13 +100,13 @@ pub(crate) fn start(
 }
 
 /// Spawns a helper that notifies the producer's task of partitions added to the log, until that task exits.
-fn watch_growth(client: &Client, mut log: RoutedLog, notice: mpsc::Sender<Notice>) {
+fn watch_growth(client: &Client, mut log: RoutedLog, notice: mpsc::Sender<HelperResult>) {
     let watching = client.clone();
     client.host().spawn(Box::pin(async move {
         while let Some(grown) = growth::next(&watching, &log, &notice).await {
             log = grown.clone();
             // An error means that the producer's task has exited and no longer needs the result.
-            notice.send(Notice::Routed(Ok(grown))).await.ok();
+            notice.send(HelperResult::Routed(Ok(grown))).await.ok();
         }
     }));
 }
@@ -115,8 +115,8 @@ fn watch_growth(client: &Client, mut log: RoutedLog, notice: mpsc::Sender<Notice
 struct Inbox {
     handoffs: mpsc::Receiver<Handoff>,
     /// The channel is unbounded, but the queue and the credit of each connection limit the number of requests.
-    answers: mpsc::UnboundedReceiver<(Token, Ending)>,
-    notices: mpsc::Receiver<Notice>,
+    answers: mpsc::UnboundedReceiver<(AttemptToken, RequestResult)>,
+    notices: mpsc::Receiver<HelperResult>,
     alarm: Option<(Duration, Job)>,
 }
 
@@ -124,14 +124,14 @@ enum Wake {
     Handoff(Handoff),
     /// The producer was dropped.
     Orphaned,
-    Answer(Token, Ending),
-    Notice(Notice),
+    Answer(AttemptToken, RequestResult),
+    Notice(HelperResult),
     Alarm,
 }
 
 impl Inbox {
     /// Sets the timer to `due`. An earlier timer is kept, because an early wakeup is harmless.
-    fn arm(&mut self, due: Option<Duration>, workshop: &Workshop) {
+    fn arm(&mut self, due: Option<Duration>, workshop: &ProducerShared) {
         if let Some(due) = due
             && self.alarm.as_ref().is_none_or(|(armed, _)| due < *armed)
         {
@@ -167,7 +167,7 @@ impl Inbox {
 struct Driver {
     client: Client,
     log: RoutedLog,
-    workshop: Arc<Workshop>,
+    workshop: Arc<ProducerShared>,
     dispatcher: Dispatcher,
     /// Events that resulted from executing commands and are not yet handled.
     todo: VecDeque<Event>,
@@ -175,9 +175,9 @@ struct Driver {
     batches: HashMap<(u32, Ordinal), Batch>,
     /// Batch buffers kept for reuse.
     spares: Vec<Vec<u8>>,
-    roads: HashMap<u16, Road>,
-    answer: mpsc::UnboundedSender<(Token, Ending)>,
-    notice: mpsc::Sender<Notice>,
+    roads: HashMap<u16, ShardConnection>,
+    answer: mpsc::UnboundedSender<(AttemptToken, RequestResult)>,
+    notice: mpsc::Sender<HelperResult>,
     flushes: Vec<oneshot::Sender<Result<(), ClientError>>>,
     /// The number of records that failed since the last flush. `first_failure` is the error of the first one.
     failed: u64,
@@ -197,13 +197,13 @@ impl Driver {
         while !(orphaned && self.dispatcher.is_idle()) {
             inbox.arm(self.dispatcher.due(), &self.workshop);
             match inbox.next(orphaned).await {
-                Wake::Handoff(handoff) => self.handed(handoff),
+                Wake::Handoff(handoff) => self.handle_handoff(handoff),
                 Wake::Orphaned => {
                     orphaned = true;
                     self.todo.push_back(Event::Flush);
                 }
                 Wake::Answer(token, ending) => self.answered(token, ending),
-                Wake::Notice(notice) => self.noticed(notice),
+                Wake::Notice(notice) => self.handle_helper_result(notice),
                 Wake::Alarm => self.todo.push_back(Event::Tick),
             }
             self.work();
@@ -216,7 +216,7 @@ impl Driver {
             let mut commands = std::mem::take(&mut self.commands);
             self.dispatcher.handle(self.workshop.now(), event, &mut commands);
             for command in commands.drain(..) {
-                self.carry_out(command);
+                self.execute_command(command);
             }
             self.commands = commands;
         }
@@ -235,7 +235,7 @@ impl Driver {
         }
     }
 
-    fn handed(&mut self, handoff: Handoff) {
+    fn handle_handoff(&mut self, handoff: Handoff) {
         match handoff {
             Handoff::Opened(partition, ordinal, since) => {
                 let partition = PartitionId::new(partition);
@@ -249,7 +249,7 @@ impl Driver {
         }
     }
 
-    fn sealed(&mut self, partition: u32, mut open: Box<Open>) {
+    fn sealed(&mut self, partition: u32, mut open: Box<OpenBatchBuilder>) {
         let (ordinal, opened) = (open.ordinal, open.opened);
         let records = u32::try_from(open.builder.len()).expect("a batch has at most 2^20 records");
         let (promise, charged) = (open.promise.take(), std::mem::take(&mut open.charged));
@@ -260,7 +260,7 @@ impl Driver {
         self.todo.push_back(Event::Sealed { partition: PartitionId::new(partition), batch });
     }
 
-    fn answered(&mut self, (partition, ordinal, attempt): Token, ending: Ending) {
+    fn answered(&mut self, (partition, ordinal, attempt): AttemptToken, ending: RequestResult) {
         self.todo.push_back(Event::Answered {
             partition: PartitionId::new(partition),
             ordinal: Ordinal(ordinal),
@@ -269,28 +269,28 @@ impl Driver {
         });
     }
 
-    fn noticed(&mut self, notice: Notice) {
+    fn handle_helper_result(&mut self, notice: HelperResult) {
         match notice {
-            Notice::Linked(shard, result) => self.linked(shard, result),
-            Notice::Routed(Ok(log)) if log.identity() == self.log.identity() => {
+            HelperResult::Linked(shard, result) => self.handle_connect_result(shard, result),
+            HelperResult::Routed(Ok(log)) if log.identity() == self.log.identity() => {
                 // Batches that the producer opens in the new partitions are handled after this event.
                 self.workshop.grow(log.route.shards.len());
                 self.todo.push_back(Event::Routed { shards: log.route.shards });
             }
-            Notice::Routed(Ok(_)) => self.todo.push_back(Event::LogReplaced),
-            Notice::Routed(Err(ClientError::UnknownLog { .. })) => {
+            HelperResult::Routed(Ok(_)) => self.todo.push_back(Event::LogReplaced),
+            HelperResult::Routed(Err(ClientError::UnknownLog { .. })) => {
                 self.todo.push_back(Event::LogGone);
             }
-            Notice::Routed(Err(error)) => {
+            HelperResult::Routed(Err(error)) => {
                 tracing::debug!(log = self.log.name(), %error, "failed to get the routes");
                 self.todo.push_back(Event::Unrouted);
             }
         }
     }
 
-    fn linked(&mut self, shard: u16, result: Result<Link, ClientError>) {
+    fn handle_connect_result(&mut self, shard: u16, result: Result<Link, ClientError>) {
         let waiting = match self.roads.remove(&shard) {
-            Some(Road::Building(waiting)) => waiting,
+            Some(ShardConnection::Building(waiting)) => waiting,
             // This is the late result of an abandoned connection attempt.
             Some(open) => {
                 self.roads.insert(shard, open);
@@ -310,7 +310,7 @@ impl Driver {
                 for outgoing in waiting.into_iter().filter(is_wanted) {
                     link.send(outgoing);
                 }
-                self.roads.insert(shard, Road::Open(link));
+                self.roads.insert(shard, ShardConnection::Open(link));
             }
             Err(error) => {
                 tracing::debug!(log = self.log.name(), shard, %error, "failed to connect");
@@ -319,7 +319,7 @@ impl Driver {
         }
     }
 
-    fn carry_out(&mut self, command: Command) {
+    fn execute_command(&mut self, command: Command) {
         match command {
             Command::Collect { partition, ordinal } => {
                 let slot = self.workshop.slot(partition.get());
@@ -356,8 +356,8 @@ impl Driver {
     fn reset(&mut self, shard: u16) {
         tracing::warn!(log = self.log.name(), shard, "the request timed out: reconnecting");
         match self.roads.remove(&shard) {
-            Some(Road::Open(link)) => link.reset(),
-            Some(Road::Building(waiting)) => unsent(waiting, &ClientError::Closed),
+            Some(ShardConnection::Open(link)) => link.reset(),
+            Some(ShardConnection::Building(waiting)) => unsent(waiting, &ClientError::Closed),
             None => {}
         }
     }
@@ -386,30 +386,30 @@ impl Driver {
     /// preserved.
     fn send(&mut self, shard: u16, outgoing: Outgoing) {
         match self.roads.get_mut(&shard) {
-            Some(Road::Open(link)) if !link.is_closed() => link.send(outgoing),
-            Some(Road::Building(waiting)) => waiting.push(outgoing),
-            Some(Road::Open(_)) | None => {
-                self.roads.insert(shard, Road::Building(vec![outgoing]));
+            Some(ShardConnection::Open(link)) if !link.is_closed() => link.send(outgoing),
+            Some(ShardConnection::Building(waiting)) => waiting.push(outgoing),
+            Some(ShardConnection::Open(_)) | None => {
+                self.roads.insert(shard, ShardConnection::Building(vec![outgoing]));
                 let (client, notice) = (self.client.clone(), self.notice.clone());
                 let log = self.log.clone();
                 self.client.host().spawn(Box::pin(async move {
                     let result = client.link_to(Target::Shard(shard), &log).await;
                     // An error means that the producer's task has exited and no longer needs the result.
-                    notice.send(Notice::Linked(shard, result)).await.ok();
+                    notice.send(HelperResult::Linked(shard, result)).await.ok();
                 }));
             }
         }
     }
 
     fn refresh(&mut self) {
-        self.roads.retain(|_, road| !matches!(road, Road::Open(link) if link.is_detour));
+        self.roads.retain(|_, road| !matches!(road, ShardConnection::Open(link) if link.is_detour));
         let (client, notice) = (self.client.clone(), self.notice.clone());
         let name = self.log.name().to_owned();
         self.client.host().spawn(Box::pin(async move {
             client.hub().leave_detours().await;
             let result = client.route(&name).await;
             // An error means that the producer's task has exited and no longer needs the result.
-            notice.send(Notice::Routed(result)).await.ok();
+            notice.send(HelperResult::Routed(result)).await.ok();
         }));
     }
 
@@ -463,15 +463,15 @@ impl Driver {
 /// Fails the queued requests as unsent.
 fn unsent(waiting: Vec<Outgoing>, cause: &ClientError) {
     for outgoing in waiting {
-        outgoing.reply_to.tell(Err(Undone::Unsent(cause.clone())));
+        outgoing.reply_to.send_result(Err(RequestFailure::Unsent(cause.clone())));
     }
 }
 
 /// Converts the result of a request into the dispatcher's `Answer`.
-fn answer_of(ending: Ending) -> Answer {
+fn answer_of(ending: RequestResult) -> Answer {
     match ending {
         Ok(answered) => Answer::from(answered.reply),
-        Err(Undone::Unsent(_)) => Answer::Unsent,
-        Err(Undone::Lost(_)) => Answer::Lost,
+        Err(RequestFailure::Unsent(_)) => Answer::Unsent,
+        Err(RequestFailure::Lost(_)) => Answer::Lost,
     }
 }

@@ -23,14 +23,14 @@ use tokio::sync::{mpsc, oneshot};
 use crate::ask::RoutedLog;
 use crate::client::Client;
 use crate::config::{ConsumerConfig, StartFrom, Stop};
-use crate::consumer::Start;
+use crate::consumer::PartitionStart;
 use crate::cursor::{Cursor, Next};
 use crate::error::ClientError;
 use crate::exchange::Answered;
 use crate::fetched::FetchedBatch;
-use crate::link::{Ending, Link, Outgoing, ReplyTo};
+use crate::link::{Link, Outgoing, ReplyTo, RequestResult};
 use crate::reading::Reading;
-use crate::verify::Proving;
+use crate::verify::PartitionVerification;
 
 /// A request from the consumer to move to another position.
 #[derive(Debug)]
@@ -41,15 +41,15 @@ pub(crate) struct Seek {
 
 /// A message from the fetch task to the consumer.
 #[derive(Debug)]
-pub(crate) struct Report {
+pub(crate) struct FetchReport {
     pub(crate) partition: PartitionId,
     pub(crate) generation: u64,
-    pub(crate) what: What,
+    pub(crate) what: FetchEvent,
 }
 
-/// The content of a [`Report`].
+/// The content of a [`FetchReport`].
 #[derive(Debug)]
-pub(crate) enum What {
+pub(crate) enum FetchEvent {
     /// The partition was added to the log and is now being read from its start.
     Begun(mpsc::Sender<Seek>),
     /// One or more fetched batches.
@@ -65,11 +65,11 @@ pub(crate) fn start(
     client: &Client,
     log: &RoutedLog,
     config: &ConsumerConfig,
-    start: Start,
-    reports: mpsc::Sender<Report>,
+    start: PartitionStart,
+    reports: mpsc::Sender<FetchReport>,
 ) -> mpsc::Sender<Seek> {
     let (seek, seeks) = mpsc::channel(1);
-    let Start { partition, from, proving } = start;
+    let PartitionStart { partition, from, proving } = start;
     let backoff = client.config().backoff();
     let cursor = Cursor::new(from, config.stop, config.on_out_of_range, backoff);
     let reading = Reading::new(partition, cursor);
@@ -103,9 +103,9 @@ struct Fetcher {
     partition: PartitionId,
     level: ReadLevel,
     reading: Reading,
-    proving: Option<Proving>,
+    proving: Option<PartitionVerification>,
     generation: u64,
-    reports: mpsc::Sender<Report>,
+    reports: mpsc::Sender<FetchReport>,
     rng: Rng,
 }
 
@@ -117,16 +117,16 @@ struct FetchInFlight {
     link: Link,
     /// Receives the header of the response, which contains the offset at which its records end.
     head: oneshot::Receiver<Fetched>,
-    whole: oneshot::Receiver<Ending>,
+    whole: oneshot::Receiver<RequestResult>,
 }
 
 /// The deadline by which an unavailable partition must recover; see [`Client::with_bounded_reads`].
-struct Patience {
+struct AvailabilityDeadline {
     client: Client,
     deadline: Option<Duration>,
 }
 
-impl Patience {
+impl AvailabilityDeadline {
     fn new(client: &Client, config: &ConsumerConfig, since: Duration) -> Self {
         let is_bounded = client.terms().has_bounded_reads && config.stop == Stop::AtEnd;
         let deadline = is_bounded.then(|| since + client.config().request_timeout);
@@ -149,21 +149,21 @@ impl Patience {
 }
 
 /// A marker that the consumer was dropped.
-struct Gone;
+struct ConsumerDropped;
 
 /// The reason why reading a partition stopped.
-enum Ended {
+enum ReadStopReason {
     Gone,
     Failed(ClientError),
 }
 
-impl From<Gone> for Ended {
-    fn from(_: Gone) -> Self {
+impl From<ConsumerDropped> for ReadStopReason {
+    fn from(_: ConsumerDropped) -> Self {
         Self::Gone
     }
 }
 
-impl From<ClientError> for Ended {
+impl From<ClientError> for ReadStopReason {
     fn from(error: ClientError) -> Self {
         Self::Failed(error)
     }
@@ -173,7 +173,7 @@ impl Fetcher {
     async fn run(mut self, mut seeks: mpsc::Receiver<Seek>) {
         loop {
             match until(&mut seeks, self.read()).await {
-                Some(Ok(Gone)) | None => return,
+                Some(Ok(ConsumerDropped)) | None => return,
                 Some(Err(seek)) => {
                     self.generation = seek.generation;
                     self.reading.seek(seek.to);
@@ -187,20 +187,20 @@ impl Fetcher {
 
     /// Reads the partition and returns only when the consumer is dropped. After reaching the end or failing, it reports
     /// that and waits forever. The future can be dropped and restarted at another position.
-    async fn read(&mut self) -> Gone {
-        let ended = match self.read_on().await {
+    async fn read(&mut self) -> ConsumerDropped {
+        let ended = match self.fetch_until_stopped().await {
             Ok(ended) => ended,
-            Err(Ended::Failed(error)) => What::Failed(error),
-            Err(Ended::Gone) => return Gone,
+            Err(ReadStopReason::Failed(error)) => FetchEvent::Failed(error),
+            Err(ReadStopReason::Gone) => return ConsumerDropped,
         };
         if self.report(ended).await.is_ok() {
             std::future::pending::<()>().await;
         }
-        Gone
+        ConsumerDropped
     }
 
     /// Fetches and delivers batches until the end is reached or an error occurs.
-    async fn read_on(&mut self) -> Result<What, Ended> {
+    async fn fetch_until_stopped(&mut self) -> Result<FetchEvent, ReadStopReason> {
         if let Some(proving) = &mut self.proving {
             proving.prove().await?;
         }
@@ -208,7 +208,7 @@ impl Fetcher {
         let (mut ahead, mut failing, mut refusal) = (None, None, None);
         loop {
             let since = *failing.get_or_insert_with(|| self.client.host().now());
-            let patience = Patience::new(&self.client, &self.config, since);
+            let patience = AvailabilityDeadline::new(&self.client, &self.config, since);
             let next = match patience.bound(self.fetch(&mut ahead), &mut refusal).await? {
                 Ok((floor, Answered { reply, payload })) => {
                     (failing, refusal) = match &reply {
@@ -216,7 +216,7 @@ impl Fetcher {
                         Reply::Refused(reply) => (failing, Some(reply.clone())),
                     };
                     let (batches, next) = self.reading.answered((reply, payload), &mut self.rng);
-                    self.pass(batches, floor).await?;
+                    self.deliver_batches(batches, floor).await?;
                     next
                 }
                 Err(error) => {
@@ -234,14 +234,14 @@ impl Fetcher {
                     self.client.host().sleep(delay).await;
                     let rerouting = self.client.reroute(&mut self.log);
                     let since = failing.unwrap_or_else(|| self.client.host().now());
-                    let patience = Patience::new(&self.client, &self.config, since);
+                    let patience = AvailabilityDeadline::new(&self.client, &self.config, since);
                     patience.bound(rerouting, &mut refusal).await??;
                 }
                 Next::Finish => {
                     self.prove_rest().await?;
-                    return Ok(What::Finished);
+                    return Ok(FetchEvent::Finished);
                 }
-                failed => return Ok(What::Failed(self.failure(failed))),
+                failed => return Ok(FetchEvent::Failed(self.failure(failed))),
             }
         }
     }
@@ -266,14 +266,18 @@ impl Fetcher {
     }
 
     /// Delivers batches to the consumer, either immediately or as each one is verified.
-    async fn pass(&mut self, batches: Vec<FetchedBatch>, floor: Offset) -> Result<(), Ended> {
+    async fn deliver_batches(
+        &mut self,
+        batches: Vec<FetchedBatch>,
+        floor: Offset,
+    ) -> Result<(), ReadStopReason> {
         if let (Some(proving), Some(answer)) = (&mut self.proving, self.reading.take_hashed()) {
             proving.received(answer, floor)?;
             if proving.verifier().holds_back() {
-                return self.pass_proven(batches.into()).await;
+                return self.deliver_verified_batches(batches.into()).await;
             }
         }
-        self.hand_out(batches).await?;
+        self.report_batches(batches).await?;
         if let Some(proving) = &mut self.proving {
             // Samples that no checkpoint covers yet are verified later. Wait only if too many are pending.
             while !proving.prove().await? && proving.verifier().is_full() {
@@ -284,7 +288,10 @@ impl Fetcher {
     }
 
     /// Delivers each batch once it is verified.
-    async fn pass_proven(&mut self, mut held: VecDeque<FetchedBatch>) -> Result<(), Ended> {
+    async fn deliver_verified_batches(
+        &mut self,
+        mut held: VecDeque<FetchedBatch>,
+    ) -> Result<(), ReadStopReason> {
         loop {
             let Some(proving) = &mut self.proving else { return Ok(()) };
             let is_done = proving.prove().await?;
@@ -293,7 +300,7 @@ impl Fetcher {
                 |batch: &FetchedBatch| due.is_none_or(|due| batch.header().owner.base_offset < due);
             let proven = held.iter().take_while(|batch| is_proven(batch)).count();
             let proven = held.drain(..proven).collect();
-            self.hand_out(proven).await?;
+            self.report_batches(proven).await?;
             if is_done {
                 assert!(
                     held.is_empty(),
@@ -317,8 +324,8 @@ impl Fetcher {
         Ok(())
     }
 
-    async fn hand_out(&self, batches: Vec<FetchedBatch>) -> Result<(), Gone> {
-        if batches.is_empty() { Ok(()) } else { self.report(What::Batches(batches)).await }
+    async fn report_batches(&self, batches: Vec<FetchedBatch>) -> Result<(), ConsumerDropped> {
+        if batches.is_empty() { Ok(()) } else { self.report(FetchEvent::Batches(batches)).await }
     }
 
     /// Returns the response to the current fetch, and the known lower bound on the end of the log when that fetch was
@@ -331,14 +338,14 @@ impl Fetcher {
         let due = ahead.take().filter(|asked| asked.from == self.reading.from());
         let FetchInFlight { floor, link, head, whole, .. } = match due {
             Some(asked) => asked,
-            None => self.ask_now().await?,
+            None => self.send_current_fetch().await?,
         };
         let arriving = async {
             if let Ok(fetched) = head.await
                 && let Some(from) = self.reading.ahead(&fetched)
                 && !link.is_closed()
             {
-                *ahead = Some(self.ask(link.clone(), from));
+                *ahead = Some(self.send_fetch(link.clone(), from));
             }
             whole.await
         };
@@ -354,14 +361,14 @@ impl Fetcher {
     }
 
     /// Sends a fetch for the current position.
-    async fn ask_now(&self) -> Result<FetchInFlight, ClientError> {
+    async fn send_current_fetch(&self) -> Result<FetchInFlight, ClientError> {
         let target = self.client.source(&self.log, self.partition, self.level).await;
         let link = self.client.link_to(target, &self.log).await?;
-        Ok(self.ask(link, self.reading.from()))
+        Ok(self.send_fetch(link, self.reading.from()))
     }
 
     /// Sends a fetch for position `from` over `link`.
-    fn ask(&self, link: Link, from: FetchFrom) -> FetchInFlight {
+    fn send_fetch(&self, link: Link, from: FetchFrom) -> FetchInFlight {
         let bytes_max = self.reading.bytes_max(self.config.bytes_max);
         let request = Fetch {
             log: self.log.route.id,
@@ -388,9 +395,12 @@ impl Fetcher {
         }
     }
 
-    async fn report(&self, what: What) -> Result<(), Gone> {
+    async fn report(&self, what: FetchEvent) -> Result<(), ConsumerDropped> {
         let (partition, generation) = (self.partition, self.generation);
-        self.reports.send(Report { partition, generation, what }).await.map_err(|_| Gone)
+        self.reports
+            .send(FetchReport { partition, generation, what })
+            .await
+            .map_err(|_| ConsumerDropped)
     }
 }
 

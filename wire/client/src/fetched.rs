@@ -145,7 +145,7 @@ impl FetchedBatch {
 }
 
 /// The batches decoded from a payload, and the first decoding error, if any.
-pub(crate) struct Opened {
+pub(crate) struct DecodedPayload {
     pub(crate) batches: Vec<FetchedBatch>,
     /// The offset at which reading starts within this payload, if it starts here or has already started.
     pub(crate) begins: Option<Offset>,
@@ -154,7 +154,7 @@ pub(crate) struct Opened {
 }
 
 /// A response to a fetch of one partition.
-pub(crate) struct Arrived<'a> {
+pub(crate) struct ReceivedFetch<'a> {
     pub(crate) partition: PartitionId,
     pub(crate) fetched: &'a Fetched,
     pub(crate) payload: &'a Buffer,
@@ -162,25 +162,25 @@ pub(crate) struct Arrived<'a> {
     pub(crate) cursor: &'a Cursor,
 }
 
-impl Arrived<'_> {
+impl ReceivedFetch<'_> {
     /// Verifies every checksum and decodes the batches that the cursor wants, up to the first corrupt batch. Appends
     /// the hash of each valid batch to `hashes`, including batches that are not wanted.
     pub(crate) fn open(
         &self,
         decoder: &mut Decoder,
         mut hashes: Option<&mut Vec<Received>>,
-    ) -> Opened {
+    ) -> DecodedPayload {
         let (mut batches, mut begins) = (Vec::new(), None);
         let mut expected = self.fetched.first_offset;
         let mut items = Items::new(self.payload);
         loop {
             let position = items.position();
             let batch = match items.next() {
-                None => return Opened { batches, begins, fault: None },
+                None => return DecodedPayload { batches, begins, fault: None },
                 Some(Ok(Item::Mark(_))) => continue,
                 Some(Ok(Item::Batch(batch))) => batch,
                 Some(Err(error)) => {
-                    return Opened { batches, begins, fault: Some((expected, error)) };
+                    return DecodedPayload { batches, begins, fault: Some((expected, error)) };
                 }
             };
             let bytes = self.payload.slice_with_length(position, batch.bytes().len());
@@ -212,7 +212,9 @@ impl Arrived<'_> {
                     expected = next;
                     batches.extend(batch);
                 }
-                Err(error) => return Opened { batches, begins, fault: Some((expected, error)) },
+                Err(error) => {
+                    return DecodedPayload { batches, begins, fault: Some((expected, error)) };
+                }
             }
         }
     }

@@ -43,7 +43,8 @@ impl Client {
     ) -> Result<Option<FileReader>, ClientError> {
         let (partition, offset) = (partition.into(), offset.into());
         let log = self.route_to(log, partition).await?;
-        let found = self.call_about(&log, FindFile { log: log.route.id, partition, offset }).await;
+        let found =
+            self.call_for_log(&log, FindFile { log: log.route.id, partition, offset }).await;
         let found = match found {
             // An older server does not support this request.
             Err(ClientError::Server(reply)) if reply.is(ErrorCode::UnknownKind) => return Ok(None),
@@ -72,7 +73,7 @@ pub struct FileReader {
 }
 
 /// The reason why parsing a buffer stopped.
-enum Stopped {
+enum ParseStopReason {
     /// The next item needs this many contiguous bytes.
     Short(usize),
     /// The last record was reached.
@@ -125,13 +126,15 @@ impl FileReader {
         let (mut bytes, before) = (FILE_READ_BYTES, self.position);
         loop {
             let read = self.load(bytes).ok().filter(|_| key_of(&self.file) == Some(self.key))?;
-            let stopped = self.walk(&read);
+            let stopped = self.parse_items(&read);
             let len = read.len();
             self.spare = read;
             match stopped {
                 _ if self.position > before => return Some(()),
-                Stopped::Short(needed) if needed > bytes && len == bytes => bytes = needed,
-                Stopped::Short(_) | Stopped::AtEnd | Stopped::Foreign => return None,
+                ParseStopReason::Short(needed) if needed > bytes && len == bytes => bytes = needed,
+                ParseStopReason::Short(_) | ParseStopReason::AtEnd | ParseStopReason::Foreign => {
+                    return None;
+                }
             }
         }
     }
@@ -148,12 +151,14 @@ impl FileReader {
     }
 
     /// Parses the batches in `read`, which holds the bytes at the current position.
-    fn walk(&mut self, read: &Buffer) -> Stopped {
+    fn parse_items(&mut self, read: &Buffer) -> ParseStopReason {
         let mut at = 0;
         while self.expected < self.end {
             let taken = match split_first(&read[at..]) {
-                Ok(None) => return Stopped::Short(HEADER_BYTES),
-                Err(BatchError::Truncated { expected, .. }) => return Stopped::Short(expected),
+                Ok(None) => return ParseStopReason::Short(HEADER_BYTES),
+                Err(BatchError::Truncated { expected, .. }) => {
+                    return ParseStopReason::Short(expected);
+                }
                 Ok(Some((Item::Mark(mark), _))) => {
                     let mark = Mark::decode(mark, self.position, self.key).ok();
                     mark.filter(|mark| mark.base_offset == self.expected).map(|_| MARK_BYTES)
@@ -164,11 +169,11 @@ impl FileReader {
                 }
                 Err(_) => None,
             };
-            let Some(len) = taken else { return Stopped::Foreign };
+            let Some(len) = taken else { return ParseStopReason::Foreign };
             at += len;
             self.position = self.position.plus(len as u64);
         }
-        Stopped::AtEnd
+        ParseStopReason::AtEnd
     }
 
     /// Accepts a batch if it is valid and starts at the expected offset.

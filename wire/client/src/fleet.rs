@@ -67,7 +67,7 @@ use crate::limits::{
 };
 
 use latency::Latencies;
-use ledger::Ledger;
+use ledger::SlotLedger;
 pub use ledger::{Claim, Conflict, Identity};
 
 #[cfg(test)]
@@ -199,7 +199,7 @@ pub enum Command {
 
 /// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Line {
+enum ConnectionState {
     Down,
     Connecting,
     Up,
@@ -208,7 +208,7 @@ enum Line {
 /// The state of one configured address.
 #[derive(Debug)]
 struct Node {
-    line: Line,
+    line: ConnectionState,
     /// The id of the most recent connection or connection attempt.
     connection: u64,
     /// The number of failures since the node last returned ids.
@@ -220,7 +220,7 @@ struct Node {
 
 /// A request that awaits its response.
 #[derive(Clone, Copy, Debug)]
-struct Out {
+struct InFlightRequest {
     member: Member,
     count: u32,
     sent: Duration,
@@ -252,11 +252,11 @@ pub struct Fleet {
     nodes: Vec<Node>,
     leases: Vec<Lease>,
     /// All in-flight requests, including those of fulfilled leases, whose responses are used too.
-    out: BTreeMap<Attempt, Out>,
+    out: BTreeMap<Attempt, InFlightRequest>,
     attempts: u64,
     stock: u64,
     wanted: u64,
-    ledger: Ledger,
+    ledger: SlotLedger,
     failed: bool,
 }
 
@@ -274,7 +274,7 @@ impl Fleet {
             policy.block
         );
         let node = || Node {
-            line: Line::Down,
+            line: ConnectionState::Down,
             connection: 0,
             failures: 0,
             rest_until: Duration::ZERO,
@@ -290,7 +290,7 @@ impl Fleet {
             attempts: 0,
             stock: 0,
             wanted: 0,
-            ledger: Ledger::new(members),
+            ledger: SlotLedger::new(members),
             failed: false,
         }
     }
@@ -304,7 +304,7 @@ impl Fleet {
     /// Returns the number of connected addresses.
     #[must_use]
     pub fn connected(&self) -> usize {
-        self.nodes.iter().filter(|node| node.line == Line::Up).count()
+        self.nodes.iter().filter(|node| node.line == ConnectionState::Up).count()
     }
 
     /// Handles an event and appends the resulting commands to `commands`.
@@ -333,7 +333,7 @@ impl Fleet {
             Event::Disconnected { member, connection } => {
                 let node = &self.nodes[member.0];
                 // A connection that was reset is already marked as down.
-                if node.connection == connection && node.line != Line::Down {
+                if node.connection == connection && node.line != ConnectionState::Down {
                     self.down(member);
                 }
             }
@@ -352,7 +352,7 @@ impl Fleet {
             return None;
         }
         let overdue = self.out.values().map(|out| out.sent + self.policy.lease_timeout);
-        let redials = self.nodes.iter().filter(|node| node.line == Line::Down);
+        let redials = self.nodes.iter().filter(|node| node.line == ConnectionState::Down);
         let redials = redials.map(|node| node.rest_until);
         let late = self.leases.iter().filter_map(|lease| match lease.purpose {
             Purpose::Fresh { until, .. } => Some(until),
@@ -364,7 +364,7 @@ impl Fleet {
                 return Some(at);
             }
             // No node is available, so wake up when the first backoff ends. Other changes arrive as events.
-            let resting = self.nodes.iter().filter(|node| node.line == Line::Up);
+            let resting = self.nodes.iter().filter(|node| node.line == ConnectionState::Up);
             resting.map(|node| node.rest_until).filter(|until| *until > self.now).min()
         });
         overdue.chain(redials).chain(late).chain(sends).min()
@@ -378,13 +378,13 @@ impl Fleet {
         commands: &mut Vec<Command>,
     ) {
         let node = &mut self.nodes[member.0];
-        if node.connection != connection || node.line != Line::Connecting {
+        if node.connection != connection || node.line != ConnectionState::Connecting {
             return;
         }
-        node.line = Line::Up;
+        node.line = ConnectionState::Up;
         // `failures` is kept until a probe request shows that the node issues ids.
         node.rest_until = self.now;
-        if let Err(conflict) = self.ledger.greeted(member, identity) {
+        if let Err(conflict) = self.ledger.record_handshake(member, identity) {
             self.fail(conflict, commands);
         }
     }
@@ -393,10 +393,10 @@ impl Fleet {
         // The requests of a connection that was reset have already been removed.
         let Some(out) = self.out.remove(&attempt) else { return };
         match answer {
-            Answer::Dealt(dealt) => self.dealt(attempt, out, dealt, commands),
+            Answer::Dealt(dealt) => self.handle_issued_ids(attempt, out, dealt, commands),
             Answer::Refused(reply) => {
                 self.ended(attempt);
-                let rest = rest_after(&reply);
+                let rest = backoff_after_error(&reply);
                 self.failed_at(out.member, rest);
             }
             Answer::Lost => {
@@ -413,7 +413,13 @@ impl Fleet {
         }
     }
 
-    fn dealt(&mut self, attempt: Attempt, out: Out, dealt: IdsDealt, commands: &mut Vec<Command>) {
+    fn handle_issued_ids(
+        &mut self,
+        attempt: Attempt,
+        out: InFlightRequest,
+        dealt: IdsDealt,
+        commands: &mut Vec<Command>,
+    ) {
         let sound = (dealt.count == out.count).then(|| {
             let (slot, first) = (Slot::new(dealt.slot)?, Tick::new(dealt.first_tick)?);
             Block::new(slot, first, dealt.count)
@@ -423,7 +429,7 @@ impl Fleet {
             self.failed_at(out.member, MISFIT_REST);
             return;
         };
-        if let Err(conflict) = self.ledger.dealt(out.member, &block) {
+        if let Err(conflict) = self.ledger.record_issued_block(out.member, &block) {
             self.fail(conflict, commands);
             return;
         }
@@ -460,7 +466,7 @@ impl Fleet {
 
     /// Marks the connection to a node as closed and drops its in-flight requests.
     fn down(&mut self, member: Member) {
-        self.nodes[member.0].line = Line::Down;
+        self.nodes[member.0].line = ConnectionState::Down;
         self.ledger.left(member);
         self.failed_at(member, Duration::ZERO);
         let lost: Vec<Attempt> = self.out_at(member).map(|(attempt, _)| *attempt).collect();
@@ -475,16 +481,16 @@ impl Fleet {
         commands.push(Command::Fail(conflict));
     }
 
-    fn out_at(&self, member: Member) -> impl Iterator<Item = (&Attempt, &Out)> {
+    fn out_at(&self, member: Member) -> impl Iterator<Item = (&Attempt, &InFlightRequest)> {
         self.out.iter().filter(move |(_, out)| out.member == member)
     }
 
     /// Emits all commands that are due now.
     fn advance(&mut self, commands: &mut Vec<Command>) {
-        self.give_up(commands);
+        self.expire_overdue(commands);
         for (index, node) in self.nodes.iter_mut().enumerate() {
-            if node.line == Line::Down && node.rest_until <= self.now {
-                node.line = Line::Connecting;
+            if node.line == ConnectionState::Down && node.rest_until <= self.now {
+                node.line = ConnectionState::Connecting;
                 node.connection += 1;
                 let (member, connection) = (Member(index), node.connection);
                 commands.push(Command::Connect { member, connection });
@@ -504,7 +510,7 @@ impl Fleet {
     }
 
     /// Resets connections with overdue responses, and expires callers whose deadline has passed.
-    fn give_up(&mut self, commands: &mut Vec<Command>) {
+    fn expire_overdue(&mut self, commands: &mut Vec<Command>) {
         let (now, after) = (self.now, self.policy.lease_timeout);
         while let Some(out) = self.out.values().find(|out| out.sent + after <= now).copied() {
             let (member, connection) = (out.member, self.nodes[out.member.0].connection);
@@ -540,7 +546,7 @@ impl Fleet {
         let (attempt, count) = (Attempt(self.attempts), self.leases[index].count);
         self.attempts += 1;
         self.leases[index].out.push(attempt);
-        self.out.insert(attempt, Out { member, count, sent: self.now });
+        self.out.insert(attempt, InFlightRequest { member, count, sent: self.now });
         let connection = self.nodes[member.0].connection;
         commands.push(Command::Send { member, connection, attempt, count });
     }
@@ -554,7 +560,8 @@ impl Fleet {
             let (node, owed) = (&self.nodes[member.0], self.out_at(member).count());
             // A node whose last request failed gets a single probe request.
             let most = if node.failures > 0 { 1 } else { LEASES_PER_NODE_MAX };
-            let free = node.line == Line::Up && node.rest_until <= self.now && owed < most;
+            let free =
+                node.line == ConnectionState::Up && node.rest_until <= self.now && owed < most;
             if !free || asked.contains(&member) {
                 return None;
             }
@@ -570,7 +577,7 @@ impl Fleet {
 }
 
 /// Returns the minimum backoff for a node that returned this error.
-pub(crate) fn rest_after(reply: &ErrorReply) -> Duration {
+pub(crate) fn backoff_after_error(reply: &ErrorReply) -> Duration {
     match reply.detail {
         ErrorDetail::RetryAfter { ms } => Duration::from_millis(ms).min(RETRY_AFTER_MAX),
         // The node has the wrong role or version. Only a restart changes that, which closes the connection.

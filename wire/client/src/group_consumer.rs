@@ -37,17 +37,17 @@ type Positions = BTreeMap<PartitionId, Offset>;
 pub struct GroupConsumer {
     client: Client,
     config: ConsumerConfig,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<HeartbeatCommand>,
     /// The receiver for the response to the heartbeat in flight. No batches are returned until it arrives.
-    pending: Option<oneshot::Receiver<Result<Assigned, ClientError>>>,
-    assigned: Assigned,
+    pending: Option<oneshot::Receiver<Result<GroupAssignment, ClientError>>>,
+    assigned: GroupAssignment,
     /// The consumer of the assigned partitions, created on first use.
     consumer: Option<Consumer>,
 }
 
 /// The assignment from the last heartbeat response.
 #[derive(Debug)]
-struct Assigned {
+struct GroupAssignment {
     log: RoutedLog,
     positions: Positions,
     /// The time at which the response arrived, by the host's clock.
@@ -58,10 +58,10 @@ struct Assigned {
 
 /// A request for the background task to send a heartbeat.
 #[derive(Debug)]
-struct Order {
+struct HeartbeatCommand {
     intent: MemberIntent,
     positions: Positions,
-    reply: oneshot::Sender<Result<Assigned, ClientError>>,
+    reply: oneshot::Sender<Result<GroupAssignment, ClientError>>,
 }
 
 /// The state of the heartbeat task, which owns the member's id and epoch.
@@ -118,7 +118,7 @@ impl Client {
             positions: Vec::new(),
         };
         let mut task = Heartbeats { client: self.clone(), log, request, interval: RETRY_PAUSE };
-        let assigned = task.beat(MemberIntent::Read).await?;
+        let assigned = task.send_heartbeat(MemberIntent::Read).await?;
         let (orders, receiver) = mpsc::channel(1);
         self.host().spawn(Box::pin(task.run(receiver)));
         let client = self.clone();
@@ -173,9 +173,9 @@ impl GroupConsumer {
     /// other server error, the offsets may or may not be committed.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
         if self.pending.is_none() {
-            self.order(MemberIntent::Read)?;
+            self.request_heartbeat(MemberIntent::Read)?;
         }
-        self.settle().await
+        self.finish_pending_heartbeat().await
     }
 
     /// Commits the offsets and leaves the group, which reassigns the partitions to the other members.
@@ -183,9 +183,9 @@ impl GroupConsumer {
     /// # Errors
     /// Fails like [`GroupConsumer::commit`].
     pub async fn leave(mut self) -> Result<(), ClientError> {
-        self.settle().await?;
-        self.order(MemberIntent::Leave)?;
-        self.settle().await
+        self.finish_pending_heartbeat().await?;
+        self.request_heartbeat(MemberIntent::Leave)?;
+        self.finish_pending_heartbeat().await
     }
 
     /// Moves an assigned partition to another position, for example past corrupt records or back to the first
@@ -199,7 +199,7 @@ impl GroupConsumer {
         to: StartFrom,
     ) -> Result<(), ClientError> {
         let partition = partition.into();
-        self.settle().await?;
+        self.finish_pending_heartbeat().await?;
         let unknown = ClientError::Partition { partition, partitions: 0 };
         self.consumer().await?.ok_or(unknown)?.seek(partition, to).await
     }
@@ -207,7 +207,7 @@ impl GroupConsumer {
     /// Returns the consumer of the assigned partitions and creates it if needed. Returns `None` if no partition is
     /// assigned.
     async fn consumer(&mut self) -> Result<Option<&mut Consumer>, ClientError> {
-        let Assigned { log, positions, .. } = &self.assigned;
+        let GroupAssignment { log, positions, .. } = &self.assigned;
         if self.consumer.is_none() && !positions.is_empty() {
             let starts = positions.iter().map(|(id, next)| (*id, StartFrom::Offset(*next)));
             self.config.partitions = positions.keys().copied().collect();
@@ -217,16 +217,17 @@ impl GroupConsumer {
         Ok(self.consumer.as_mut())
     }
 
-    fn order(&mut self, intent: MemberIntent) -> Result<(), ClientError> {
+    fn request_heartbeat(&mut self, intent: MemberIntent) -> Result<(), ClientError> {
         let (reply, pending) = oneshot::channel();
-        let order = Order { intent, positions: self.positions().into_iter().collect(), reply };
+        let order =
+            HeartbeatCommand { intent, positions: self.positions().into_iter().collect(), reply };
         self.orders.try_send(order).map_err(|_| ClientError::Closed)?;
         self.pending = Some(pending);
         Ok(())
     }
 
     /// Waits for the response to the heartbeat in flight, if any, and applies its assignment.
-    async fn settle(&mut self) -> Result<(), ClientError> {
+    async fn finish_pending_heartbeat(&mut self) -> Result<(), ClientError> {
         let Some(pending) = &mut self.pending else { return Ok(()) };
         let answer = pending.await.unwrap_or(Err(ClientError::Closed));
         self.pending = None;
@@ -248,7 +249,7 @@ impl GroupConsumer {
 
 impl Heartbeats {
     /// Sends the requested heartbeats until the consumer is dropped.
-    async fn run(mut self, mut orders: mpsc::Receiver<Order>) {
+    async fn run(mut self, mut orders: mpsc::Receiver<HeartbeatCommand>) {
         let host = self.client.host().clone();
         let busy_max = Duration::from_millis(MEMBER_BUSY_MS_MAX.into());
         let mut ordered = host.now();
@@ -256,9 +257,9 @@ impl Heartbeats {
             // Wait longer than the consumer's own interval, so that the task sends no extra heartbeats while the
             // consumer is only waiting for records.
             match host.within(2 * self.interval, orders.recv()).await {
-                Some(Some(Order { intent, positions, reply })) => {
+                Some(Some(HeartbeatCommand { intent, positions, reply })) => {
                     self.request.positions = listed(&positions);
-                    let answer = self.beat(intent).await;
+                    let answer = self.send_heartbeat(intent).await;
                     match &answer {
                         Err(error) if error.code() == Some(ErrorCode::MemberFenced) => {
                             (self.request.member, self.request.epoch) = (host.entropy().max(1), 0);
@@ -271,20 +272,23 @@ impl Heartbeats {
                 }
                 Some(None) => break,
                 None if self.request.epoch != 0 && host.now() < ordered + busy_max => {
-                    self.beat(MemberIntent::Hold).await.ok(); // The next requested heartbeat reports the same error.
+                    self.send_heartbeat(MemberIntent::Hold).await.ok(); // The next requested heartbeat reports the same error.
                 }
                 None => {}
             }
         }
         if self.request.epoch != 0 {
             self.request.positions.clear();
-            self.beat(MemberIntent::Leave).await.ok(); // On an error, the server removes the member when its heartbeats stop.
+            self.send_heartbeat(MemberIntent::Leave).await.ok(); // On an error, the server removes the member when its heartbeats stop.
         }
     }
 
-    async fn beat(&mut self, intent: MemberIntent) -> Result<Assigned, ClientError> {
+    async fn send_heartbeat(
+        &mut self,
+        intent: MemberIntent,
+    ) -> Result<GroupAssignment, ClientError> {
         self.request.intent = intent;
-        let answer = match self.client.call_about(&self.log, self.request.clone()).await {
+        let answer = match self.client.call_for_log(&self.log, self.request.clone()).await {
             Ok(called) => answer!(GroupHeartbeat, called.response, "an assignment")?,
             Err(error) if error.code() == Some(ErrorCode::UnknownKind) => {
                 let version = self.client.server().server_version;
@@ -314,7 +318,7 @@ impl Heartbeats {
             self.request.positions = listed(&positions);
         }
         let (log, at) = (self.log.clone(), self.client.host().now());
-        Ok(Assigned { log, positions, at, interval: self.interval })
+        Ok(GroupAssignment { log, positions, at, interval: self.interval })
     }
 }
 

@@ -23,7 +23,7 @@ use pyralog_wire::{ErrorCode, LogConfig};
 use crate::ask::{RoutedLog, answer};
 use crate::client::Client;
 use crate::config::{ConsumerConfig, OnOutOfRange, ProducerConfig, StartFrom, Stop};
-use crate::consumer::{Consumer, Start};
+use crate::consumer::{Consumer, PartitionStart};
 use crate::directory::Target;
 use crate::error::ClientError;
 use crate::exchange::Answered;
@@ -207,7 +207,7 @@ impl Client {
         let by = self.deadline("AskCoordinator", self.config().request_timeout);
         let link = self.link(Target::Any, Some(&log), by).await?;
         let ask = AskCoordinator { log: log.route.id, partition: POSITIONS };
-        let answered = self.ask(&link, ask.into(), Some(Arc::new(request)), by).await;
+        let answered = self.request_on_link(&link, ask.into(), Some(Arc::new(request)), by).await;
         match answered.map_err(ClientError::from)? {
             Answered { reply: Reply::Refused(reply), .. } => Err(ClientError::Server(reply)),
             Answered { reply: Reply::Done(response), payload } => {
@@ -239,7 +239,7 @@ impl Client {
 
     /// Returns a key reader for the offsets log, and creates that log if it does not exist yet.
     async fn position_keys(&self) -> Result<KeyReader, ClientError> {
-        let plain = self.plain();
+        let plain = self.with_default_consistency();
         match plain.keys(POSITIONS_LOG).await {
             Err(ClientError::UnknownLog { .. }) => {}
             outcome => return outcome,
@@ -260,7 +260,7 @@ impl Client {
             delivery_timeout: self.config().request_timeout,
             ..ProducerConfig::default()
         };
-        self.plain().producer(POSITIONS_LOG, config).await
+        self.with_default_consistency().producer(POSITIONS_LOG, config).await
     }
 
     /// Returns the offset of the first record below `next` that was appended after `time`. If there is none, returns
@@ -311,7 +311,7 @@ impl Client {
             on_out_of_range: OnOutOfRange::Earliest,
             ..ConsumerConfig::default()
         };
-        let start = Start { partition, from: StartFrom::Offset(offset), proving: None };
+        let start = PartitionStart { partition, from: StartFrom::Offset(offset), proving: None };
         let mut consumer = Consumer::start(self, log, &config, vec![start], None);
         let read = async {
             loop {
@@ -329,10 +329,11 @@ impl Client {
     async fn position_records(&self) -> Result<PositionRecords, ClientError> {
         let mut records = BTreeMap::new();
         let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
-        let mut consumer = match self.plain().consumer(POSITIONS_LOG, config).await {
-            Err(ClientError::UnknownLog { .. }) => return Ok(records),
-            consumer => consumer?,
-        };
+        let mut consumer =
+            match self.with_default_consistency().consumer(POSITIONS_LOG, config).await {
+                Err(ClientError::UnknownLog { .. }) => return Ok(records),
+                consumer => consumer?,
+            };
         while let Some(batch) = consumer.next().await? {
             for record in batch.records() {
                 let Some(key) = record.key.and_then(PositionKey::decode) else {
@@ -442,7 +443,7 @@ impl GroupMember {
         };
         let committed = committed.append_time();
         // Read from the leader, because a lagging replica would look as if it had lost records.
-        let client = self.client.plain();
+        let client = self.client.with_default_consistency();
         let first = client.first_appended_after(committed, &self.log, partition, next).await?;
         if first != next {
             let (group, log) = (&self.group, self.log.name());

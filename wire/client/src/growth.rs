@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 use crate::ask::RoutedLog;
 use crate::client::Client;
 use crate::config::{ConsumerConfig, StartFrom, Stop};
-use crate::consumer::Start;
-use crate::fetch::{self, Report, What};
+use crate::consumer::PartitionStart;
+use crate::fetch::{self, FetchEvent, FetchReport};
 use crate::verify::Verification;
 
 /// The interval at which a client polls for new partitions. Each poll is one small request, and this delay before a new
@@ -45,7 +45,7 @@ pub(crate) fn follow(
     log: &RoutedLog,
     config: &ConsumerConfig,
     verification: Option<Verification>,
-    reports: mpsc::Sender<Report>,
+    reports: mpsc::Sender<FetchReport>,
 ) {
     if !config.partitions.is_empty() || config.stop != Stop::Never {
         return;
@@ -63,13 +63,14 @@ pub(crate) fn follow(
                 let Ok(place) = reports.reserve().await else { return };
                 let what = match proving.transpose() {
                     Ok(proving) => {
-                        let start = Start { partition, from: StartFrom::Earliest, proving };
+                        let start =
+                            PartitionStart { partition, from: StartFrom::Earliest, proving };
                         let reports = reports.clone();
-                        What::Begun(fetch::start(&reading, &grown, &config, start, reports))
+                        FetchEvent::Begun(fetch::start(&reading, &grown, &config, start, reports))
                     }
-                    Err(error) => What::Failed(error),
+                    Err(error) => FetchEvent::Failed(error),
                 };
-                place.send(Report { partition, generation: 0, what });
+                place.send(FetchReport { partition, generation: 0, what });
             }
             log = grown;
         }

@@ -125,7 +125,7 @@ pub async fn ask(
 ) -> Result<Answered, (Fate, ClientError)> {
     let by = client.deadline(request.kind().name(), client.config().request_timeout);
     let link = client.link(target, None, by).await.map_err(|error| (Fate::Unsent, error))?;
-    let ending = client.ask(&link, request, payload, by).await;
+    let ending = client.request_on_link(&link, request, payload, by).await;
     ending.map_err(|undone| (undone.fate(), undone.into()))
 }
 

@@ -81,7 +81,7 @@ impl Hub {
         host: &Arc<dyn Host>,
         addresses: Vec<String>,
         config: Arc<ClientConfig>,
-    ) -> (Self, watch::Receiver<Option<Welcomed>>) {
+    ) -> (Self, watch::Receiver<Option<LastHandshake>>) {
         let (messages, inbox) = mpsc::channel(HUB_QUEUE_MAX);
         let (welcomed, watching) = watch::channel(None);
         let task = HubTask {
@@ -125,7 +125,7 @@ impl Hub {
 
 /// The server information from the most recent handshake, and the time of that handshake.
 #[derive(Clone, Debug)]
-pub(crate) struct Welcomed {
+pub(crate) struct LastHandshake {
     pub(crate) info: ServerInfo,
     pub(crate) server_time: pyralog_formats::ids::Timestamp,
     /// The time of the handshake, by the host's clock.
@@ -140,7 +140,7 @@ struct HubTask {
     /// The callers that are waiting for each connection attempt in progress.
     waiting: BTreeMap<Target, Vec<oneshot::Sender<Result<Link, ClientError>>>>,
     messages: mpsc::WeakSender<Message>,
-    welcomed: watch::Sender<Option<Welcomed>>,
+    welcomed: watch::Sender<Option<LastHandshake>>,
     /// Whether the warning about forwarded requests was logged. It is logged only once.
     has_warned: bool,
 }
@@ -159,7 +159,7 @@ impl HubTask {
     }
 
     /// Removes closed connections, and all connections to a node that has become unresponsive.
-    fn tidy(&mut self) {
+    fn remove_dead_links(&mut self) {
         let silent: Vec<u16> = self.links.values().filter_map(Link::silent_shard).collect();
         for shard in silent {
             self.directory.fell_silent(shard);
@@ -172,7 +172,7 @@ impl HubTask {
     }
 
     fn find(&mut self, target: Target, reply: oneshot::Sender<Result<Link, ClientError>>) {
-        self.tidy();
+        self.remove_dead_links();
         let known = match target {
             Target::Any => self.links.values().find(|it| !self.directory.has_refused(it.shard())),
             Target::Shard(shard) => self.links.get(&shard),
@@ -237,7 +237,7 @@ impl HubTask {
         };
         let at = self.host.now();
         let server_time = welcome.server_time;
-        self.welcomed.send_replace(Some(Welcomed { info, server_time, at }));
+        self.welcomed.send_replace(Some(LastHandshake { info, server_time, at }));
         link
     }
 }
@@ -259,17 +259,17 @@ impl Connecting {
         let result = self.first(&self.addresses, self.own_port.as_deref()).await;
         let through = result.as_ref().map_or_else(|_| None, |found| Some(found.address.clone()));
         let detour = self.own_port.clone().zip(through).filter(|(own, through)| own != through);
-        let Some((own_port, through)) = detour else { return self.tell(result).await };
+        let Some((own_port, through)) = detour else { return self.report_result(result).await };
         // A port that refuses connections may belong to a server that is starting. A port that does not respond is
         // blocked by a firewall.
         let is_silent = self.host.now() >= began + ADDRESS_ALONE;
         let detour = Message::Detour { own_port: own_port.clone(), through };
         if is_silent {
             self.send(detour).await;
-            self.tell(result).await;
+            self.report_result(result).await;
             self.try_again(&own_port).await;
         } else {
-            self.tell(result).await;
+            self.report_result(result).await;
             if !self.try_again(&own_port).await {
                 self.send(detour).await;
             }
@@ -285,14 +285,14 @@ impl Connecting {
                 return true;
             }
             if let Ok(found) = self.first(&[own_port.to_owned()], None).await {
-                self.tell(Ok(found)).await;
+                self.report_result(Ok(found)).await;
                 return true;
             }
         }
         false
     }
 
-    async fn tell(&self, result: Result<Connected, ClientError>) {
+    async fn report_result(&self, result: Result<Connected, ClientError>) {
         self.send(Message::Connected { target: self.target, result }).await;
     }
 
@@ -324,12 +324,17 @@ impl Connecting {
                 Err(mut errors) => return Err(errors.pop().unwrap_or(last)),
             };
             let address = untried.remove(place);
-            let greeting = link::greet(&self.host, address, stream, &self.config.name);
+            let greeting = link::perform_handshake(&self.host, address, stream, &self.config.name);
             let until = match untried[..] {
                 [] => until,
                 _ => until.min(self.host.now() + GREETING_ALONE),
             };
-            match self.host.by(until, greeting).await.unwrap_or_else(|| Err(too_late(address))) {
+            match self
+                .host
+                .by(until, greeting)
+                .await
+                .unwrap_or_else(|| Err(connect_timeout_error(address)))
+            {
                 Ok((link, welcome)) => {
                     return Ok(Connected { link, welcome, address: address.clone() });
                 }
@@ -344,12 +349,12 @@ impl Connecting {
     async fn dial(&self, address: &str) -> Result<(Box<dyn Stream>, Duration), ClientError> {
         let until = self.host.now() + self.config.connect_timeout;
         let dialled = self.host.by(until, link::dial(&*self.host, address)).await;
-        Ok((dialled.unwrap_or_else(|| Err(too_late(address)))?, until))
+        Ok((dialled.unwrap_or_else(|| Err(connect_timeout_error(address)))?, until))
     }
 }
 
 /// Returns the error for a server that did not accept the connection or complete the handshake in time.
-pub(crate) fn too_late(address: &str) -> ClientError {
+pub(crate) fn connect_timeout_error(address: &str) -> ClientError {
     let source = Arc::new(std::io::ErrorKind::TimedOut.into());
     ClientError::Connect { address: address.to_owned(), source }
 }

@@ -163,7 +163,7 @@ impl Shared {
 
 /// The errors that the task publishes to the handles.
 #[derive(Clone, Debug, Default)]
-struct Trouble {
+struct IdSourceErrors {
     /// The most recent error, if any.
     last: Option<ClientError>,
     /// The conflict that has permanently stopped the source, if any.
@@ -172,7 +172,7 @@ struct Trouble {
 
 /// A request for fresh ids, which must be issued after the request was made.
 #[derive(Debug)]
-struct Ask {
+struct FreshIdsRequest {
     count: u32,
     reply: oneshot::Sender<Result<Block, ClientError>>,
 }
@@ -206,8 +206,8 @@ pub struct IdSource {
     wait: Duration,
     /// The channel that wakes the task. The task exits when the last sender is dropped.
     nudge: mpsc::Sender<()>,
-    asks: mpsc::Sender<Ask>,
-    trouble: watch::Receiver<Trouble>,
+    asks: mpsc::Sender<FreshIdsRequest>,
+    trouble: watch::Receiver<IdSourceErrors>,
 }
 
 impl IdSource {
@@ -247,17 +247,17 @@ impl IdSource {
         let shared = Arc::new(Shared::new(Tokio::host(security)));
         let (nudge, nudges) = mpsc::channel(1);
         let (asks, asked) = mpsc::channel(FRESH_LEASES_MAX);
-        let (troubles, trouble) = watch::channel(Trouble::default());
+        let (troubles, trouble) = watch::channel(IdSourceErrors::default());
         let wait = config.wait;
         task::start(
             addresses,
             config,
             Arc::clone(&shared),
             troubles,
-            task::Wishes { nudges, asked },
+            task::HandleChannels { nudges, asked },
         );
         let mut source = Self { shared, held: VecDeque::new(), wait, nudge, asks, trouble };
-        source.gather(1).await?;
+        source.wait_for_ids(1).await?;
         Ok(source)
     }
 
@@ -289,7 +289,7 @@ impl IdSource {
         if let Some(id) = self.try_next() {
             return Ok(id);
         }
-        self.gather(1).await?;
+        self.wait_for_ids(1).await?;
         self.try_next().ok_or_else(|| self.failure())
     }
 
@@ -303,7 +303,7 @@ impl IdSource {
     /// Never panics, because the handle collects `count` ids before it removes them.
     pub async fn next_many(&mut self, count: u32) -> Result<Ids, ClientError> {
         range("count", count as usize, 0..=IDS_PER_CALL_MAX as usize)?;
-        self.gather(count.into()).await?;
+        self.wait_for_ids(count.into()).await?;
         let (mut blocks, mut missing) = (VecDeque::new(), count);
         while missing > 0 {
             let front = self.held.front_mut().expect("the handle holds at least `count` ids");
@@ -332,7 +332,7 @@ impl IdSource {
         let (reply, answer) = oneshot::channel();
         let asking = async {
             // The task exits only after a conflict, which is reported below, or when its runtime shuts down.
-            self.asks.send(Ask { count, reply }).await.ok();
+            self.asks.send(FreshIdsRequest { count, reply }).await.ok();
             answer.await.unwrap_or(Err(ClientError::Closed))
         };
         match self.shared.host.within(self.wait, asking).await {
@@ -345,11 +345,11 @@ impl IdSource {
     /// Returns the number of ids available without contacting a node: those held by this handle plus the shared stock.
     #[must_use]
     pub fn leased(&self) -> u64 {
-        self.here() + self.shared.ready.load(Ordering::Relaxed)
+        self.held_id_count() + self.shared.ready.load(Ordering::Relaxed)
     }
 
     /// Returns the number of ids that this handle holds.
-    fn here(&self) -> u64 {
+    fn held_id_count(&self) -> u64 {
         self.held.iter().map(|block| u64::from(block.count())).sum()
     }
 
@@ -365,16 +365,16 @@ impl IdSource {
     }
 
     /// Waits until this handle holds `count` ids.
-    async fn gather(&mut self, count: u64) -> Result<(), ClientError> {
+    async fn wait_for_ids(&mut self, count: u64) -> Result<(), ClientError> {
         let shared = Arc::clone(&self.shared);
         let gathered = shared.host.within(self.wait, async {
-            let mut want = Want { wanted: &shared.wanted, count: 0 };
+            let mut want = DemandGuard { wanted: &shared.wanted, count: 0 };
             loop {
                 // Register for the notification before checking the stock, so that no later block is missed.
                 let mut arrived = std::pin::pin!(shared.arrived.notified());
                 arrived.as_mut().enable();
-                while self.here() < count && self.take_block() {}
-                let missing = count.saturating_sub(self.here());
+                while self.held_id_count() < count && self.take_block() {}
+                let missing = count.saturating_sub(self.held_id_count());
                 if shared.failed() || missing == 0 || self.nudge.is_closed() {
                     return;
                 }
@@ -386,7 +386,11 @@ impl IdSource {
         });
         // Ignore a timeout here: the result depends only on the ids that the handle now holds.
         gathered.await;
-        if self.here() >= count && !self.shared.failed() { Ok(()) } else { Err(self.failure()) }
+        if self.held_id_count() >= count && !self.shared.failed() {
+            Ok(())
+        } else {
+            Err(self.failure())
+        }
     }
 
     /// Returns the error that explains why no ids are available.
@@ -423,12 +427,12 @@ impl Drop for IdSource {
 }
 
 /// A guard that adds one caller's demand to the shared `wanted` count until it is dropped.
-struct Want<'a> {
+struct DemandGuard<'a> {
     wanted: &'a AtomicU64,
     count: u64,
 }
 
-impl Want<'_> {
+impl DemandGuard<'_> {
     fn set(&mut self, count: u64) {
         self.wanted.fetch_add(count, Ordering::Relaxed);
         self.wanted.fetch_sub(self.count, Ordering::Relaxed);
@@ -436,7 +440,7 @@ impl Want<'_> {
     }
 }
 
-impl Drop for Want<'_> {
+impl Drop for DemandGuard<'_> {
     fn drop(&mut self) {
         self.wanted.fetch_sub(self.count, Ordering::Relaxed);
     }

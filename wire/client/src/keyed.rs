@@ -95,7 +95,7 @@ impl std::fmt::Debug for KeyReader {
 
 /// The result of validating a response, which determines the next action.
 #[derive(Debug)]
-enum Judged {
+enum LookupOutcome {
     Found(Option<Box<LatestRecord>>),
     /// The batch arrived corrupt.
     Corrupt {
@@ -140,34 +140,36 @@ impl KeyReader {
     ) -> Result<Option<LatestRecord>, ClientError> {
         let partition = partition.into();
         self.log.check(partition)?;
-        let sought = Sought { partition, key };
+        let sought = KeyLookup { partition, key };
         let by = self.client.deadline("FetchKey", self.client.config().request_timeout);
         let (backoff, mut failures, mut corrupt) = (self.client.config().backoff(), 0, false);
         loop {
             let level = self.client.level(&self.token, partition);
             let request = FetchKey { log: self.log.route.id, partition, key: key.to_vec(), level };
-            let answered = self.client.ask_owner(&self.log, partition, request, by).await?;
+            let answered =
+                self.client.request_from_owner(&self.log, partition, request, by).await?;
             if let Some(Answered { reply: Reply::Done(Response::FetchKey(fetched)), .. }) =
                 &answered
             {
                 self.token.note(partition, fetched.high);
             }
-            let judged = answered
-                .map_or(Judged::Reroute, |answered| sought.judge(answered, &mut self.decoder));
+            let judged = answered.map_or(LookupOutcome::Reroute, |answered| {
+                sought.validate_response(answered, &mut self.decoder)
+            });
             failures += 1;
             let mut delay = backoff.delay(failures, &mut self.rng);
             let mut is_rerouted = false;
             match judged {
-                Judged::Found(found) => return Ok(found.map(|found| *found)),
-                Judged::Failed(error) => return Err(error),
-                Judged::Corrupt { offset, source } if corrupt => {
+                LookupOutcome::Found(found) => return Ok(found.map(|found| *found)),
+                LookupOutcome::Failed(error) => return Err(error),
+                LookupOutcome::Corrupt { offset, source } if corrupt => {
                     let next = offset.checked_add(1).unwrap_or(offset);
                     let offsets = offset..next;
                     return Err(ClientError::Corrupt { partition, offsets, source });
                 }
-                Judged::Corrupt { .. } => corrupt = true,
-                Judged::Later(after) => delay = delay.max(after),
-                Judged::Reroute => is_rerouted = true,
+                LookupOutcome::Corrupt { .. } => corrupt = true,
+                LookupOutcome::Later(after) => delay = delay.max(after),
+                LookupOutcome::Reroute => is_rerouted = true,
             }
             self.client.pause(delay, by).await?;
             if is_rerouted {
@@ -187,45 +189,53 @@ impl KeyReader {
 
 /// The key to look up and its partition.
 #[derive(Clone, Copy)]
-struct Sought<'k> {
+struct KeyLookup<'k> {
     partition: PartitionId,
     key: &'k [u8],
 }
 
-impl Sought<'_> {
+impl KeyLookup<'_> {
     /// Validates a response and returns the result or the next action.
-    fn judge(self, Answered { reply, payload }: Answered, decoder: &mut Decoder) -> Judged {
+    fn validate_response(
+        self,
+        Answered { reply, payload }: Answered,
+        decoder: &mut Decoder,
+    ) -> LookupOutcome {
         match reply {
             Reply::Done(Response::FetchKey(fetched)) => {
                 self.found(&fetched, &payload.unwrap_or_default(), decoder)
             }
-            Reply::Done(_) => Judged::Failed(ClientError::Unexpected { expected: "a record" }),
+            Reply::Done(_) => {
+                LookupOutcome::Failed(ClientError::Unexpected { expected: "a record" })
+            }
             Reply::Refused(reply) => self.refused(reply),
         }
     }
 
-    fn refused(self, reply: ErrorReply) -> Judged {
+    fn refused(self, reply: ErrorReply) -> LookupOutcome {
         match (reply.detail, reply.retry) {
             (ErrorDetail::DataDamaged { first, next }, _) => {
                 let partition = self.partition;
-                Judged::Failed(ClientError::Damaged { partition, offsets: first..next })
+                LookupOutcome::Failed(ClientError::Damaged { partition, offsets: first..next })
             }
             (ErrorDetail::RetryAfter { ms }, _) => {
-                Judged::Later(std::time::Duration::from_millis(ms).min(RETRY_AFTER_MAX))
+                LookupOutcome::Later(std::time::Duration::from_millis(ms).min(RETRY_AFTER_MAX))
             }
-            (_, Retry::AfterDelay | Retry::Same) => Judged::Later(std::time::Duration::ZERO),
-            (_, Retry::AfterRefresh) if !reply.is(ErrorCode::WrongRole) => Judged::Reroute,
-            _ => Judged::Failed(ClientError::Server(reply)),
+            (_, Retry::AfterDelay | Retry::Same) => LookupOutcome::Later(std::time::Duration::ZERO),
+            (_, Retry::AfterRefresh) if !reply.is(ErrorCode::WrongRole) => LookupOutcome::Reroute,
+            _ => LookupOutcome::Failed(ClientError::Server(reply)),
         }
     }
 
     /// Finds the record in the batch, and checks that the batch has no newer record with the key.
-    fn found(self, fetched: &KeyFetched, payload: &Buffer, decoder: &mut Decoder) -> Judged {
+    fn found(self, fetched: &KeyFetched, payload: &Buffer, decoder: &mut Decoder) -> LookupOutcome {
         let wrong = || {
-            Judged::Failed(ClientError::Unexpected { expected: "the newest record with the key" })
+            LookupOutcome::Failed(ClientError::Unexpected {
+                expected: "the newest record with the key",
+            })
         };
         if !fetched.found {
-            return if payload.is_empty() { Judged::Found(None) } else { wrong() };
+            return if payload.is_empty() { LookupOutcome::Found(None) } else { wrong() };
         }
         if !(fetched.low..fetched.high).contains(&fetched.offset) {
             return wrong();
@@ -233,7 +243,7 @@ impl Sought<'_> {
         let batch = match self.only_batch(fetched, payload, decoder) {
             Ok(Some(batch)) => batch,
             Ok(None) => return wrong(),
-            Err(source) => return Judged::Corrupt { offset: fetched.offset, source },
+            Err(source) => return LookupOutcome::Corrupt { offset: fetched.offset, source },
         };
         let mut records = batch.records();
         let first = records.next().is_some_and(|record| record.key == Some(self.key));
@@ -242,7 +252,7 @@ impl Sought<'_> {
             return wrong();
         }
         drop(records);
-        Judged::Found(Some(Box::new(LatestRecord { batch })))
+        LookupOutcome::Found(Some(Box::new(LatestRecord { batch })))
     }
 
     /// Returns the payload's only batch, positioned at the record. Returns `None` if the payload does not hold exactly

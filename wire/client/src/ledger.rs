@@ -41,7 +41,7 @@ pub(crate) struct DeliveredBatch {
 /// The counters shared by a producer and its task. The producer counts the bytes that it charges to the buffer, and
 /// this type counts the released bytes.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct ProducerCounters {
     released: AtomicUsize,
     room: Notify,
     ended: AtomicBool,
@@ -55,7 +55,7 @@ pub(crate) struct Ledger {
     failure: OnceLock<ClientError>,
 }
 
-impl Ledger {
+impl ProducerCounters {
     /// Returns the number of bytes that are charged and not yet released. Both counters wrap around, so their
     /// difference stays correct.
     pub(crate) fn buffered(&self, charged: usize) -> usize {

@@ -12,8 +12,8 @@
 //! The end offset of a fetch is reported as soon as the response header arrives, so the next fetch can be sent while
 //! the records are still being received. The server then reads the next records while it sends the current ones.
 //!
-//! The result of each request is reported exactly once through its [`ReplyTo`]. It is the response, [`Undone::Unsent`]
-//! if the request was not completely written, or [`Undone::Lost`].
+//! The result of each request is reported exactly once through its [`ReplyTo`]. It is the response, [`RequestFailure::Unsent`]
+//! if the request was not completely written, or [`RequestFailure::Lost`].
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -40,26 +40,26 @@ const SLICES: usize = 16;
 const ROUNDS: usize = 8;
 
 /// The interval at which a connection to a multi-node cluster checks that its server is still responsive.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The number of consecutive checks without data from a server with pending requests after which the connection is
 /// closed. The first of these checks sends a ping. By then another node has taken over, or soon will. For a single
 /// server, only the request timeout applies.
-const SILENT_LOOKS_MAX: u32 = 4;
+const MISSED_LIVENESS_CHECKS_MAX: u32 = 4;
 
 /// The id of an attempt: (partition, ordinal, attempt) for an append, and (0, attempt, 0) for a lease.
-pub(crate) type Token = (u32, u64, u64);
+pub(crate) type AttemptToken = (u32, u64, u64);
 
 /// The recipient of a request's result.
 pub(crate) enum ReplyTo {
     /// A caller that waits for this one request.
-    One(oneshot::Sender<Ending>),
+    One(oneshot::Sender<RequestResult>),
     /// A caller that waits for a fetch. It first receives the response header with the end offset, and then the whole
     /// response.
-    Fetch(Option<oneshot::Sender<Fetched>>, oneshot::Sender<Ending>),
+    Fetch(Option<oneshot::Sender<Fetched>>, oneshot::Sender<RequestResult>),
     /// A task that waits for many requests. The channel is unbounded, because the queue and the credit of the
     /// connection already limit the requests.
-    Queue(Token, mpsc::UnboundedSender<(Token, Ending)>),
+    Queue(AttemptToken, mpsc::UnboundedSender<(AttemptToken, RequestResult)>),
     /// The host's listener, which is notified first, and then the original recipient.
     Heard(Listener, Box<Self>),
 }
@@ -79,7 +79,7 @@ impl ReplyTo {
         }
     }
 
-    pub(crate) fn tell(mut self, ending: Ending) {
+    pub(crate) fn send_result(mut self, ending: RequestResult) {
         if let Ok(answered) = &ending {
             self.begun(&answered.reply);
         }
@@ -88,26 +88,26 @@ impl ReplyTo {
             Self::One(to) | Self::Fetch(_, to) => drop(to.send(ending)),
             Self::Queue(token, to) => drop(to.send((token, ending))),
             Self::Heard(listener, inner) => {
-                listener(ending.as_ref().map_err(Undone::fate));
-                inner.tell(ending);
+                listener(ending.as_ref().map_err(RequestFailure::fate));
+                inner.send_result(ending);
             }
         }
     }
 }
 
 /// The result of a request.
-pub(crate) type Ending = Result<Answered, Undone>;
+pub(crate) type RequestResult = Result<Answered, RequestFailure>;
 
 /// The reason why a request got no response.
 #[derive(Clone, Debug)]
-pub(crate) enum Undone {
+pub(crate) enum RequestFailure {
     /// The request was not completely written to the socket, so the server cannot have executed it.
     Unsent(ClientError),
     /// The server may have received the request.
     Lost(ClientError),
 }
 
-impl Undone {
+impl RequestFailure {
     pub(crate) const fn fate(&self) -> Fate {
         match self {
             Self::Unsent(_) => Fate::Unsent,
@@ -116,10 +116,10 @@ impl Undone {
     }
 }
 
-impl From<Undone> for ClientError {
-    fn from(undone: Undone) -> Self {
+impl From<RequestFailure> for ClientError {
+    fn from(undone: RequestFailure) -> Self {
         match undone {
-            Undone::Unsent(error) | Undone::Lost(error) => error,
+            RequestFailure::Unsent(error) | RequestFailure::Lost(error) => error,
         }
     }
 }
@@ -202,7 +202,7 @@ impl Link {
             Err(
                 mpsc::error::TrySendError::Full(outgoing)
                 | mpsc::error::TrySendError::Closed(outgoing),
-            ) => outgoing.reply_to.tell(Err(Undone::Unsent(ClientError::Closed))),
+            ) => outgoing.reply_to.send_result(Err(RequestFailure::Unsent(ClientError::Closed))),
         }
     }
 
@@ -222,7 +222,7 @@ pub(crate) async fn connect(
     address: &str,
     name: &str,
 ) -> Result<(Link, Welcome), ClientError> {
-    greet(host, address, dial(&**host, address).await?, name).await
+    perform_handshake(host, address, dial(&**host, address).await?, name).await
 }
 
 /// Opens a connection to `address` without performing the handshake.
@@ -240,7 +240,7 @@ pub(crate) async fn dial(host: &dyn Host, address: &str) -> Result<Box<dyn Strea
 ///
 /// # Errors
 /// Fails if the handshake or the login fails. The caller must apply its own timeout.
-pub(crate) async fn greet(
+pub(crate) async fn perform_handshake(
     host: &Arc<dyn Host>,
     address: &str,
     stream: Box<dyn Stream>,
@@ -261,7 +261,7 @@ pub(crate) async fn greet(
         fell_silent: Arc::default(),
         has_refused: Arc::default(),
     };
-    let welcome = poll_fn(|cx| task.greet(cx)).await?;
+    let welcome = poll_fn(|cx| task.perform_handshake(cx)).await?;
     let has_others = welcome.shards.iter().any(|other| node_of(other.shard) > 0);
     let third = Duration::from_millis((welcome.limits.idle_ms_max / 3).max(1).into());
     let link = Link {
@@ -298,7 +298,7 @@ struct LinkTask {
 }
 
 impl LinkTask {
-    fn greet(&mut self, cx: &mut Context<'_>) -> Poll<Result<Welcome, ClientError>> {
+    fn perform_handshake(&mut self, cx: &mut Context<'_>) -> Poll<Result<Welcome, ClientError>> {
         loop {
             let wrote = self.write(cx)?;
             match self.read(cx)? {
@@ -312,7 +312,7 @@ impl LinkTask {
     /// Runs the connection until it closes. `third` is the keepalive interval, a third of the server's idle timeout.
     async fn run(mut self, third: Duration, has_others: bool) {
         let mut tick = self.host.sleep(third);
-        let mut look = has_others.then(|| self.host.sleep(LOOK_EVERY));
+        let mut look = has_others.then(|| self.host.sleep(LIVENESS_CHECK_INTERVAL));
         let cause = poll_fn(|cx| {
             for _ in 0..ROUNDS {
                 match self.round(cx) {
@@ -330,7 +330,7 @@ impl LinkTask {
                             self.fell_silent.store(true, Ordering::Relaxed);
                             return Poll::Ready(self.lost(io::ErrorKind::TimedOut.into()));
                         }
-                        look = Some(self.host.sleep(LOOK_EVERY));
+                        look = Some(self.host.sleep(LIVENESS_CHECK_INTERVAL));
                     }
                     Err(cause) => return Poll::Ready(cause),
                 }
@@ -351,7 +351,7 @@ impl LinkTask {
         if self.silent_looks == 1 {
             self.exchange.ask_for_life();
         }
-        self.silent_looks >= SILENT_LOOKS_MAX && !self.exchange.waits()
+        self.silent_looks >= MISSED_LIVENESS_CHECKS_MAX && !self.exchange.waits()
     }
 
     /// Runs one round of non-blocking work. Returns whether it made progress.
@@ -373,7 +373,7 @@ impl LinkTask {
     /// queue.
     fn take_requests(&mut self, cx: &mut Context<'_>) -> bool {
         if let Err(refused) = self.exchange.resume() {
-            tell_refused(refused);
+            report_rejected_request(refused);
         }
         let mut handed = false;
         while self.is_wanted
@@ -382,7 +382,7 @@ impl LinkTask {
         {
             match request.map(|outgoing| self.exchange.hand(outgoing)) {
                 Some(Ok(())) => {}
-                Some(Err(refused)) => tell_refused(refused),
+                Some(Err(refused)) => report_rejected_request(refused),
                 None => self.is_wanted = false,
             }
             handed = true;
@@ -429,7 +429,7 @@ impl LinkTask {
                     if matches!(&answered.reply, Reply::Refused(it) if it.is(ErrorCode::NotOwner)) {
                         self.has_refused.store(true, Ordering::Relaxed);
                     }
-                    reply_to.tell(Ok(answered));
+                    reply_to.send_result(Ok(answered));
                 }
                 Ok(Got::Reply(None, _)) => {}
                 Ok(got) => {
@@ -456,20 +456,20 @@ impl LinkTask {
         self.requests.close();
         tracing::debug!(address = %self.address, %cause, "connection closed");
         for (reply_to, fate) in self.exchange.end() {
-            reply_to.tell(Err(match fate {
-                Fate::Unsent => Undone::Unsent(cause.clone()),
-                Fate::Lost => Undone::Lost(cause.clone()),
+            reply_to.send_result(Err(match fate {
+                Fate::Unsent => RequestFailure::Unsent(cause.clone()),
+                Fate::Lost => RequestFailure::Lost(cause.clone()),
             }));
         }
         while let Ok(outgoing) = self.requests.try_recv() {
-            outgoing.reply_to.tell(Err(Undone::Unsent(cause.clone())));
+            outgoing.reply_to.send_result(Err(RequestFailure::Unsent(cause.clone())));
         }
     }
 }
 
-fn tell_refused(refused: Refused<ReplyTo>) {
+fn report_rejected_request(refused: Refused<ReplyTo>) {
     let reply = Reply::Refused(refused.reply);
-    refused.reply_to.tell(Ok(Answered { reply, payload: None }));
+    refused.reply_to.send_result(Ok(Answered { reply, payload: None }));
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{LogOptions, name};
 
-use crate::ask::{Repeat, answer, named};
-use crate::client::{Client, checked};
+use crate::ask::{RetrySafety, answer, name_unknown_log};
+use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;
 
 impl Client {
@@ -26,7 +26,7 @@ impl Client {
     ) -> Result<LogDescription, ClientError> {
         name::check_existing(log).map_err(ClientError::Name)?;
         let request = CreateLogWith { name: log.to_owned(), options };
-        let created = self.call(request, Repeat::Harmful).await?;
+        let created = self.call(request, RetrySafety::Harmful).await?;
         answer!(CreateLogWith, created, "the description of a log")
     }
 
@@ -42,10 +42,10 @@ impl Client {
         master: &str,
     ) -> Result<LogDescription, ClientError> {
         let request =
-            CreateEncryptedLog { name: checked(log)?, options, master: master.to_owned() };
+            CreateEncryptedLog { name: checked_log_name(log)?, options, master: master.to_owned() };
         answer!(
             CreateEncryptedLog,
-            self.call(request, Repeat::Harmful).await?,
+            self.call(request, RetrySafety::Harmful).await?,
             "the description of a log"
         )
     }
@@ -56,10 +56,10 @@ impl Client {
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist, and with a server error if the server lacks
     /// the old or the new master key. Connection errors, timeouts and other server errors are also possible.
     pub async fn rewrap_key(&self, log: &str, master: &str) -> Result<LogDescription, ClientError> {
-        let request = RewrapKey { name: checked(log)?, master: master.to_owned() };
+        let request = RewrapKey { name: checked_log_name(log)?, master: master.to_owned() };
         answer!(
             RewrapKey,
-            named(log, self.call(request, Repeat::Harmless).await)?,
+            name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?,
             "the description of a log"
         )
     }
@@ -74,9 +74,9 @@ impl Client {
         log: &str,
         id: LogId,
     ) -> Result<Option<WrappedKey>, ClientError> {
-        let response = match named(
+        let response = match name_unknown_log(
             log,
-            self.call(DescribeKey { name: checked(log)? }, Repeat::Harmless).await,
+            self.call(DescribeKey { name: checked_log_name(log)? }, RetrySafety::Harmless).await,
         ) {
             Err(error) if error.code() == Some(ErrorCode::UnknownKind) => return Ok(None),
             response => response?,
@@ -105,7 +105,7 @@ impl Client {
         name::check_existing(log).map_err(ClientError::Name)?;
         let request = AddPartitions { name: log.to_owned(), partitions };
         // Setting the number of partitions is idempotent, so the request is safe to retry.
-        let grown = named(log, self.call(request, Repeat::Harmless).await)?;
+        let grown = name_unknown_log(log, self.call(request, RetrySafety::Harmless).await)?;
         answer!(AddPartitions, grown, "the description of a log")
     }
 
@@ -123,7 +123,7 @@ impl Client {
             let names =
                 rest.iter().take(NAMES_PER_REQUEST_MAX).map(|name| name.as_ref().to_owned());
             let request = MeasureLogs { names: names.collect() };
-            let response = self.call(request, Repeat::Harmless).await?;
+            let response = self.call(request, RetrySafety::Harmless).await?;
             let measured = answer!(MeasureLogs, response, "the size of logs")?;
             let done = usize::try_from(measured.names).unwrap_or(usize::MAX).clamp(1, rest.len());
             rest = &rest[done..];
@@ -138,6 +138,10 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn health(&self) -> Result<NodeHealth, ClientError> {
-        answer!(Health, self.call(Health {}, Repeat::Harmless).await?, "the health of the node")
+        answer!(
+            Health,
+            self.call(Health {}, RetrySafety::Harmless).await?,
+            "the health of the node"
+        )
     }
 }

@@ -23,34 +23,34 @@ use crate::dispatch::{Dispatcher, Ordinal};
 use crate::driver::{self, Handoff};
 use crate::error::ClientError;
 use crate::host::Host;
-use crate::ledger::{Ledger, ProducerStats};
+use crate::ledger::{ProducerCounters, ProducerStats};
 use crate::limits::SPARE_BUILDERS_MAX;
 use crate::partitioner::{Partitioner, partition_of_key};
 use crate::record::Record;
 use crate::session_token::SessionToken;
-use crate::slot::{Open, Slot};
+use crate::slot::{OpenBatchBuilder, Slot};
 
 /// The maximum number of messages that one record can cause: two full batches (in its partition and in the one that it
 /// moves on to), the opening of the next batch, and the sealing of that batch if the task has already requested it.
 const HANDOFFS_PER_RECORD: usize = 4;
 
 /// The state that a producer shares with its task.
-pub(crate) struct Workshop {
+pub(crate) struct ProducerShared {
     /// The open batches, by partition.
     slots: Vec<OnceLock<Box<Slot>>>,
     /// The number of partitions that the task knows. It increases when partitions are added to the log.
     partitions: AtomicU32,
     /// Empty batch builders kept for reuse.
-    pub(crate) spares: ArrayQueue<Box<Open>>,
+    pub(crate) spares: ArrayQueue<Box<OpenBatchBuilder>>,
     /// The buffer accounting and statistics.
-    pub(crate) ledger: Ledger,
+    pub(crate) ledger: ProducerCounters,
     pub(crate) host: Arc<dyn Host>,
     /// The origin of the dispatcher's clock, by the host's clock.
     pub(crate) began: Duration,
     pub(crate) config: ProducerConfig,
 }
 
-impl Workshop {
+impl ProducerShared {
     /// Returns the slot that holds the open batch of a partition.
     pub(crate) fn slot(&self, partition: u32) -> &Slot {
         self.slots[partition as usize].get_or_init(|| Box::new(Slot::new()))
@@ -80,7 +80,7 @@ impl Workshop {
 pub struct Producer {
     log: RoutedLog,
     partitions: u32,
-    workshop: Arc<Workshop>,
+    workshop: Arc<ProducerShared>,
     handoff: mpsc::Sender<Handoff>,
     clock: Clock,
     /// The next ordinal of each partition.
@@ -128,11 +128,11 @@ impl Producer {
         let mut rng = client.rng();
         let policy = config.policy(client.config());
         let dispatcher = Dispatcher::new(policy, &log.route.shards, rng.fork());
-        let workshop = Arc::new(Workshop {
+        let workshop = Arc::new(ProducerShared {
             slots: (0..PARTITIONS_MAX.max(partitions)).map(|_| OnceLock::new()).collect(),
             partitions: AtomicU32::new(partitions),
             spares: ArrayQueue::new(SPARE_BUILDERS_MAX),
-            ledger: Ledger::default(),
+            ledger: ProducerCounters::default(),
             host: Arc::clone(client.host()),
             began: client.host().now(),
             config,
@@ -186,7 +186,7 @@ impl Producer {
         if std::mem::take(&mut self.must_yield) {
             tokio::task::yield_now().await;
         }
-        self.room().await
+        self.wait_for_room().await
     }
 
     /// Adds a record like [`Producer::send_detached`], but never waits. When calling it in a loop on a single-threaded
@@ -311,7 +311,7 @@ impl Producer {
     }
 
     /// Waits until the buffer and the queue to the task have room for a record.
-    pub(crate) async fn room(&mut self) -> Result<(), ClientError> {
+    pub(crate) async fn wait_for_room(&mut self) -> Result<(), ClientError> {
         loop {
             if self.handoff.is_closed() {
                 return Err(ClientError::Closed);
@@ -336,7 +336,7 @@ impl Producer {
             self.partitions = partitions;
             self.ordinals.resize(partitions as usize, Ordinal::default());
         }
-        let (mut partition, sticks) = self.place(&record)?;
+        let (mut partition, sticks) = self.choose_partition(&record)?;
         let row = Row {
             key: record.key,
             value: record.value,
@@ -348,7 +348,7 @@ impl Producer {
             let (mut batch, fresh) = match self.slot(partition).take() {
                 Some(batch) => (batch, false),
                 None if sticks && self.stuck => {
-                    partition = self.move_on();
+                    partition = self.advance_sticky_partition();
                     continue;
                 }
                 None => (self.fresh(partition), true),
@@ -369,9 +369,9 @@ impl Producer {
                 }
                 Err(PushError::Full) => {
                     assert!(!fresh, "an empty builder is never full");
-                    self.hand(Handoff::Sealed(partition, batch));
+                    self.send_to_task(Handoff::Sealed(partition, batch));
                     if sticks && !sealed {
-                        partition = self.move_on();
+                        partition = self.advance_sticky_partition();
                     }
                     sealed = true;
                 }
@@ -389,7 +389,7 @@ impl Producer {
     }
 
     /// Returns the partition for a record, and whether it was chosen only because it is the current sticky partition.
-    fn place(&self, record: &Record<'_>) -> Result<(u32, bool), ClientError> {
+    fn choose_partition(&self, record: &Record<'_>) -> Result<(u32, bool), ClientError> {
         let partitions = self.partitions();
         let named = record.partition.map(|partition| (partition, false));
         let (partition, sticks) =
@@ -405,7 +405,7 @@ impl Producer {
     }
 
     /// Advances the sticky partition and returns the new one.
-    fn move_on(&mut self) -> u32 {
+    fn advance_sticky_partition(&mut self) -> u32 {
         self.sticky = (self.sticky + 1) % self.partitions();
         self.stuck = false;
         self.sticky
@@ -416,29 +416,36 @@ impl Producer {
     }
 
     /// Returns an empty batch that has not been announced to the task.
-    fn fresh(&self, partition: u32) -> Box<Open> {
+    fn fresh(&self, partition: u32) -> Box<OpenBatchBuilder> {
         let (ordinal, opened) = (self.ordinals[partition as usize], self.workshop.now());
         if let Some(mut open) = self.workshop.spares.pop() {
             (open.ordinal, open.opened) = (ordinal, opened);
             return open;
         }
         let builder = RowsBuilder::new(self.workshop.config.builder());
-        Box::new(Open { builder, ordinal, opened, charged: 0, payload: 0, promise: None })
+        Box::new(OpenBatchBuilder {
+            builder,
+            ordinal,
+            opened,
+            charged: 0,
+            payload: 0,
+            promise: None,
+        })
     }
 
     /// Puts a batch back into its slot, or hands it to the task if the task has requested it.
-    fn put(&mut self, partition: u32, batch: Box<Open>, fresh: bool) {
+    fn put(&mut self, partition: u32, batch: Box<OpenBatchBuilder>, fresh: bool) {
         if fresh {
             let (ordinal, since) = (batch.ordinal, batch.opened);
             self.ordinals[partition as usize] = ordinal.next();
-            self.hand(Handoff::Opened(partition, ordinal, since));
+            self.send_to_task(Handoff::Opened(partition, ordinal, since));
         }
         if let Some(batch) = self.slot(partition).put(batch) {
-            self.hand(Handoff::Sealed(partition, batch));
+            self.send_to_task(Handoff::Sealed(partition, batch));
         }
     }
 
-    fn hand(&self, handoff: Handoff) {
+    fn send_to_task(&self, handoff: Handoff) {
         match self.handoff.try_send(handoff) {
             // If the channel is closed, the task has stopped with its runtime, and the batch fails with `Closed`.
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => {}
@@ -474,7 +481,7 @@ impl std::fmt::Debug for Producer {
 }
 
 /// Returns the delivery future for the last record added to `batch`.
-fn track(batch: &mut Open, partition: u32) -> Delivery {
+fn track(batch: &mut OpenBatchBuilder, partition: u32) -> Delivery {
     let index = u32::try_from(batch.builder.len() - 1).expect("a batch has at most 2^20 records");
     let promise = batch.promise.get_or_insert_with(Promise::default);
     promise.delivery(PartitionId::new(partition), index)

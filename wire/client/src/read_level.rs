@@ -41,7 +41,7 @@ pub enum ReadLevel {
 
 /// The acks and read options that a client uses for its requests.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Terms {
+pub(crate) struct RequestOptions {
     acks: Acks,
     reads: ReadLevel,
     /// See [`Client::with_bounded_reads`].
@@ -62,7 +62,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn with_acks(&self, acks: Acks) -> Self {
-        self.with_terms(Terms { acks, ..self.terms().clone() })
+        self.with_terms(RequestOptions { acks, ..self.terms().clone() })
     }
 
     /// Returns a client with a different read level. The level applies to its consumers, [`Client::latest`],
@@ -82,7 +82,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn with_read_level(&self, level: ReadLevel) -> Self {
-        self.with_terms(Terms { reads: level, ..self.terms().clone() })
+        self.with_terms(RequestOptions { reads: level, ..self.terms().clone() })
     }
 
     /// Returns a client with bounded reads: a consumer that stops [at the end](crate::Stop::AtEnd) reports a failure
@@ -90,14 +90,14 @@ impl Client {
     /// default a consumer retries forever. The new client shares this client's connections.
     #[must_use]
     pub fn with_bounded_reads(&self) -> Self {
-        self.with_terms(Terms { has_bounded_reads: true, ..self.terms().clone() })
+        self.with_terms(RequestOptions { has_bounded_reads: true, ..self.terms().clone() })
     }
 
     /// Returns a client with the default acks and read level, for operations that must not miss any record.
-    pub(crate) fn plain(&self) -> Self {
-        self.with_terms(Terms {
+    pub(crate) fn with_default_consistency(&self) -> Self {
+        self.with_terms(RequestOptions {
             has_bounded_reads: self.terms().has_bounded_reads,
-            ..Terms::default()
+            ..RequestOptions::default()
         })
     }
 
@@ -160,13 +160,15 @@ impl Client {
 
     /// Pings all replicas of a partition and returns the shard that responds first.
     async fn find_nearest(&self, log: &RoutedLog, partition: PartitionId) -> Option<u16> {
-        let found = self.call_about(log, FindReplicas { log: log.route.id, partition }).await;
+        let found = self.call_for_log(log, FindReplicas { log: log.route.id, partition }).await;
         // An error indicates an older server, which also rejects the read and reports the reason.
         let Response::FindReplicas(found) = found.ok()?.response else { return None };
         let by = self.deadline("Ping", self.config().request_timeout);
         let ping = |shard| async move {
             let link = self.link(Target::Shard(shard), Some(log), by).await?;
-            self.ask(&link, Ping { token: 0 }.into(), None, by).await.map_err(ClientError::from)
+            self.request_on_link(&link, Ping { token: 0 }.into(), None, by)
+                .await
+                .map_err(ClientError::from)
         };
         let mut pings = Vec::with_capacity(found.shards.len());
         for shard in &found.shards {
@@ -179,7 +181,7 @@ impl Client {
 
 /// A cache of the nearest replica of each partition that was read at a level that allows any replica.
 #[derive(Debug, Default)]
-pub(crate) struct Nearest(watch::Sender<BTreeMap<LogIdentity, NearestOfLog>>);
+pub(crate) struct NearestReplicaCache(watch::Sender<BTreeMap<LogIdentity, NearestOfLog>>);
 
 #[derive(Debug, Default)]
 struct NearestOfLog {
@@ -188,7 +190,7 @@ struct NearestOfLog {
     leaders_until: Duration,
 }
 
-impl Nearest {
+impl NearestReplicaCache {
     fn known(&self, log: LogIdentity, partition: PartitionId) -> (Option<u16>, Duration) {
         let logs = self.0.borrow();
         let known = |log: &NearestOfLog| (log.shards.get(&partition).copied(), log.leaders_until);

@@ -9,7 +9,7 @@ use pyralog_wire::message::{FetchFrom, Fetched, Reply, Response};
 
 use crate::config::StartFrom;
 use crate::cursor::{Cursor, Next};
-use crate::fetched::{Arrived, FetchedBatch, Opened};
+use crate::fetched::{DecodedPayload, FetchedBatch, ReceivedFetch};
 use crate::verifying::Answer;
 
 /// The state machine for reading one partition. Invariant: a record is never returned twice, except after a seek.
@@ -114,7 +114,7 @@ impl Reading {
         let mut batches = Vec::new();
         let hashes = self.hashes.then_some(&mut batches);
         let (partition, cursor) = (self.partition, &self.cursor);
-        let arrived = Arrived { partition, fetched, payload: &payload, cursor };
+        let arrived = ReceivedFetch { partition, fetched, payload: &payload, cursor };
         let opened = arrived.open(&mut self.decoder, hashes);
         drop(payload);
         if let Some(base) = opened.begins {
@@ -135,7 +135,7 @@ impl Reading {
     fn opened(
         &mut self,
         fetched: &Fetched,
-        opened: Opened,
+        opened: DecodedPayload,
         rng: &mut Rng,
     ) -> (Vec<FetchedBatch>, Next) {
         let Some((first, source)) = opened.fault else {

@@ -3,7 +3,7 @@
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{Scrub, Scrubbed};
 
-use crate::ask::{Repeat, answer, named};
+use crate::ask::{RetrySafety, answer, name_unknown_log};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::limits::TIMEOUT_MAX;
@@ -19,7 +19,8 @@ impl Client {
     pub async fn scrub(&self, log: &str, partition: PartitionId) -> Result<Scrubbed, ClientError> {
         let known = self.route_to(log, partition).await?;
         let request = Scrub { log: known.route.id, partition }.into();
-        let called = self.call_within(TIMEOUT_MAX, Some(&known), request, Repeat::Harmless).await;
-        answer!(Scrub, named(log, called)?.response, "the result of a scrub")
+        let called =
+            self.call_within(TIMEOUT_MAX, Some(&known), request, RetrySafety::Harmless).await;
+        answer!(Scrub, name_unknown_log(log, called)?.response, "the result of a scrub")
     }
 }

@@ -18,7 +18,7 @@ use crate::delivery::Promise;
 use crate::dispatch::Ordinal;
 
 /// An open batch, which still accepts records.
-pub(crate) struct Open {
+pub(crate) struct OpenBatchBuilder {
     pub(crate) builder: RowsBuilder,
     pub(crate) ordinal: Ordinal,
     /// The time at which the first record was added, measured from the creation of the producer.
@@ -33,7 +33,7 @@ pub(crate) struct Open {
 
 /// The slot that holds the open batch of one partition.
 pub(crate) struct Slot {
-    place: ArrayQueue<Box<Open>>,
+    place: ArrayQueue<Box<OpenBatchBuilder>>,
     /// The ordinal of the batch that the task has requested, plus one.
     wanted: AtomicU64,
     /// The offset after the partition's last acknowledged record.
@@ -56,12 +56,12 @@ impl Slot {
     }
 
     /// Takes the batch out of the slot, if there is one. Called by the producer.
-    pub(crate) fn take(&self) -> Option<Box<Open>> {
+    pub(crate) fn take(&self) -> Option<Box<OpenBatchBuilder>> {
         self.place.pop()
     }
 
     /// Puts the batch back into the slot, or returns it if the task has requested it. Called by the producer.
-    pub(crate) fn put(&self, open: Box<Open>) -> Option<Box<Open>> {
+    pub(crate) fn put(&self, open: Box<OpenBatchBuilder>) -> Option<Box<OpenBatchBuilder>> {
         let ordinal = open.ordinal;
         assert!(self.place.push(open).is_ok(), "a partition has at most one open batch");
         // Both sides write, fence and then read, so either the producer sees the request or the task sees the batch.
@@ -72,7 +72,7 @@ impl Slot {
 
     /// Takes the batch permanently. Called by the task. If the batch is in use, the producer hands it over later. A
     /// batch newer than the requested one is also taken, and is then sent slightly early.
-    pub(crate) fn collect(&self, ordinal: Ordinal) -> Option<Box<Open>> {
+    pub(crate) fn collect(&self, ordinal: Ordinal) -> Option<Box<OpenBatchBuilder>> {
         self.wanted.store(ordinal.next().0, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         self.place.pop()
@@ -84,8 +84,8 @@ mod tests {
     use super::*;
     use pyralog_formats::batch::BuilderConfig;
 
-    fn open(ordinal: u64) -> Box<Open> {
-        Box::new(Open {
+    fn open(ordinal: u64) -> Box<OpenBatchBuilder> {
+        Box::new(OpenBatchBuilder {
             builder: RowsBuilder::new(BuilderConfig::default()),
             ordinal: Ordinal(ordinal),
             opened: Duration::ZERO,

@@ -25,16 +25,17 @@ use pyralog_wire::message::{
 use pyralog_wire::resp::{Reply, partition_of, partition_of_cursor, write_command};
 use pyralog_wire::{ErrorCode, Retry};
 
-use crate::ask::{Repeat, RoutedLog, answer, named};
-use crate::client::{Client, checked};
+use crate::ask::{RetrySafety, RoutedLog, answer, name_unknown_log};
+use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;
 use crate::exchange::Answered;
 use crate::limits::{SPACE_REQUEST_BYTES, SPACE_REQUEST_COMMANDS};
-use crate::link::Undone;
-use near::Near;
+use crate::link::RequestFailure;
+use near::NearCache;
 pub use watch::{KeyChange, KeyWatcher};
 
-const ODD_REPLY: ClientError = ClientError::Unexpected { expected: "the reply to the command" };
+const UNEXPECTED_REPLY: ClientError =
+    ClientError::Unexpected { expected: "the reply to the command" };
 
 impl Client {
     /// Creates a key-value space. Use [`Client::delete_log`] to delete it.
@@ -43,9 +44,9 @@ impl Client {
     /// Fails if a log or space already has the name or the database number, or with a connection, timeout or server
     /// error.
     pub async fn create_space(&self, create: CreateSpace) -> Result<SpaceInfo, ClientError> {
-        let name = checked(&create.name)?;
+        let name = checked_log_name(&create.name)?;
         let config = create.config;
-        let log = answer!(CreateSpace, self.call(create, Repeat::Harmful).await?, "a space")?;
+        let log = answer!(CreateSpace, self.call(create, RetrySafety::Harmful).await?, "a space")?;
         let (partitions, durability) = (log.config.partitions, log.config.durability);
         Ok(SpaceInfo { name, log: log.id, partitions, durability, config })
     }
@@ -56,8 +57,8 @@ impl Client {
     /// Fails with [`ClientError::UnknownLog`] if the space does not exist, or with a connection, timeout or server
     /// error.
     pub async fn alter_space(&self, space: &str, config: SpaceConfig) -> Result<(), ClientError> {
-        let alter = AlterSpace { name: checked(space)?, config };
-        named(space, self.call(alter, Repeat::Harmless).await).map(drop)
+        let alter = AlterSpace { name: checked_log_name(space)?, config };
+        name_unknown_log(space, self.call(alter, RetrySafety::Harmless).await).map(drop)
     }
 
     /// Returns the key-value spaces that the account is allowed to see, oldest first.
@@ -65,7 +66,7 @@ impl Client {
     /// # Errors
     /// Fails with a connection, timeout or server error.
     pub async fn list_spaces(&self) -> Result<Vec<SpaceInfo>, ClientError> {
-        match self.call(ListSpaces {}, Repeat::Harmless).await {
+        match self.call(ListSpaces {}, RetrySafety::Harmless).await {
             Err(error) if error.code() == Some(ErrorCode::UnknownKind) => Ok(Vec::new()),
             response => Ok(answer!(ListSpaces, response?, "a list of spaces")?.spaces),
         }
@@ -99,7 +100,7 @@ impl Client {
 pub struct Space {
     client: Client,
     log: Arc<Mutex<Arc<RoutedLog>>>,
-    near: Option<Arc<Near>>,
+    near: Option<Arc<NearCache>>,
 }
 
 /// A value with its version, which can be passed to [`Space::put_if`].
@@ -131,17 +132,21 @@ fn value(reply: Reply) -> Result<Option<Vec<u8>>, ClientError> {
     match checked_reply(reply)? {
         Reply::Bytes(value) => Ok(Some(value)),
         Reply::Null => Ok(None),
-        _ => Err(ODD_REPLY),
+        _ => Err(UNEXPECTED_REPLY),
     }
 }
 
 fn number(reply: Reply) -> Result<i64, ClientError> {
-    if let Reply::Integer(number) = checked_reply(reply)? { Ok(number) } else { Err(ODD_REPLY) }
+    if let Reply::Integer(number) = checked_reply(reply)? {
+        Ok(number)
+    } else {
+        Err(UNEXPECTED_REPLY)
+    }
 }
 
 fn pair(reply: Reply) -> Result<[Reply; 2], ClientError> {
-    let Reply::List(parts) = checked_reply(reply)? else { return Err(ODD_REPLY) };
-    parts.try_into().or(Err(ODD_REPLY))
+    let Reply::List(parts) = checked_reply(reply)? else { return Err(UNEXPECTED_REPLY) };
+    parts.try_into().or(Err(UNEXPECTED_REPLY))
 }
 
 fn milliseconds(time: Duration) -> String {
@@ -159,19 +164,20 @@ impl Space {
     pub async fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ClientError> {
         match &self.near {
             Some(near) => near.get(self, key).await,
-            None => value(self.one(&[b"get", key], Repeat::Harmless).await?),
+            None => value(self.execute_one(&[b"get", key], RetrySafety::Harmless).await?),
         }
     }
 
     /// Returns the values of several keys, in the order of `keys`.
     pub async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, ClientError> {
         let commands: Vec<_> = keys.iter().map(|key| [b"get", *key]).collect();
-        self.all(&commands, Repeat::Harmless).await?.into_iter().map(value).collect()
+        self.execute_all(&commands, RetrySafety::Harmless).await?.into_iter().map(value).collect()
     }
 
     /// Returns the value and the version of a key.
     pub async fn get_versioned(&self, key: &[u8]) -> Result<Versioned, ClientError> {
-        let [found, version] = pair(self.one(&[b"getver", key], Repeat::Harmless).await?)?;
+        let [found, version] =
+            pair(self.execute_one(&[b"getver", key], RetrySafety::Harmless).await?)?;
         Ok(Versioned { value: value(found)?, version: number(version)?.unsigned_abs() })
     }
 
@@ -194,7 +200,7 @@ impl Space {
         let ms = ttl.map(milliseconds);
         let set = |(key, value): &(_, _)| expiring(&[b"set", *key, *value], ms.as_ref());
         let commands: Vec<_> = pairs.iter().map(set).collect();
-        let replies = self.all(&commands, Repeat::Harmful).await?;
+        let replies = self.execute_all(&commands, RetrySafety::Harmful).await?;
         replies.into_iter().try_for_each(|reply| checked_reply(reply).map(drop))
     }
 
@@ -209,7 +215,7 @@ impl Space {
     ) -> Result<Option<u64>, ClientError> {
         let (version, ms) = (version.to_string(), ttl.map(milliseconds));
         let words = expiring(&[b"setver", key, version.as_bytes(), value], ms.as_ref());
-        match self.one(&words, Repeat::Harmful).await? {
+        match self.execute_one(&words, RetrySafety::Harmful).await? {
             Reply::Null => Ok(None),
             reply => Ok(Some(number(reply)?.unsigned_abs())),
         }
@@ -217,23 +223,28 @@ impl Space {
 
     /// Deletes a key. Returns whether the key existed.
     pub async fn delete(&self, key: &[u8]) -> Result<bool, ClientError> {
-        Ok(number(self.one(&[b"del", key], Repeat::Harmful).await?)? > 0)
+        Ok(number(self.execute_one(&[b"del", key], RetrySafety::Harmful).await?)? > 0)
     }
 
     /// Adds `by` to the integer value of a key and returns the new value. A missing key counts as 0.
     pub async fn add(&self, key: &[u8], by: i64) -> Result<i64, ClientError> {
-        number(self.one(&[b"incrby", key, by.to_string().as_bytes()], Repeat::Harmful).await?)
+        number(
+            self.execute_one(&[b"incrby", key, by.to_string().as_bytes()], RetrySafety::Harmful)
+                .await?,
+        )
     }
 
     /// Sets a key to expire after `ttl`. Returns whether the key exists.
     pub async fn expire(&self, key: &[u8], ttl: Duration) -> Result<bool, ClientError> {
         let ms = milliseconds(ttl);
-        Ok(number(self.one(&[b"pexpire", key, ms.as_bytes()], Repeat::Harmful).await?)? > 0)
+        Ok(number(
+            self.execute_one(&[b"pexpire", key, ms.as_bytes()], RetrySafety::Harmful).await?,
+        )? > 0)
     }
 
     /// Returns the time until a key expires, or `None` if the key never expires or does not exist.
     pub async fn time_to_live(&self, key: &[u8]) -> Result<Option<Duration>, ClientError> {
-        let ms = number(self.one(&[b"pttl", key], Repeat::Harmless).await?)?;
+        let ms = number(self.execute_one(&[b"pttl", key], RetrySafety::Harmless).await?)?;
         Ok(u64::try_from(ms).ok().map(Duration::from_millis))
     }
 
@@ -243,19 +254,23 @@ impl Space {
         let pattern: Vec<_> = prefix.iter().flat_map(|byte| [b'\\', *byte]).chain(*b"*").collect();
         let at = cursor.to_string();
         let words = [b"scan", at.as_bytes(), b"match", &pattern, b"count", b"1000"];
-        let replies = self.ask(partition_of_cursor(cursor), &[&words], Repeat::Harmless).await?;
-        let [next, Reply::List(keys)] = pair(replies.into_iter().next().ok_or(ODD_REPLY)?)? else {
-            return Err(ODD_REPLY);
+        let replies = self
+            .execute_on_partition(partition_of_cursor(cursor), &[&words], RetrySafety::Harmless)
+            .await?;
+        let [next, Reply::List(keys)] = pair(replies.into_iter().next().ok_or(UNEXPECTED_REPLY)?)?
+        else {
+            return Err(UNEXPECTED_REPLY);
         };
         let next = value(next)?.and_then(|next| String::from_utf8(next).ok()?.parse().ok());
-        let keys = keys.into_iter().map(|key| value(key)?.ok_or(ODD_REPLY));
-        let next = Some(next.ok_or(ODD_REPLY)?).filter(|next| *next > 0);
+        let keys = keys.into_iter().map(|key| value(key)?.ok_or(UNEXPECTED_REPLY));
+        let next = Some(next.ok_or(UNEXPECTED_REPLY)?).filter(|next| *next > 0);
         Ok(KeyPage { keys: keys.collect::<Result<_, _>>()?, next })
     }
 
     /// Returns the statistics of the space, summed over all partitions.
     pub async fn stats(&self) -> Result<SpaceStats, ClientError> {
-        let ask = |partition| self.ask(partition, &[&[b"stats"]], Repeat::Harmless);
+        let ask =
+            |partition| self.execute_on_partition(partition, &[&[b"stats"]], RetrySafety::Harmless);
         let mut stats = SpaceStats::default();
         for replies in try_join_all((0..self.log().partitions()).map(ask)).await? {
             for reply in &replies {
@@ -268,29 +283,33 @@ impl Space {
     /// Executes Redis commands. Each command runs on the partition of its first argument, and the commands of one
     /// partition run in order. Returns one reply per command, which may be an error. Requires the write permission.
     pub async fn run(&self, commands: &[&[&[u8]]]) -> Result<Vec<Reply>, ClientError> {
-        self.all(commands, Repeat::Harmful).await
+        self.execute_all(commands, RetrySafety::Harmful).await
     }
 
     fn log(&self) -> Arc<RoutedLog> {
         Arc::clone(&self.log.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    async fn one(&self, words: &[&[u8]], repeat: Repeat) -> Result<Reply, ClientError> {
-        self.all(&[words], repeat).await?.pop().ok_or(ODD_REPLY)
+    async fn execute_one(
+        &self,
+        words: &[&[u8]],
+        repeat: RetrySafety,
+    ) -> Result<Reply, ClientError> {
+        self.execute_all(&[words], repeat).await?.pop().ok_or(UNEXPECTED_REPLY)
     }
 
-    async fn all<'w>(
+    async fn execute_all<'w>(
         &self,
         commands: &[impl AsRef<[&'w [u8]]>],
-        repeat: Repeat,
+        repeat: RetrySafety,
     ) -> Result<Vec<Reply>, ClientError> {
         let keys = commands.iter().map(|words| words.as_ref().get(1).copied().unwrap_or_default());
         // The guard invalidates the cached keys even if the caller cancels the call.
         let _changing = self
             .near
             .as_ref()
-            .filter(|_| repeat == Repeat::Harmful)
-            .map(|near| near.changing(keys.clone().collect()));
+            .filter(|_| repeat == RetrySafety::Harmful)
+            .map(|near| near.invalidate_on_drop(keys.clone().collect()));
         let (partitions, mut groups) = (self.log().partitions(), BTreeMap::new());
         for ((place, words), key) in commands.iter().enumerate().zip(keys) {
             let (places, group): &mut (Vec<_>, Vec<_>) =
@@ -300,7 +319,7 @@ impl Space {
         }
         let asked: Vec<_> = groups
             .iter()
-            .map(|(partition, (_, group))| self.ask(*partition, group, repeat))
+            .map(|(partition, (_, group))| self.execute_on_partition(*partition, group, repeat))
             .collect();
         let mut all = vec![Reply::Null; commands.len()];
         for ((places, _), replies) in groups.values().zip(try_join_all(asked).await?) {
@@ -310,11 +329,11 @@ impl Space {
     }
 
     /// Sends commands to one partition and returns their replies.
-    async fn ask(
+    async fn execute_on_partition(
         &self,
         partition: u32,
         commands: &[&[&[u8]]],
-        repeat: Repeat,
+        repeat: RetrySafety,
     ) -> Result<Vec<Reply>, ClientError> {
         let mut replies = Vec::with_capacity(commands.len());
         while replies.len() < commands.len() {
@@ -327,11 +346,11 @@ impl Space {
             }
             let (answered, bytes) = self.send(partition.into(), Arc::new(payload), repeat).await?;
             if !(1..=sent).contains(&answered.commands) {
-                return Err(ODD_REPLY);
+                return Err(UNEXPECTED_REPLY);
             }
             let mut rest = &bytes[..];
             for _ in 0..answered.commands {
-                replies.push(Reply::read(&mut rest).ok_or(ODD_REPLY)?);
+                replies.push(Reply::read(&mut rest).ok_or(UNEXPECTED_REPLY)?);
             }
         }
         Ok(replies)
@@ -342,9 +361,9 @@ impl Space {
         &self,
         partition: PartitionId,
         payload: Arc<Vec<u8>>,
-        repeat: Repeat,
+        repeat: RetrySafety,
     ) -> Result<(SpaceAnswered, pyralog_formats::batch::Buffer), ClientError> {
-        let (client, may_write) = (&self.client, repeat == Repeat::Harmful);
+        let (client, may_write) = (&self.client, repeat == RetrySafety::Harmful);
         let (by, mut failures) = (client.deadline("AskSpace", client.config().request_timeout), 0);
         loop {
             let log = self.log();
@@ -352,8 +371,12 @@ impl Space {
             let asked =
                 AskSpace { log: log.route.id, partition, client: 0, may_write, is_resp3: false };
             let ending = match client.link(log.owner(partition), Some(&log), by).await {
-                Ok(link) => client.ask(&link, asked.into(), Some(Arc::clone(&payload)), by).await,
-                Err(error @ ClientError::Connect { .. }) => Err(Undone::Unsent(error)),
+                Ok(link) => {
+                    client
+                        .request_on_link(&link, asked.into(), Some(Arc::clone(&payload)), by)
+                        .await
+                }
+                Err(error @ ClientError::Connect { .. }) => Err(RequestFailure::Unsent(error)),
                 Err(error) => return Err(error),
             };
             let error = match ending {
@@ -365,12 +388,12 @@ impl Space {
                     if reply.retry == Retry::Never
                         || reply.retry == Retry::UnknownOutcome && may_write =>
                 {
-                    return named(log.name(), Err(ClientError::Server(reply)));
+                    return name_unknown_log(log.name(), Err(ClientError::Server(reply)));
                 }
                 Ok(Answered { reply: message::Reply::Refused(reply), .. }) => {
                     ClientError::Server(reply)
                 }
-                Err(Undone::Lost(error)) if may_write => return Err(error),
+                Err(RequestFailure::Lost(error)) if may_write => return Err(error),
                 Err(undone) => undone.into(),
             };
             failures += 1;

@@ -17,7 +17,7 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, Retry};
 
-use crate::ask::{Repeat, RoutedLog, answer};
+use crate::ask::{RetrySafety, RoutedLog, answer};
 use crate::client::Client;
 use crate::config::{OnOutOfRange, StartFrom, Stop};
 use crate::cursor::{Cursor, Next};
@@ -127,7 +127,9 @@ impl Client {
             let answered = match self.link(log.owner(partition), Some(&log), by).await {
                 Ok(link) => {
                     let payload = Some(Arc::clone(&batches));
-                    self.ask(&link, append.into(), payload, by).await.map_err(ClientError::from)
+                    self.request_on_link(&link, append.into(), payload, by)
+                        .await
+                        .map_err(ClientError::from)
                 }
                 Err(error) => Err(error),
             };
@@ -201,7 +203,8 @@ impl StoredReader {
             } else {
                 Fetch { level: self.level, ..fetch.into() }.into()
             };
-            let asked = self.client.ask_source(&self.log, (partition, self.level), request, by);
+            let asked =
+                self.client.request_from_source(&self.log, (partition, self.level), request, by);
             let next = match asked.await? {
                 Some(Answered {
                     reply: Reply::Done(Response::Fetch(fetched) | Response::FetchEncrypted(fetched)),
@@ -282,7 +285,7 @@ impl Client {
         let mut all = CatalogExport::default();
         loop {
             let request = ExportCatalog { section, after: all.next };
-            let page = match self.call(request, Repeat::Harmless).await {
+            let page = match self.call(request, RetrySafety::Harmless).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownKind) => return Ok(None),
                 response => answer!(ExportCatalog, response?, "a page of the catalog")?,
             };

@@ -7,7 +7,7 @@ use pyralog_formats::proof::{Checkpoint, SignedCheckpoint, Stated};
 use pyralog_wire::Request;
 use pyralog_wire::message::{GetCheckpoint, ProveConsistency, ProveRecord, ReadTree};
 
-use crate::ask::{Called, answer};
+use crate::ask::{CallResponse, answer};
 use crate::client::Client;
 use crate::error::ClientError;
 
@@ -48,7 +48,7 @@ impl Client {
         partition: PartitionId,
     ) -> Result<TreeState, ClientError> {
         let ask = |log| GetCheckpoint { log, partition }.into();
-        let called = self.ask_tree(log, partition, ask).await?;
+        let called = self.send_tree_request(log, partition, ask).await?;
         let got = answer!(GetCheckpoint, called.response, "a checkpoint")?;
         let (checkpoint, signed) = read_checkpoint(&got.checkpoint)?;
         Ok(TreeState {
@@ -73,7 +73,7 @@ impl Client {
         tree_size: u64,
     ) -> Result<InclusionProof, ClientError> {
         let ask = |log| ProveRecord { log, partition, offset, tree_size }.into();
-        let called = self.ask_tree(log, partition, ask).await?;
+        let called = self.send_tree_request(log, partition, ask).await?;
         let proven = answer!(ProveRecord, called.response, "an inclusion proof")?;
         InclusionProof::decode(&proven.proof)
             .map_err(|_| ClientError::Unexpected { expected: "an inclusion proof" })
@@ -91,7 +91,7 @@ impl Client {
         (first, second): (u64, u64),
     ) -> Result<ConsistencyProof, ClientError> {
         let ask = |log| ProveConsistency { log, partition, first, second }.into();
-        let called = self.ask_tree(log, partition, ask).await?;
+        let called = self.send_tree_request(log, partition, ask).await?;
         let proven = answer!(ProveConsistency, called.response, "a consistency proof")?;
         ConsistencyProof::decode(&proven.proof)
             .map_err(|_| ClientError::Unexpected { expected: "a consistency proof" })
@@ -109,7 +109,7 @@ impl Client {
         (from_node, count): (u64, u32),
     ) -> Result<TreeNodes, ClientError> {
         let ask = |log| ReadTree { log, partition, from_node, count }.into();
-        let called = self.ask_tree(log, partition, ask).await?;
+        let called = self.send_tree_request(log, partition, ask).await?;
         let read = answer!(ReadTree, called.response, "nodes of a Merkle tree")?;
         let (nodes, rest) = called.payload.as_chunks::<NODE_BYTES>();
         if !rest.is_empty() || nodes.len() as u64 > u64::from(count) {
@@ -119,14 +119,14 @@ impl Client {
     }
 
     /// Resolves a log name to its id and sends a request about one of its partitions.
-    async fn ask_tree(
+    async fn send_tree_request(
         &self,
         log: &str,
         partition: PartitionId,
         ask: impl Fn(LogId) -> Request,
-    ) -> Result<Called, ClientError> {
+    ) -> Result<CallResponse, ClientError> {
         let log = self.route_to(log, partition).await?;
-        self.call_about(&log, ask(log.route.id)).await
+        self.call_for_log(&log, ask(log.route.id)).await
     }
 }
 

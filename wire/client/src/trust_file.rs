@@ -57,7 +57,7 @@ impl TrustFile {
     }
 
     /// Stores a checkpoint, which replaces the previous checkpoint of its partition.
-    fn learn(&mut self, name: &str, stated: Stated) -> Result<(), String> {
+    fn store_checkpoint(&mut self, name: &str, stated: Stated) -> Result<(), String> {
         let subject = Subject::of(stated.checkpoint());
         self.last(name, &subject)?;
         if self.known.len() >= TRUST_PARTITIONS_MAX && !self.known.contains_key(&subject) {
@@ -128,7 +128,8 @@ impl TrustFile {
             if file.known.contains_key(&Subject::of(stated.checkpoint())) {
                 return Err(format!("line {number}: the partition is listed twice"));
             }
-            file.learn(name, stated).map_err(|error| format!("line {number}: {error}"))?;
+            file.store_checkpoint(name, stated)
+                .map_err(|error| format!("line {number}: {error}"))?;
         }
         Ok(file)
     }
@@ -203,13 +204,13 @@ type Save = (String, Stated, oneshot::Sender<Result<(), ClientError>>);
 
 /// A handle through which the partition tasks of a consumer save checkpoints to its trust file.
 #[derive(Clone, Debug)]
-pub(crate) struct Keeper(mpsc::Sender<Save>);
+pub(crate) struct TrustFileWriter(mpsc::Sender<Save>);
 
-impl Keeper {
+impl TrustFileWriter {
     /// Starts the task that owns the file. The task exits when the last handle is dropped.
     pub(crate) fn start(file: TrustFile, path: PathBuf) -> Self {
         let (saves, inbox) = mpsc::channel(TRUST_SAVES_MAX);
-        tokio::spawn(keep(file, path, inbox));
+        tokio::spawn(run_trust_file_writer(file, path, inbox));
         Self(saves)
     }
 
@@ -230,12 +231,16 @@ impl Keeper {
 
 /// Saves all queued checkpoints with one write, because a consumer of a thousand partitions receives a thousand
 /// checkpoints per second.
-async fn keep(mut file: TrustFile, path: PathBuf, mut inbox: mpsc::Receiver<Save>) {
+async fn run_trust_file_writer(
+    mut file: TrustFile,
+    path: PathBuf,
+    mut inbox: mpsc::Receiver<Save>,
+) {
     let mut waiting = Vec::new();
     while inbox.recv_many(&mut waiting, TRUST_SAVES_MAX).await > 0 {
         let mut learned = Vec::new();
         for (log, stated, reply) in waiting.drain(..) {
-            match file.learn(&log, stated) {
+            match file.store_checkpoint(&log, stated) {
                 Ok(()) => learned.push(reply),
                 // The caller may have stopped waiting.
                 Err(problem) => drop(reply.send(Err(failed(&path, problem)))),
@@ -272,8 +277,12 @@ mod tests {
 
     fn file() -> TrustFile {
         let mut file = TrustFile::default();
-        file.learn("orders", checkpoint(1, 3).into()).unwrap();
-        file.learn("orders", checkpoint(0, 12).sign(&NodeKey::from_seed(&[1; 32])).into()).unwrap();
+        file.store_checkpoint("orders", checkpoint(1, 3).into()).unwrap();
+        file.store_checkpoint(
+            "orders",
+            checkpoint(0, 12).sign(&NodeKey::from_seed(&[1; 32])).into(),
+        )
+        .unwrap();
         file
     }
 
@@ -288,7 +297,7 @@ mod tests {
     fn save_all(path: &Path) -> Vec<Result<(), ClientError>> {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
-            let keeper = Keeper::start(TrustFile::default(), path.to_owned());
+            let keeper = TrustFileWriter::start(TrustFile::default(), path.to_owned());
             let save = |partition| {
                 let keeper = keeper.clone();
                 tokio::spawn(

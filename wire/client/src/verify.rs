@@ -16,12 +16,12 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, Integrity, Request};
 
-use crate::ask::{Called, RoutedLog};
+use crate::ask::{CallResponse, RoutedLog};
 use crate::client::Client;
 use crate::config::{ConsumerConfig, Verify};
 use crate::error::ClientError;
 use crate::limits::VERIFY_POLL;
-use crate::trust_file::{self, Keeper, TrustFile};
+use crate::trust_file::{self, TrustFile, TrustFileWriter};
 use crate::verifying::{Answer, Ask, Choice, Failure, Step, Told, Verifier};
 
 /// The verification settings and the trust file that all partitions of a consumer share.
@@ -30,7 +30,7 @@ pub(crate) struct Verification {
     choice: Choice,
     staleness_max: Option<Duration>,
     keys: Vec<PublicKey>,
-    kept: Option<(TrustFile, Keeper)>,
+    kept: Option<(TrustFile, TrustFileWriter)>,
     path: PathBuf,
 }
 
@@ -68,7 +68,7 @@ impl Verification {
         let kept = match &config.trust_file {
             Some(path) => {
                 let file = trust_file::load(path).await?;
-                Some((file.clone(), Keeper::start(file, path.clone())))
+                Some((file.clone(), TrustFileWriter::start(file, path.clone())))
             }
             None => None,
         };
@@ -87,7 +87,7 @@ impl Verification {
         client: &Client,
         log: &RoutedLog,
         partition: PartitionId,
-    ) -> Result<Proving, ClientError> {
+    ) -> Result<PartitionVerification, ClientError> {
         let subject = Subject { cluster: log.cluster.0, log: log.route.id, partition };
         let mut trust = Trust::new(subject, self.keys.clone());
         let failed = |problem: String| ClientError::TrustFile {
@@ -103,7 +103,7 @@ impl Verification {
                 ))
             })?;
         }
-        Ok(Proving {
+        Ok(PartitionVerification {
             client: client.clone(),
             log: log.clone(),
             partition,
@@ -119,13 +119,13 @@ impl Verification {
 
 /// The verification state of one partition.
 #[derive(Debug)]
-pub(crate) struct Proving {
+pub(crate) struct PartitionVerification {
     client: Client,
     log: RoutedLog,
     partition: PartitionId,
     verifier: Verifier,
     staleness_max: Option<Duration>,
-    keeper: Option<Keeper>,
+    keeper: Option<TrustFileWriter>,
     /// The last checkpoint saved to the trust file or, without a trust file, the last one accepted.
     kept: Option<Stated>,
     is_pinned: bool,
@@ -133,7 +133,7 @@ pub(crate) struct Proving {
     rng: Rng,
 }
 
-impl Proving {
+impl PartitionVerification {
     /// Returns the verification state machine.
     pub(crate) const fn verifier(&self) -> &Verifier {
         &self.verifier
@@ -170,9 +170,9 @@ impl Proving {
                 Step::Wait => return Ok(false),
                 Step::Ask(ask) => ask,
             };
-            let told = self.ask(&ask).await?;
+            let told = self.request_with_retries(&ask).await?;
             self.verifier.told(told).map_err(|failure| self.unverified(failure))?;
-            self.keep().await?;
+            self.save_checkpoint().await?;
         }
     }
 
@@ -183,7 +183,7 @@ impl Proving {
     }
 
     /// Saves the currently trusted checkpoint, before any record that depends on it is returned.
-    async fn keep(&mut self) -> Result<(), ClientError> {
+    async fn save_checkpoint(&mut self) -> Result<(), ClientError> {
         let Some(last) = self.verifier.last().copied().filter(|last| self.kept != Some(*last))
         else {
             return Ok(());
@@ -206,11 +206,11 @@ impl Proving {
     }
 
     /// Sends a request to the server, and retries for as long as the server is unreachable.
-    async fn ask(&mut self, ask: &Ask) -> Result<Told, ClientError> {
+    async fn request_with_retries(&mut self, ask: &Ask) -> Result<Told, ClientError> {
         let backoff = self.client.config().backoff();
         let mut failures = 0;
         loop {
-            let error = match self.ask_once(ask).await {
+            let error = match self.request_once(ask).await {
                 Ok(told) => return Ok(told),
                 Err(error) => error,
             };
@@ -233,7 +233,7 @@ impl Proving {
         }
     }
 
-    async fn ask_once(&self, ask: &Ask) -> Result<Told, ClientError> {
+    async fn request_once(&self, ask: &Ask) -> Result<Told, ClientError> {
         let (log, partition) = (self.log.route.id, self.partition);
         let request: Request = match *ask {
             Ask::Checkpoint => GetCheckpoint { log, partition }.into(),
@@ -245,7 +245,7 @@ impl Proving {
             }
             Ask::Leaves(ref leaves) => return self.leaves(leaves.clone()).await,
         };
-        match self.client.call_about(&self.log, request).await?.response {
+        match self.client.call_for_log(&self.log, request).await?.response {
             Response::GetCheckpoint(got) => {
                 let fault = Some(got.fault).filter(|fault| !fault.is_empty());
                 Ok(Told::Checkpoint(got.checkpoint, fault))
@@ -266,7 +266,7 @@ impl Proving {
             let count = u32::try_from(count).expect("the count is at most MERKLE_NODES_READ_MAX");
             let (log, partition, from_node) = (self.log.route.id, self.partition, number);
             let read = ReadTree { log, partition, from_node, count };
-            let Called { payload, .. } = self.client.call_about(&self.log, read).await?;
+            let CallResponse { payload, .. } = self.client.call_for_log(&self.log, read).await?;
             let (nodes, _) = payload.as_chunks::<NODE_BYTES>();
             if nodes.is_empty() {
                 break;

@@ -143,16 +143,16 @@ impl Choice {
 /// A window of batches that did not match the checkpoint. Its leaves show whether the records or the proof are at
 /// fault.
 #[derive(Clone, Debug)]
-struct Suspect {
+struct MismatchedWindow {
     before: Frontier,
     count: u64,
-    way: Way,
+    way: MismatchProof,
     error: ProofError,
 }
 
 /// The proof that links the leaves of a mismatched window to the checkpoint.
 #[derive(Clone, Debug)]
-enum Way {
+enum MismatchProof {
     /// An inclusion proof for the first leaf.
     Inclusion(InclusionProof, Offset),
     /// A consistency proof for all leaves. It is empty if they are the last leaves of the tree.
@@ -175,7 +175,7 @@ pub struct Verifier {
     is_early: bool,
     /// A checkpoint that becomes trusted once it is proven to extend the last trusted checkpoint.
     candidate: Option<(Stated, Need)>,
-    suspect: Option<Suspect>,
+    suspect: Option<MismatchedWindow>,
     has_refused: bool,
     /// The current time, and the maximum age of the newest checkpoint.
     bound: Option<(Timestamp, Duration)>,
@@ -276,7 +276,7 @@ impl Verifier {
         if answer.high < floor {
             return Err(Failure::changed(answer.high..floor, Change::Dropped));
         }
-        follows(&answer)?;
+        check_contiguous(&answer)?;
         let Answer { batches, end, .. } = answer;
         if self.holds_back() {
             assert!(self.due.is_empty(), "batches of the previous response are still pending");
@@ -327,8 +327,9 @@ impl Verifier {
         if after.root() == tree && count > 0 {
             self.proven(after, count);
         } else {
-            let (before, way) = (before.clone(), Way::Consistency(ConsistencyProof::default()));
-            self.suspect = Some(Suspect { before, count, way, error: ProofError::Root });
+            let (before, way) =
+                (before.clone(), MismatchProof::Consistency(ConsistencyProof::default()));
+            self.suspect = Some(MismatchedWindow { before, count, way, error: ProofError::Root });
         }
         self.step()
     }
@@ -341,7 +342,7 @@ impl Verifier {
     pub fn told(&mut self, told: Told) -> Result<(), Failure> {
         match told {
             Told::Checkpoint(bytes, fault) => return self.checkpoint(&bytes, fault),
-            Told::Leaves(leaves) => return Err(self.judge(&leaves)),
+            Told::Leaves(leaves) => return Err(self.diagnose_mismatch(&leaves)),
             Told::Refused(why) => return self.refused(why),
             Told::Proof(bytes) if self.candidate.is_some() => self.continued(&bytes)?,
             Told::Proof(bytes) if self.holds_back() && self.frontier.is_some() => {
@@ -413,7 +414,7 @@ impl Verifier {
             }
             match need {
                 Some(need) => self.candidate = Some((stated, need)),
-                None => self.believe(stated, &ConsistencyProof::default())?,
+                None => self.accept_checkpoint(stated, &ConsistencyProof::default())?,
             }
         }
         let is_covered = self.due.front().is_none_or(|front| front.offsets.start < covered);
@@ -424,7 +425,11 @@ impl Verifier {
         }
     }
 
-    fn believe(&mut self, stated: Stated, proof: &ConsistencyProof) -> Result<(), Failure> {
+    fn accept_checkpoint(
+        &mut self,
+        stated: Stated,
+        proof: &ConsistencyProof,
+    ) -> Result<(), Failure> {
         self.trust.advance(stated, proof).map_err(|distrust| distrusted(&stated, distrust))
     }
 
@@ -432,7 +437,7 @@ impl Verifier {
     fn continued(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let Some((stated, _)) = self.candidate.take() else { return Ok(()) };
         let proof = ConsistencyProof::decode(bytes).map_err(|error| self.no_proof(error))?;
-        self.believe(stated, &proof)
+        self.accept_checkpoint(stated, &proof)
     }
 
     fn no_proof(&self, error: ProofError) -> Failure {
@@ -449,8 +454,8 @@ impl Verifier {
         match proof.verify(&after.root(), &tree) {
             Ok(()) => self.proven(after, count),
             Err(error) => {
-                let way = Way::Consistency(proof);
-                self.suspect = Some(Suspect { before, count, way, error });
+                let way = MismatchProof::Consistency(proof);
+                self.suspect = Some(MismatchedWindow { before, count, way, error });
             }
         }
         Ok(())
@@ -471,8 +476,8 @@ impl Verifier {
             }
             Ok(_) => Err(Failure::changed(front.offsets.clone(), Change::Altered)),
             Err(error) => {
-                let way = Way::Inclusion(proof, offset);
-                self.suspect = Some(Suspect { before, count: 1, way, error });
+                let way = MismatchProof::Inclusion(proof, offset);
+                self.suspect = Some(MismatchedWindow { before, count: 1, way, error });
                 Ok(())
             }
         }
@@ -480,15 +485,15 @@ impl Verifier {
 
     /// Diagnoses a mismatched window from its leaves. Reports the first batch that differs from the checkpoint's tree,
     /// or else that the server's proof is invalid.
-    fn judge(&mut self, leaves: &[Node]) -> Failure {
+    fn diagnose_mismatch(&mut self, leaves: &[Node]) -> Failure {
         let (Some(suspect), Some(tree)) = (self.suspect.take(), self.tree()) else {
             return self.no_proof(ProofError::Root);
         };
         let is_whole = leaves.len() as u64 == suspect.count;
         let are_stated = is_whole
             && match &suspect.way {
-                Way::Inclusion(proof, offset) => proof.leads(&tree, *offset, leaves[0]),
-                Way::Consistency(proof) => {
+                MismatchProof::Inclusion(proof, offset) => proof.leads(&tree, *offset, leaves[0]),
+                MismatchProof::Consistency(proof) => {
                     let mut after = suspect.before.clone();
                     for leaf in leaves {
                         after.append(*leaf, &mut Vec::new());
@@ -536,7 +541,7 @@ fn distrusted(stated: &Stated, distrust: Distrust) -> Failure {
 }
 
 /// Checks that the batches start at the requested offset, are contiguous, and end where reading continues.
-fn follows(answer: &Answer) -> Result<(), Failure> {
+fn check_contiguous(answer: &Answer) -> Result<(), Failure> {
     let mut expected = answer.asked;
     for (index, batch) in answer.batches.iter().enumerate() {
         let Range { start, end } = batch.offsets;

@@ -204,7 +204,7 @@ impl Window {
     }
 
     /// Marks the open batch as urgent, because a caller is waiting for all records sent so far.
-    pub(crate) fn hurry(&mut self) {
+    pub(crate) fn mark_open_batch_urgent(&mut self) {
         if let Some(open) = &mut self.open {
             open.urgent = true;
         }
@@ -234,11 +234,11 @@ impl Window {
             }
             Answer::Lost => {
                 self.entries[index].unknown = true;
-                self.again(cx.policy.backoff.min);
+                self.schedule_resend(cx.policy.backoff.min);
                 true
             }
             Answer::Unsent => {
-                self.again(cx.policy.backoff.min);
+                self.schedule_resend(cx.policy.backoff.min);
                 true
             }
             Answer::Refused(refusal) => self.refused(cx, index, flight.led, refusal),
@@ -254,21 +254,21 @@ impl Window {
     fn refused(&mut self, cx: &mut Context<'_>, index: usize, led: bool, refusal: Refusal) -> bool {
         let mut stale = false;
         match &refusal {
-            Refusal::Later { after } => self.again(cx.policy.backoff.min.max(*after)),
-            Refusal::NoSpace(_) => self.again(cx.policy.backoff.min),
+            Refusal::Later { after } => self.schedule_resend(cx.policy.backoff.min.max(*after)),
+            Refusal::NoSpace(_) => self.schedule_resend(cx.policy.backoff.min),
             Refusal::Elsewhere => {
                 stale = true;
-                self.again(Duration::ZERO);
+                self.schedule_resend(Duration::ZERO);
             }
             // If an earlier batch was unresolved, both errors can result from ordering: the server may not have
             // received the start of the session yet.
             Refusal::Gap { .. } | Refusal::SessionLost => {
                 self.renew |= led;
-                self.again(Duration::ZERO);
+                self.schedule_resend(Duration::ZERO);
             }
             Refusal::MaybeAppended(_) => {
                 self.entries[index].unknown = true;
-                self.again(cx.policy.backoff.min);
+                self.schedule_resend(cx.policy.backoff.min);
             }
             Refusal::Final(reply) => {
                 // The rejection applies only to this attempt. An earlier attempt without a response may have succeeded.
@@ -287,7 +287,7 @@ impl Window {
     }
 
     /// Schedules all unresolved batches to be resent after `delay`, which the backoff may extend.
-    fn again(&mut self, delay: Duration) {
+    fn schedule_resend(&mut self, delay: Duration) {
         self.phase = Phase::Draining;
         if !delay.is_zero() {
             self.delay = Some(self.delay.map_or(delay, |known| known.max(delay)));
@@ -319,7 +319,7 @@ impl Window {
     /// Performs all actions that are due: expires overdue batches, sends batches, and requests the open batch.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_>, route: Option<u16>) {
         self.expire(cx);
-        self.give_up_connections(cx);
+        self.reset_overdue_connections(cx);
         if self.phase == Phase::Draining && self.in_flight == 0 {
             self.drained(cx);
         }
@@ -359,7 +359,7 @@ impl Window {
     }
 
     /// Emits a reset for each connection with an overdue response. Its attempts then end as lost.
-    fn give_up_connections(&mut self, cx: &mut Context<'_>) {
+    fn reset_overdue_connections(&mut self, cx: &mut Context<'_>) {
         let near = self.entries.iter_mut().take(cx.policy.in_flight_max);
         for flight in near.filter_map(|entry| entry.flight.as_mut()) {
             if !flight.reset && flight.sent + cx.policy.request_timeout <= cx.now {

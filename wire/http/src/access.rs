@@ -43,7 +43,7 @@ impl HttpConfig {
     /// Fails if the `Host` header is unknown or the request is cross-site. The error explains the remedy.
     pub fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let host = text(headers, header::HOST.as_str()).unwrap_or_default();
-        if !self.goes_by(host) {
+        if !self.is_known_host(host) {
             let text = format!(
                 "unknown host name {host:?}: use the server's IP address, or set server.advertised to that name"
             );
@@ -53,7 +53,7 @@ impl HttpConfig {
     }
 
     /// Returns whether the value of a `Host` header is an IP address or one of the server's names.
-    fn goes_by(&self, host: &str) -> bool {
+    fn is_known_host(&self, host: &str) -> bool {
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
             _ => host,

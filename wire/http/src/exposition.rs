@@ -20,10 +20,10 @@ pub(crate) enum Format {
 }
 
 /// Returns the format that the request's `Accept` headers prefer.
-pub(crate) fn wanted(headers: &HeaderMap) -> Format {
+pub(crate) fn negotiate_format(headers: &HeaderMap) -> Format {
     let lines = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut best = (0.0, Format::PrometheusText);
-    for (quality, format) in lines.flat_map(|line| line.split(',')).filter_map(offered) {
+    for (quality, format) in lines.flat_map(|line| line.split(',')).filter_map(parse_media_range) {
         if quality > best.0 {
             best = (quality, format);
         }
@@ -32,7 +32,7 @@ pub(crate) fn wanted(headers: &HeaderMap) -> Format {
 }
 
 /// Returns the quality value and the format of one media range, or `None` if it is not supported.
-fn offered(range: &str) -> Option<(f32, Format)> {
+fn parse_media_range(range: &str) -> Option<(f32, Format)> {
     let mut parts = range.split(';').map(str::trim);
     let (format, ours) = match parts.next()?.to_ascii_lowercase().as_str() {
         "application/openmetrics-text" | "application/*" => (Format::OpenMetrics, "1.0.0"),
@@ -92,7 +92,7 @@ mod tests {
         for line in lines {
             headers.append(header::ACCEPT, line.parse().unwrap());
         }
-        wanted(&headers)
+        negotiate_format(&headers)
     }
 
     #[test]

@@ -18,13 +18,13 @@ use pyralog_wire::{ErrorCode, ErrorReply, Service, name};
 
 use crate::access::{HttpConfig, check_origin};
 use crate::limits::ANSWER_MAX;
-use crate::records::{Records, ask};
+use crate::records::{RecordsContext, ask};
 use crate::refusal::Refusal;
 use crate::tls::Peer;
 
 /// Checks access to the requested path, then runs its handler. `records` has the server's own rights.
 pub(crate) async fn guard(
-    State((records, config)): State<(Arc<Records>, Arc<HttpConfig>)>,
+    State((records, config)): State<(Arc<RecordsContext>, Arc<HttpConfig>)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: Request,
     next: Next,
@@ -33,7 +33,8 @@ pub(crate) async fn guard(
     let (certified, address) = (peer.name.clone(), Some(peer.address));
     let guest = Guest { protocol: "http", peer: address, certified, login };
     let service = records.service.for_guest(guest);
-    let may_watch = async || rights(&*service).await?.require(Permission::Read, Scope::Server, "");
+    let may_watch =
+        async || fetch_rights(&*service).await?.require(Permission::Read, Scope::Server, "");
     match request.uri().path() {
         "/" | "/healthz" => {}
         "/readyz" => {
@@ -49,7 +50,7 @@ pub(crate) async fn guard(
         "/metrics" | "/status" => may_watch().await?,
         _ => {
             check_origin(request.headers())?;
-            let rights = rights(&*service).await?;
+            let rights = fetch_rights(&*service).await?;
             let has_accounts = !rights.account.is_empty();
             let is_private = peer.is_encrypted || peer.address.ip().to_canonical().is_loopback();
             if !(config.serves_records() || has_accounts && is_private) {
@@ -85,7 +86,7 @@ pub fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
     Some(read().unwrap_or_default())
 }
 
-async fn rights(service: &dyn Service) -> Result<Rights, ErrorReply> {
+async fn fetch_rights(service: &dyn Service) -> Result<Rights, ErrorReply> {
     let asked = tokio::time::timeout(ANSWER_MAX, async { ask!(service, WhoAmI, WhoAmI {}) }).await;
     let late =
         |_elapsed| ErrorReply::new(ErrorCode::Busy, "timed out waiting for the server's cores");

@@ -108,7 +108,7 @@ pub fn record<'l>(
     }
     let key = match key_field {
         Some(path) => path.extract(value)?,
-        None => check(value).map(|()| None)?,
+        None => validate_json(value).map(|()| None)?,
     };
     Ok(Some(JsonRecord { key, value }))
 }
@@ -120,8 +120,8 @@ impl KeyPath {
     /// # Errors
     /// Fails if the line is not exactly one JSON document, or if the field is an object or an array.
     pub fn extract<'d>(&self, document: &'d [u8]) -> Result<Option<Cow<'d, [u8]>>, KeyError> {
-        check(document)?;
-        match find(document, self.0.as_bytes()) {
+        validate_json(document)?;
+        match find_field_value(document, self.0.as_bytes()) {
             None | Some(b"null") => Ok(None),
             Some(text @ [b'"', ..]) => unquoted(text).map(Some),
             Some([b'{' | b'[', ..]) => Err(KeyError::NotScalar(self.clone())),
@@ -134,7 +134,7 @@ impl KeyPath {
 ///
 /// # Errors
 /// Returns `KeyError::NotJson` if `document` is invalid or has trailing data.
-fn check(document: &[u8]) -> Result<(), KeyError> {
+fn validate_json(document: &[u8]) -> Result<(), KeyError> {
     let mut reader = serde_json::Deserializer::from_slice(document);
     reader.deserialize_ignored_any(IgnoredAny).map_err(KeyError::NotJson)?;
     reader.end().map_err(KeyError::NotJson)
@@ -142,7 +142,7 @@ fn check(document: &[u8]) -> Result<(), KeyError> {
 
 /// Returns the raw text of the value at `path` in a valid document. If several field names match, the shortest wins, so
 /// nested objects take precedence over names that contain dots.
-fn find<'d>(document: &'d [u8], path: &[u8]) -> Option<&'d [u8]> {
+fn find_field_value<'d>(document: &'d [u8], path: &[u8]) -> Option<&'d [u8]> {
     let mut found: Option<(usize, &[u8])> = None;
     let mut rest = document.trim_ascii_start().strip_prefix(b"{")?;
     while let Some(name) = next_value(&mut rest) {
@@ -150,7 +150,7 @@ fn find<'d>(document: &'d [u8], path: &[u8]) -> Option<&'d [u8]> {
         let name = unquoted(name).unwrap_or_default();
         let value = match path.strip_prefix(&*name) {
             Some([]) => Some(value),
-            Some([b'.', deeper @ ..]) => find(value, deeper),
+            Some([b'.', deeper @ ..]) => find_field_value(value, deeper),
             _ => None,
         };
         if let Some(value) = value
@@ -295,9 +295,9 @@ mod tests {
         let path: KeyPath = "a".parse().unwrap();
         for document in ["", "{", r#"{"a":1"#, r#"{"a":1}}"#, r#"{"a":1} {}"#, r#"{"a":1,}"#] {
             assert!(path.extract(document.as_bytes()).is_err(), "{document}");
-            assert!(check(document.as_bytes()).is_err(), "{document}");
+            assert!(validate_json(document.as_bytes()).is_err(), "{document}");
         }
-        assert!(check(br#" {"a": [1, 2.5e3, "x"]} "#).is_ok());
+        assert!(validate_json(br#" {"a": [1, 2.5e3, "x"]} "#).is_ok());
     }
 
     #[test]

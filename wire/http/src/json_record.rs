@@ -115,11 +115,11 @@ pub fn read_record(line: &[u8]) -> Result<InRecord, String> {
             return Err("a header has no `name`".to_owned());
         };
         let value = take_bytes(&mut header, "value")?;
-        refuse_unknown(&header, &[]).map(|()| (name, value))
+        reject_unknown_fields(&header, &[]).map(|()| (name, value))
     };
     let headers = headers.into_iter().map(header).collect::<Result<_, _>>()?;
     let (key, value) = (take_bytes(&mut object, "key")?, take_bytes(&mut object, "value")?);
-    refuse_unknown(&object, &["partition", "offset", "id"])?;
+    reject_unknown_fields(&object, &["partition", "offset", "id"])?;
     Ok(InRecord { time_us, key, value, headers })
 }
 
@@ -137,7 +137,7 @@ fn take_bytes(object: &mut Object, name: &str) -> Result<Option<Vec<u8>>, String
     }
 }
 
-fn refuse_unknown(rest: &Object, ignored: &[&str]) -> Result<(), String> {
+fn reject_unknown_fields(rest: &Object, ignored: &[&str]) -> Result<(), String> {
     let unknown = rest.keys().find(|name| !ignored.contains(&name.as_str()));
     unknown.map_or(Ok(()), |name| Err(format!("unknown field `{name:.100}`")))
 }

@@ -43,7 +43,7 @@ impl FromStr for Moment {
             return span.map(Self::Ago).map_err(|error| format!("{text:?}: {error}"));
         }
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-            return plain_number(text).map(Self::At).ok_or_else(|| {
+            return parse_unix_timestamp(text).map(Self::At).ok_or_else(|| {
                 format!(
                     "the unit of {text} is ambiguous: seconds since 1970 have 9 or 10 digits, \
                      milliseconds 12 or 13, microseconds 15 or 16"
@@ -86,7 +86,7 @@ pub(crate) fn from_rfc3339(text: &str) -> Option<i64> {
 
 /// Parses seconds, milliseconds, microseconds or nanoseconds since 1970, and infers the unit from the magnitude.
 /// Returns microseconds.
-fn plain_number(text: &str) -> Option<i64> {
+fn parse_unix_timestamp(text: &str) -> Option<i64> {
     let number: i64 = text.parse().ok()?;
     let units = [number.checked_mul(1_000_000), number.checked_mul(1000), Some(number)];
     let mut times = units.into_iter().flatten().chain([number / 1000]);

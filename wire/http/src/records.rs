@@ -50,7 +50,7 @@ pub(crate) use ask;
 
 /// The service and rights that a request runs with: either the server's own or a client's. Handlers get the client's as
 /// a request extension.
-pub(crate) struct Records {
+pub(crate) struct RecordsContext {
     pub(crate) service: Arc<dyn Service>,
     pub(crate) rights: Rights,
     calls: Arc<Semaphore>,
@@ -60,13 +60,13 @@ pub(crate) struct Records {
 
 /// The node's clock, queried once per request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
+pub(crate) struct NodeClock {
     asked: Instant,
     time: Timestamp,
 }
 
-impl Clock {
-    pub(crate) async fn ask(service: &dyn Service) -> Result<Self, ErrorReply> {
+impl NodeClock {
+    pub(crate) async fn from_service(service: &dyn Service) -> Result<Self, ErrorReply> {
         let (pong, _) = ask!(service, Ping, Ping { token: 0 })?;
         Ok(Self { asked: Instant::now(), time: pong.server_time })
     }
@@ -77,7 +77,7 @@ impl Clock {
     }
 }
 
-impl Records {
+impl RecordsContext {
     pub(crate) fn new(service: Arc<dyn Service>) -> Self {
         let (calls, turn) = (Arc::new(Semaphore::new(RECORD_CALLS_MAX)), Arc::default());
         Self { service, rights: Rights::of_everybody(), calls, turn }
@@ -107,7 +107,7 @@ impl Records {
 }
 
 /// Builds the routes for records and the schema registry. `own` has the server's own rights.
-pub(crate) fn router(own: Arc<Records>) -> Router {
+pub(crate) fn router(own: Arc<RecordsContext>) -> Router {
     Router::new()
         .route("/logs", get(list))
         .route("/logs/{log}/records", get(read::read).post(append::append))
@@ -116,7 +116,7 @@ pub(crate) fn router(own: Arc<Records>) -> Router {
 }
 
 async fn list(
-    Extension(records): Extension<Arc<Records>>,
+    Extension(records): Extension<Arc<RecordsContext>>,
     request: Request,
 ) -> Result<Response, Refusal> {
     let _permit = records.admit()?;
@@ -124,7 +124,7 @@ async fn list(
     for (name, value) in parameters(request.uri()) {
         match &*name {
             "after" => after = value.into_owned(),
-            _ => return Err(unknown(&name, "after")),
+            _ => return Err(unknown_parameter(&name, "after")),
         }
     }
     let limit = pyralog_wire::limits::LIST_PAGE_LOGS_MAX;
@@ -140,7 +140,7 @@ pub(crate) fn parameters(uri: &Uri) -> impl Iterator<Item = (Cow<'_, str>, Cow<'
     form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
 }
 
-fn unknown(name: &str, known: &str) -> Refusal {
+fn unknown_parameter(name: &str, known: &str) -> Refusal {
     Refusal::invalid(format!("unknown parameter {name:?}; expected {known}"))
 }
 

@@ -62,7 +62,7 @@ impl Refusal {
     }
 
     /// Appends `more` to the message, after a semicolon.
-    pub(crate) fn saying(mut self, more: &str) -> Self {
+    pub(crate) fn append_message(mut self, more: &str) -> Self {
         self.message = format!("{}; {more}", self.message);
         self
     }

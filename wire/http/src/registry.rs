@@ -31,14 +31,14 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{APPEND_LINGER, BUSY_MAX, SCHEMA_REQUEST_BYTES_MAX};
-use crate::records::{Records, parameters};
+use crate::records::{RecordsContext, parameters};
 use crate::refusal::{Refusal, answer, json_line};
 use operations::Outcome;
 use store::Store;
 
 /// An error response in the format that schema registry clients expect.
 #[derive(Debug)]
-struct Failure {
+struct RegistryError {
     status: StatusCode,
     /// The registry error code, which usually starts with the HTTP status.
     code: u32,
@@ -46,7 +46,7 @@ struct Failure {
 }
 
 /// A parsed schema registry request.
-struct Asked {
+struct RegistryRequest {
     method: Method,
     path: Vec<String>,
     options: HashMap<String, String>,
@@ -54,7 +54,7 @@ struct Asked {
     body: Value,
 }
 
-impl Failure {
+impl RegistryError {
     fn new(status: StatusCode, code: u32, message: impl Into<String>) -> Self {
         Self { status, code, message: message.into() }
     }
@@ -64,27 +64,27 @@ impl Failure {
     }
 }
 
-impl From<Refusal> for Failure {
+impl From<Refusal> for RegistryError {
     fn from(refusal: Refusal) -> Self {
         let (status, message) = refusal.into_parts();
         Self::new(status, status.as_u16().into(), message)
     }
 }
 
-impl From<ErrorReply> for Failure {
+impl From<ErrorReply> for RegistryError {
     fn from(error: ErrorReply) -> Self {
         Refusal::from(error).into()
     }
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for RegistryError {
     fn into_response(self) -> Response {
         let document = json!({ "error_code": self.code, "message": self.message });
         answer(self.status, "application/json", json_line(&document))
     }
 }
 
-pub(crate) fn router(records: Arc<Records>) -> Router {
+pub(crate) fn router(records: Arc<RecordsContext>) -> Router {
     let mut router = Router::new();
     for path in ["/subjects", "/schemas", "/compatibility", "/config", "/mode"] {
         router = router.route(path, any(handle)).route(&format!("{path}/{{*rest}}"), any(handle));
@@ -94,14 +94,14 @@ pub(crate) fn router(records: Arc<Records>) -> Router {
 
 async fn handle(
     Extracted(store): Extracted<Arc<Store>>,
-    Extension(guest): Extension<Arc<Records>>,
+    Extension(guest): Extension<Arc<RecordsContext>>,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, RegistryError> {
     let _permit = guest.admit()?;
-    let asked = Asked::read(request).await?;
-    let (permission, subject) = asked.needs();
+    let asked = RegistryRequest::read(request).await?;
+    let (permission, subject) = asked.required_permission();
     guest.rights.require(permission, Scope::Schema, subject)?;
-    let document = carry_out(&store, &asked).await?;
+    let document = execute_request(&store, &asked).await?;
     Ok(match document {
         // A string is the text of a schema, and is sent without JSON quoting.
         Value::String(text) => answer(StatusCode::OK, "application/json", text),
@@ -110,7 +110,7 @@ async fn handle(
 }
 
 /// Executes a request, and returns the response after its changes are in the log.
-async fn carry_out(store: &Store, asked: &Asked) -> Result<Value, Failure> {
+async fn execute_request(store: &Store, asked: &RegistryRequest) -> Result<Value, RegistryError> {
     let deadline = Instant::now() + BUSY_MAX;
     loop {
         match attempt(store, asked).await {
@@ -124,18 +124,18 @@ async fn carry_out(store: &Store, asked: &Asked) -> Result<Value, Failure> {
             }
             Ok(None) if Instant::now() > deadline => {
                 let text = "too many concurrent changes to the registry: try again";
-                return Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, 503, text));
+                return Err(RegistryError::new(StatusCode::SERVICE_UNAVAILABLE, 503, text));
             }
             _ => sleep(APPEND_LINGER).await,
         }
     }
 }
 
-/// Makes one attempt for [`carry_out`]. Returns `None` if another writer changed the registry in the meantime.
-async fn attempt(store: &Store, asked: &Asked) -> Result<Option<Value>, Failure> {
+/// Makes one attempt for [`execute_request`]. Returns `None` if another writer changed the registry in the meantime.
+async fn attempt(store: &Store, asked: &RegistryRequest) -> Result<Option<Value>, RegistryError> {
     let (outcome, place) = {
-        let known = store.known().await?;
-        (operations::decide(&known.state, asked)?, known.place())
+        let known = store.catch_up().await?;
+        (operations::evaluate_request(&known.state, asked)?, known.write_position())
     };
     let (changes, document) = match outcome {
         Outcome::Known(document) => return Ok(Some(document)),
@@ -143,7 +143,7 @@ async fn attempt(store: &Store, asked: &Asked) -> Result<Option<Value>, Failure>
         Outcome::Compared(check, then) => {
             let checked = spawn_blocking(move || check.run()).await;
             let problems = checked.unwrap_or_else(|panic| Err(panic.to_string()));
-            match then.compared(asked, &problems.map_err(operations::invalid)?)? {
+            match then.apply_check_result(asked, &problems.map_err(operations::invalid)?)? {
                 (changes, document) if changes.is_empty() => return Ok(Some(document)),
                 changed => changed,
             }
@@ -152,8 +152,8 @@ async fn attempt(store: &Store, asked: &Asked) -> Result<Option<Value>, Failure>
     Ok(store.write(place, &changes).await?.then_some(document))
 }
 
-impl Asked {
-    async fn read(request: Request) -> Result<Self, Failure> {
+impl RegistryRequest {
+    async fn read(request: Request) -> Result<Self, RegistryError> {
         let (head, body) = request.into_parts();
         let decode = |part| percent_decode_str(part).decode_utf8().map(String::from);
         let path = head.uri.path().split('/').skip(1).map(decode).collect::<Result<_, _>>();
@@ -171,14 +171,14 @@ impl Asked {
             let text = format!(
                 "expected Content-Type: application/vnd.schemaregistry.v1+json, got {kind:?}"
             );
-            return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, 415, text));
+            return Err(RegistryError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, 415, text));
         }
         let body = to_bytes(body, SCHEMA_REQUEST_BYTES_MAX).await.map_err(|error| {
             let text = format!(
                 "cannot read the request body (the limit is {SCHEMA_REQUEST_BYTES_MAX} bytes): \
                  {error}"
             );
-            Failure::new(StatusCode::PAYLOAD_TOO_LARGE, 413, text)
+            RegistryError::new(StatusCode::PAYLOAD_TOO_LARGE, 413, text)
         })?;
         asked.body = serde_json::from_slice(&body)
             .map_err(|error| Refusal::invalid(format!("the body is not valid JSON: {error}")))?;
@@ -187,7 +187,7 @@ impl Asked {
 
     /// Returns the permission that the request requires and the subject it applies to, or `*` if the request names no
     /// subject.
-    fn needs(&self) -> (Permission, &str) {
+    fn required_permission(&self) -> (Permission, &str) {
         let path: Vec<&str> = self.path.iter().map(String::as_str).collect();
         let permission = match (self.method.as_str(), &*path) {
             ("GET", _) | ("POST", ["subjects", _] | ["compatibility", ..]) => Permission::Read,
@@ -202,7 +202,7 @@ impl Asked {
     }
 
     /// Returns whether the query parameter `option` is `true`.
-    fn wants(&self, option: &str) -> bool {
+    fn is_option_set(&self, option: &str) -> bool {
         self.options.get(option).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 }

@@ -101,7 +101,7 @@ async fn unknown() -> Response {
 }
 
 async fn readyz<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    match within(source.readiness()).await {
+    match with_core_timeout(source.readiness()).await {
         Ok(Readiness::Ready) => plain(StatusCode::OK, "ready\n".into()),
         Ok(Readiness::NotReady(reasons)) => {
             plain(StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n")
@@ -111,8 +111,8 @@ async fn readyz<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
 }
 
 async fn metrics<S: AdminSource>(State(source): State<Arc<S>>, headers: HeaderMap) -> Response {
-    let text = within(source.metrics()).await;
-    match exposition::wanted(&headers) {
+    let text = with_core_timeout(source.metrics()).await;
+    match exposition::negotiate_format(&headers) {
         Format::OpenMetrics => answer(METRICS_CONTENT_TYPE, text),
         Format::PrometheusText => {
             let text = text.map(|text| text.map(|text| exposition::prometheus_text(&text)));
@@ -122,12 +122,12 @@ async fn metrics<S: AdminSource>(State(source): State<Arc<S>>, headers: HeaderMa
 }
 
 async fn status<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    answer(JSON, within(source.status()).await)
+    answer(JSON, with_core_timeout(source.status()).await)
 }
 
 /// Applies a fallback timeout. The source should enforce its own deadline, but requests must not pile up if it does
 /// not.
-async fn within<T>(answer: impl Future<Output = T>) -> Result<T, Unavailable> {
+async fn with_core_timeout<T>(answer: impl Future<Output = T>) -> Result<T, Unavailable> {
     tokio::time::timeout(ANSWER_MAX, answer).await.map_err(|_elapsed| {
         Unavailable(format!("the cores did not respond within {} s", ANSWER_MAX.as_secs()))
     })

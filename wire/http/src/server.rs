@@ -16,7 +16,7 @@ use crate::access::HttpConfig;
 use crate::admission::Admission;
 use crate::guard::guard;
 use crate::limits::STOP_GRACE;
-use crate::records::{self, Records};
+use crate::records::{self, RecordsContext};
 use crate::routes::{AdminSource, router};
 use crate::tls::{self, Certificates, Peer};
 
@@ -85,7 +85,7 @@ impl HttpServer {
             .map_err(HttpError::Start)?;
         let (stop, stopped) = oneshot::channel();
         let required = if config.insecure { Certificates::default() } else { certificates.clone() };
-        let own = Arc::new(Records::new(service));
+        let own = Arc::new(RecordsContext::new(service));
         let routes = router(Arc::new(source)).merge(records::router(Arc::clone(&own)));
         let routes = routes.layer(from_fn_with_state((own, Arc::new(config)), guard));
         let routes = routes.layer(from_fn_with_state(required, tls::refuse_plain));

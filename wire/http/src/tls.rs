@@ -181,14 +181,14 @@ impl Certificates {
                 }
                 let found = Files::read(&config, data.as_deref());
                 if found != seen {
-                    let next = sender.borrow().after(found.clone());
+                    let next = sender.borrow().reloaded(found.clone());
                     sender.send_replace(next);
                     seen = found;
                 }
             }
         };
         let started = std::thread::Builder::new().name("certificates".into()).spawn(follow);
-        started.map_err(|error| refused(place, format!("cannot start a thread: {error}")))?;
+        started.map_err(|error| tls_error(place, format!("cannot start a thread: {error}")))?;
         Ok(Self(Some(Watched { state, _alive: alive })))
     }
 
@@ -214,7 +214,7 @@ impl Certificates {
 
 impl State {
     /// Returns the new state after the files have changed.
-    fn after(&self, found: Result<Option<Files>, TlsError>) -> Self {
+    fn reloaded(&self, found: Result<Option<Files>, TlsError>) -> Self {
         let current = self.current.clone();
         match found.and_then(|files| files.as_ref().map(Files::parse).transpose()) {
             Ok(Some(new)) => {
@@ -224,7 +224,7 @@ impl State {
             }
             // A deleted file must not open the server to plaintext connections.
             Ok(None) => {
-                let gone = |old: &Certificate| refused(&old.file, "the file no longer exists");
+                let gone = |old: &Certificate| tls_error(&old.file, "the file no longer exists");
                 Self { refused: current.as_deref().map(gone), current }
             }
             Err(error) => Self { current, refused: Some(error) },
@@ -263,7 +263,7 @@ impl Files {
         let (certificate, key, authority) = match (&config.certificate, &config.key, data) {
             (Some(certificate), Some(key), _) => (certificate.clone(), key.clone(), None),
             (Some(one), None, _) | (None, Some(one), _) => {
-                return Err(refused(one, "set both tls.certificate and tls.key, or neither"));
+                return Err(tls_error(one, "set both tls.certificate and tls.key, or neither"));
             }
             (None, None, None) => return Ok(None),
             (None, None, Some(data)) => {
@@ -286,7 +286,7 @@ impl Files {
     fn parse(&self) -> Result<Certificate, TlsError> {
         let (chain, mut subjects) = self.certificate.certificates()?;
         let key = PrivateKeyDer::from_pem_slice(&self.key.bytes).map_err(|_| {
-            refused(&self.key.path, "expected a private key in PEM format, without a password")
+            tls_error(&self.key.path, "expected a private key in PEM format, without a password")
         })?;
         let provider = provider();
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -299,7 +299,7 @@ impl Files {
                 roots.add_parsable_certificates(file.certificates()?.0);
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
                 let verifier = verifier.allow_unauthenticated().build();
-                builder.with_client_cert_verifier(verifier.map_err(|it| refused(&file.path, it))?)
+                builder.with_client_cert_verifier(verifier.map_err(|it| tls_error(&file.path, it))?)
             }
         };
         let mut rustls = builder.with_single_cert(chain, key).map_err(|error| {
@@ -310,7 +310,7 @@ impl Files {
                 }
                 error => format!("cannot be used with {file}: {error}"),
             };
-            refused(&self.key.path, problem)
+            tls_error(&self.key.path, problem)
         })?;
         rustls.ignore_client_order = true;
         // A resumed TLS session would stay valid after the trusted CAs change.
@@ -336,9 +336,9 @@ impl File {
             (&file).take(CERTIFICATE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
             Ok(file.metadata()?.permissions().mode())
         });
-        let mode = mode.map_err(|error| refused(&path, format!("cannot be read: {error}")))?;
+        let mode = mode.map_err(|error| tls_error(&path, format!("cannot be read: {error}")))?;
         if bytes.len() as u64 > CERTIFICATE_BYTES_MAX {
-            return Err(refused(&path, "too large for a certificate or a key"));
+            return Err(tls_error(&path, "too large for a certificate or a key"));
         }
         Ok(Self { path, bytes, is_public: mode & 0o004 != 0 })
     }
@@ -349,7 +349,7 @@ impl File {
         let chain = chain.unwrap_or_default();
         match chain.iter().map(|der| Subject::from_der(der)).collect::<Option<Vec<_>>>() {
             Some(subjects) if !subjects.is_empty() => Ok((chain, subjects)),
-            _ => Err(refused(&self.path, "expected certificates in PEM format")),
+            _ => Err(tls_error(&self.path, "expected certificates in PEM format")),
         }
     }
 }
@@ -364,7 +364,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { cipher_suites, ..default_provider() })
 }
 
-fn refused(path: &Path, problem: impl fmt::Display) -> TlsError {
+fn tls_error(path: &Path, problem: impl fmt::Display) -> TlsError {
     TlsError { path: path.to_owned(), problem: problem.to_string() }
 }
 

@@ -168,9 +168,9 @@ fn a_bad_line_takes_only_those_with_it_that_were_gathered_with_it() {
 }
 
 /// A mock node that signals each request and never responds.
-struct Silent(Sender<()>);
+struct UnresponsiveNode(Sender<()>);
 
-impl Answers for Silent {
+impl Answers for UnresponsiveNode {
     fn call(&self, _: Request, _: Vec<u8>) -> PendingReply {
         self.0.send(()).unwrap();
         Box::pin(pending())
@@ -180,7 +180,7 @@ impl Answers for Silent {
 #[test]
 fn requests_about_records_leave_connections_for_metrics() {
     let (asked, calls) = channel();
-    let server = start(Silent(asked));
+    let server = start(UnresponsiveNode(asked));
     let waiting: Vec<_> =
         (0..RECORD_CALLS_MAX).map(|_| send(&server, "/logs/a/records", "{}")).collect();
     calls.iter().take(RECORD_CALLS_MAX).for_each(drop);

@@ -12,7 +12,7 @@ use pyralog_wire::rights::{Grant, Rights, Scope};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::broker::{Broker, ask};
-use crate::error::{self, Refusal, told};
+use crate::error::{self, Refusal, to_error_fields};
 use crate::messages::access::{
     Acl, AclCreationResult, AclDescription, AclFilter, CreateAclsRequest, CreateAclsResponse,
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
@@ -75,12 +75,12 @@ pub(crate) fn operations_on(rights: &Rights, topic: &str) -> i32 {
 }
 
 /// A grant and the account that holds it.
-struct Held {
+struct AccountGrant {
     account: String,
     grant: Grant,
 }
 
-impl Held {
+impl AccountGrant {
     /// Converts the grant to an ACL, if it has an equivalent.
     fn acl(&self) -> Option<Acl> {
         let Grant { permission, scope, pattern } = &self.grant;
@@ -174,15 +174,17 @@ impl AclFilter {
 
 impl Broker {
     /// Returns the grants that the client may see and that have an equivalent ACL.
-    async fn acls(&self) -> Result<Vec<(Acl, Held)>, Refusal> {
+    async fn acls(&self) -> Result<Vec<(Acl, AccountGrant)>, Refusal> {
         let (mut acls, mut after) = (Vec::new(), String::new());
         loop {
             let list = ListAccounts { after: after.clone() };
             let (page, _) = ask!(self, ListAccounts, list).map_err(refusal)?;
             for account in page.accounts {
                 after = account.name;
-                let held =
-                    account.grants.into_iter().map(|grant| Held { account: after.clone(), grant });
+                let held = account
+                    .grants
+                    .into_iter()
+                    .map(|grant| AccountGrant { account: after.clone(), grant });
                 acls.extend(held.filter_map(|held| Some((held.acl()?, held))));
             }
             if !page.more {
@@ -214,7 +216,7 @@ impl Broker {
         for (acl, held) in self.acls().await?.into_iter().filter(|it| filter.selects(&it.0)) {
             let change = ChangeAccount::Revoke(held.account, vec![held.grant], Vec::new());
             let outcome = ask!(self, ChangeAccount, change).map(drop).map_err(refusal);
-            let (error_code, error_message) = told(outcome);
+            let (error_code, error_message) = to_error_fields(outcome);
             revoked.push(DeleteAclsMatchingAcl {
                 error_code,
                 error_message,
@@ -246,7 +248,7 @@ pub(crate) async fn describe(broker: Broker, filter: AclFilter) -> DescribeAclsR
         resources.into_iter().map(|((resource_type, resource_name, pattern_type), acls)| {
             DescribeAclsResource { resource_type, resource_name, pattern_type, acls }
         });
-    let ((error_code, error_message), resources) = (told(listed), resources.collect());
+    let ((error_code, error_message), resources) = (to_error_fields(listed), resources.collect());
     DescribeAclsResponse { throttle_time_ms: 0, error_code, error_message, resources }
 }
 
@@ -273,7 +275,8 @@ pub(crate) async fn create(broker: Broker, request: CreateAclsRequest) -> Create
     let results = request.creations.iter().zip(outcomes).map(|(acl, outcome)| {
         let main = || mains.get(&key(acl))?.iter().find(|(main, _)| acl.accompanies(main));
         let outcome = outcome.or_else(|| Some(main()?.1.clone()));
-        let (error_code, error_message) = told(outcome.unwrap_or_else(|| Err(acl.unsupported())));
+        let (error_code, error_message) =
+            to_error_fields(outcome.unwrap_or_else(|| Err(acl.unsupported())));
         AclCreationResult { error_code, error_message }
     });
     CreateAclsResponse { throttle_time_ms: 0, results: results.collect() }
@@ -285,7 +288,7 @@ pub(crate) async fn delete(broker: Broker, request: DeleteAclsRequest) -> Delete
     for filter in &request.filters {
         let mut matching_acls = Vec::new();
         let revoked = broker.revoke(filter).await.map(|acls| matching_acls = acls);
-        let (error_code, error_message) = told(revoked);
+        let (error_code, error_message) = to_error_fields(revoked);
         let result = DeleteAclsFilterResult { error_code, error_message, matching_acls };
         answer.filter_results.push(result);
     }

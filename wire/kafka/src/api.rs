@@ -87,13 +87,13 @@ impl Api {
 
 /// The header of a request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Head {
+pub(crate) struct RequestHead {
     pub(crate) api: &'static Api,
     pub(crate) version: i16,
     correlation: i32,
 }
 
-impl Head {
+impl RequestHead {
     /// Parses the header of a request frame that has no length prefix. Returns it with a reader for the message.
     ///
     /// # Errors
@@ -106,7 +106,7 @@ impl Head {
         let head = Self { api, version, correlation: i32::read(&mut reader)? };
         Option::<String>::read(&mut reader)?; // Skips the client id.
         let mut reader = reader.of_version(version, api.is_flexible(version));
-        if head.is_understood() {
+        if head.is_supported_version() {
             reader.skip_tagged()?;
         }
         Ok((head, reader))
@@ -125,7 +125,10 @@ impl Head {
     }
 
     /// Encodes a request to another core, in the newest version and without a length prefix.
-    pub(crate) fn ask(api: &'static Api, message: &impl Field) -> (Self, Vec<u8>) {
+    pub(crate) fn encode_internal_request(
+        api: &'static Api,
+        message: &impl Field,
+    ) -> (Self, Vec<u8>) {
         let head = Self::of(api);
         (head, head.request(message))
     }
@@ -142,8 +145,11 @@ impl Head {
         writer.finish()
     }
 
-    /// Decodes the message in the response to [`Head::request`].
-    pub(crate) fn read_answer<A: Field>(&self, frame: impl Into<Bytes>) -> Result<A, Malformed> {
+    /// Decodes the message in the response to [`RequestHead::request`].
+    pub(crate) fn decode_response<A: Field>(
+        &self,
+        frame: impl Into<Bytes>,
+    ) -> Result<A, Malformed> {
         let is_flexible = self.api.is_flexible(self.version);
         let mut reader = Reader::new(frame.into(), self.version, is_flexible);
         i64::read(&mut reader)?; // Skips the length and correlation id.
@@ -151,17 +157,17 @@ impl Head {
         A::read(&mut reader)
     }
 
-    pub(crate) fn is_understood(&self) -> bool {
+    pub(crate) fn is_supported_version(&self) -> bool {
         self.api.versions.contains(&self.version)
     }
 
     /// Encodes the response frame.
-    pub(crate) fn answer(&self, message: &impl Field) -> Vec<u8> {
-        self.answer_in_pieces(message).concat()
+    pub(crate) fn encode_response(&self, message: &impl Field) -> Vec<u8> {
+        self.encode_response_buffers(message).concat()
     }
 
     /// Encodes the response frame as several buffers, so that large record data is not copied.
-    pub(crate) fn answer_in_pieces(&self, message: &impl Field) -> Vec<Bytes> {
+    pub(crate) fn encode_response_buffers(&self, message: &impl Field) -> Vec<Bytes> {
         let mut frame = vec![0; 4];
         frame.extend_from_slice(&self.correlation.to_be_bytes());
         let is_flexible = self.api.is_flexible(self.version);

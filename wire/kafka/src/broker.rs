@@ -15,10 +15,10 @@ use pyralog_wire::message::{LogRoute, Metadata};
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::{ErrorReply, LogConfig, Request, Response};
 
-use crate::api::{self, Head};
+use crate::api::{self, RequestHead};
 use crate::brokers::{BrokerInfo, LeaderLocation, PartitionLeader};
 use crate::codec::{Field, Malformed, Pieces, Reader};
-use crate::guard::{self, Verdict};
+use crate::guard::{self, AuthorizationDecision};
 use crate::messages::groups::ListGroupsResponse;
 use crate::messages::transactions::ListTransactionsResponse;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, InitProducerIdRequest};
@@ -182,38 +182,45 @@ impl Broker {
     /// # Errors
     /// Fails if the frame is malformed or unsupported. The caller must then close the connection.
     pub async fn begin(&self, frame: Bytes) -> Result<Pending, Malformed> {
-        let (head, mut reader) = Head::read(frame.clone())?;
+        let (head, mut reader) = RequestHead::read(frame.clone())?;
         if self.login.get() == login::Stage::Failed {
             return Ok(close());
         }
-        if !head.is_understood() {
+        if !head.is_supported_version() {
             if *head.api != api::API_VERSIONS {
                 return Err(Malformed("unsupported API version"));
             }
             let answer = versions(error::UNSUPPORTED_VERSION);
-            return Ok(ready(head.in_version(0).answer(&answer)));
+            return Ok(ready(head.in_version(0).encode_response(&answer)));
         }
         let answer = match *head.api {
             api::API_VERSIONS => {
                 ApiVersionsRequest::read(&mut reader)?;
-                head.answer(&versions(error::NONE))
+                head.encode_response(&versions(error::NONE))
             }
-            api::SASL_HANDSHAKE => {
-                head.answer(&login::handshake(self, &Field::read(&mut reader)?, head.version))
-            }
+            api::SASL_HANDSHAKE => head.encode_response(&login::handshake(
+                self,
+                &Field::read(&mut reader)?,
+                head.version,
+            )),
             api::SASL_AUTHENTICATE => {
-                head.answer(&login::authenticate(self, Field::read(&mut reader)?).await)
+                head.encode_response(&login::authenticate(self, Field::read(&mut reader)?).await)
             }
-            _ => return self.admit(head, reader, frame).await,
+            _ => return self.authorize_and_dispatch(head, reader, frame).await,
         };
         Ok(ready(answer))
     }
 
     /// Authorizes a request, and starts the parts that the client's account is allowed to perform.
-    async fn admit(&self, head: Head, reader: Reader, frame: Bytes) -> Result<Pending, Malformed> {
+    async fn authorize_and_dispatch(
+        &self,
+        head: RequestHead,
+        reader: Reader,
+        frame: Bytes,
+    ) -> Result<Pending, Malformed> {
         let verdict = match self.core.rights() {
-            Ok(rights) if rights.are_unlimited() => Verdict::ForCore,
-            Ok(rights) => guard::judge(self, rights, head.api, frame.clone())?,
+            Ok(rights) if rights.are_unlimited() => AuthorizationDecision::ForCore,
+            Ok(rights) => guard::authorize_request(self, rights, head.api, frame.clone())?,
             Err(refused) => {
                 self.complain(&format!(
                     "a request without SASL authentication ({})",
@@ -223,19 +230,22 @@ impl Broker {
             }
         };
         match verdict {
-            Verdict::ForCore => self.carry_out(head, reader, frame).await,
-            Verdict::Refused(answer) => Ok(ready(answer)),
-            Verdict::Allowed(frame, amend) => {
+            AuthorizationDecision::ForCore => self.dispatch_request(head, reader, frame).await,
+            AuthorizationDecision::Refused(answer) => Ok(ready(answer)),
+            AuthorizationDecision::Allowed(frame, amend) => {
                 let keeper = self.core.as_server().unwrap_or_else(|| Rc::clone(&self.core));
-                let (head, reader) = Head::read(frame.clone())?;
-                Self { keeper, ..self.clone() }.carry_out(head, reader, frame).await.map(amend)
+                let (head, reader) = RequestHead::read(frame.clone())?;
+                Self { keeper, ..self.clone() }
+                    .dispatch_request(head, reader, frame)
+                    .await
+                    .map(amend)
             }
         }
     }
 
-    async fn carry_out(
+    async fn dispatch_request(
         &self,
-        head: Head,
+        head: RequestHead,
         reader: Reader,
         frame: Bytes,
     ) -> Result<Pending, Malformed> {
@@ -255,7 +265,7 @@ impl Broker {
             15 => self.answer(head, reader, groups::describe),
             16 => {
                 let list = self.answer(head, reader, groups::list)?;
-                Ok(self.if_coordinator(list, head.answer(&ListGroupsResponse::default())))
+                Ok(self.if_coordinator(list, head.encode_response(&ListGroupsResponse::default())))
             }
             19 => self.answer(head, reader, topics::create),
             20 => self.answer(head, reader, topics::delete),
@@ -265,7 +275,7 @@ impl Broker {
                 if request.transactional_id.is_some() {
                     return Ok(self.coordinate_or_redirect(frame));
                 }
-                Ok(ready(head.answer(&produce::init_producer(self))))
+                Ok(ready(head.encode_response(&produce::init_producer(self))))
             }
             23 => self.answer(head, reader, offsets::epoch_ends),
             29 => self.answer(head, reader, acls::describe),
@@ -279,7 +289,7 @@ impl Broker {
             44 => self.answer(head, reader, configs::change),
             60 => self.answer(head, reader, brokers::cluster),
             66 => {
-                let none = head.answer(&ListTransactionsResponse::default());
+                let none = head.encode_response(&ListTransactionsResponse::default());
                 Ok(self.if_coordinator(self.coordinate(frame), none))
             }
             77 => self.answer(head, reader, shares::admin::describe),
@@ -292,12 +302,12 @@ impl Broker {
 
     fn answer<Q: Field, A: Field, F: Future<Output = A> + 'static>(
         &self,
-        head: Head,
+        head: RequestHead,
         mut reader: Reader,
         carry_out: impl FnOnce(Self, Q) -> F,
     ) -> Result<Pending, Malformed> {
         let answer = carry_out(self.clone(), Q::read(&mut reader)?);
-        Ok(Box::pin(async move { Reply::Frame(head.answer_in_pieces(&answer.await)) }))
+        Ok(Box::pin(async move { Reply::Frame(head.encode_response_buffers(&answer.await)) }))
     }
 
     pub(crate) async fn ask(&self, request: Request, payload: Vec<u8>) -> Answer {
@@ -306,7 +316,7 @@ impl Broker {
 
     /// Retries `attempt` for two seconds while the server is busy, as it is just after a log is created. `code` returns
     /// the Kafka error code of an error.
-    pub(crate) async fn patiently<T, E>(
+    pub(crate) async fn retry_while_busy<T, E>(
         &self,
         attempt: impl AsyncFn() -> Result<T, E>,
         code: impl Fn(&E) -> i16,

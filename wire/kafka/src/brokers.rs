@@ -125,7 +125,7 @@ impl Broker {
 
     /// Returns whether another broker leads the partition. Clients merge the lists from all brokers, and would count an
     /// entry twice if two brokers reported it.
-    fn is_elsewhere(&self, log: LogId, partition: PartitionId) -> bool {
+    fn is_led_by_other_broker(&self, log: LogId, partition: PartitionId) -> bool {
         self.core.locate(log, partition) != LeaderLocation::ThisBroker
     }
 
@@ -134,7 +134,9 @@ impl Broker {
         let broker = self.clone();
         Box::pin(async move {
             match broker.log(POSITIONS_LOG, 0).await {
-                Ok(log) if broker.is_elsewhere(log, PartitionId::ZERO) => ready(none).await,
+                Ok(log) if broker.is_led_by_other_broker(log, PartitionId::ZERO) => {
+                    ready(none).await
+                }
                 _ => list.await,
             }
         })
@@ -153,7 +155,9 @@ impl Broker {
             let names = left.iter().take(NAMES_PER_REQUEST_MAX).map(|topic| topic.name.clone());
             let (measured, _) = ask!(self, MeasureLogs, MeasureLogs { names: names.collect() })?;
             let partitions = measured.partitions.into_iter();
-            for partition in partitions.filter(|it| !self.is_elsewhere(it.log, it.partition)) {
+            for partition in
+                partitions.filter(|it| !self.is_led_by_other_broker(it.log, it.partition))
+            {
                 sizes.entry(partition.log).or_default().push(partition);
             }
             left =

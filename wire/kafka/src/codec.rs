@@ -409,9 +409,9 @@ macro_rules! messages {
         }
 
         #[cfg(test)]
-        impl $crate::hostile::Thrown for $name {
+        impl $crate::hostile::RandomField for $name {
             fn thrown(dice: &mut quickcheck::Gen) -> Self {
-                Self { $($field: $crate::hostile::Thrown::thrown(dice),)* }
+                Self { $($field: $crate::hostile::RandomField::thrown(dice),)* }
             }
         }
     )+};

@@ -208,7 +208,7 @@ pub(crate) fn changes<'a>(
 /// Converts the configs of a topic in another Kafka cluster into log settings, and also returns the unsupported
 /// configs. Values inherited from that cluster's broker defaults are used only for retention and the cleanup policy.
 #[must_use]
-pub fn carried_over(settings: &[source::Setting]) -> (LogChanges, Vec<&source::Setting>) {
+pub fn import_topic_configs(settings: &[source::Setting]) -> (LogChanges, Vec<&source::Setting>) {
     let stays = |name: &str| matches!(name, "cleanup.policy" | "retention.ms" | "retention.bytes");
     // Tiering configs are not carried over, because the object store is specific to a server.
     let is_tiered = |name: &str| name.starts_with("remote.") || name.starts_with("local.");
@@ -224,7 +224,7 @@ pub fn carried_over(settings: &[source::Setting]) -> (LogChanges, Vec<&source::S
 }
 
 /// Returns the settings of a log as Kafka config entries.
-fn told(log: &LogConfig, defaults: &LogConfig) -> Vec<DescribeConfigsResourceResult> {
+fn config_entries(log: &LogConfig, defaults: &LogConfig) -> Vec<DescribeConfigsResourceResult> {
     let settings = SETTINGS.iter().map(|(name, setting)| {
         let value = setting.of(log);
         let is_default = value == setting.of(defaults);
@@ -241,8 +241,11 @@ fn told(log: &LogConfig, defaults: &LogConfig) -> Vec<DescribeConfigsResourceRes
 }
 
 /// Returns the settings of a new log as the config entries of a `CreateTopics` response.
-pub(crate) fn of_new(log: &LogConfig, defaults: &LogConfig) -> Vec<CreatableTopicConfigs> {
-    let settings = told(log, defaults).into_iter().map(|it| CreatableTopicConfigs {
+pub(crate) fn new_topic_config_entries(
+    log: &LogConfig,
+    defaults: &LogConfig,
+) -> Vec<CreatableTopicConfigs> {
+    let settings = config_entries(log, defaults).into_iter().map(|it| CreatableTopicConfigs {
         name: it.name,
         value: it.value,
         read_only: it.read_only,
@@ -291,7 +294,7 @@ impl Broker {
         match resource.resource_type {
             TOPIC => {
                 let log = self.config(&resource.resource_name).await?;
-                Ok(told(&log, defaults))
+                Ok(config_entries(&log, defaults))
             }
             // An empty name requests the dynamic configs of all brokers, and there are none.
             BROKER if resource.resource_name.is_empty() => Ok(Vec::new()),
@@ -316,7 +319,7 @@ impl Broker {
             }
             GROUP if is_name(&resource.resource_name) => {
                 let read = async || self.share_settings(&resource.resource_name).await;
-                let set = self.patiently(read, error::of).await;
+                let set = self.retry_while_busy(read, error::of).await;
                 let set = set.map_err(|refused| (error::of(&refused), refused.message))?;
                 let settings =
                     DEFAULTS.map(|(name, default, kind)| DescribeConfigsResourceResult {
@@ -351,7 +354,7 @@ impl Broker {
                 // The retry happens here because clients do not retry this request.
                 let change =
                     async || self.change_share_settings(&topic, &wanted, validate_only).await;
-                return self.patiently(change, |(code, _)| *code).await;
+                return self.retry_while_busy(change, |(code, _)| *code).await;
             }
             if kind != TOPIC {
                 return Err(no_settings());

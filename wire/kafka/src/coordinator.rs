@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::api::Head;
+use crate::api::RequestHead;
 use crate::codec::{Field, Malformed, Reader};
 use crate::error;
 use crate::limits::{GROUPS_MAX, MEMBERS_MAX, SESSION_MAX};
@@ -34,7 +34,7 @@ use crate::messages::groups::{
 use crate::transactions::GroupMember;
 pub use context::{Context, SESSION_TIMEOUT, Topics};
 pub(crate) use modern::ModernGroup;
-pub(crate) use modern::assignors::Place;
+pub(crate) use modern::assignors::PartitionKey;
 pub(crate) use modern::shared::Kind;
 pub use stored::StoredGroups;
 
@@ -53,14 +53,14 @@ pub enum Command {
 
 /// A request whose response is deferred until the other group members are ready.
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct PendingGroupRequest {
     ticket: Ticket,
-    head: Head,
+    head: RequestHead,
 }
 
 /// The context of a member's `JoinGroup` request.
-struct Arrival {
-    waiting: Waiting,
+struct JoinContext {
+    waiting: PendingGroupRequest,
     now: Duration,
     /// The client id.
     client: String,
@@ -90,7 +90,7 @@ struct Member {
     protocols: Vec<JoinGroupRequestProtocol>,
     assignment: Bytes,
     heard: Duration,
-    waiting: Option<Waiting>,
+    waiting: Option<PendingGroupRequest>,
 }
 
 /// A classic consumer group. Invariants: in `Stable` no member has a pending request, and `leader` is a member unless
@@ -129,8 +129,8 @@ impl Groups {
         commands: &mut Vec<Command>,
     ) -> Result<(), Malformed> {
         let whole = frame.clone();
-        let (head, mut reader) = Head::read(frame)?;
-        let waiting = Waiting { ticket: context.ticket, head };
+        let (head, mut reader) = RequestHead::read(frame)?;
+        let waiting = PendingGroupRequest { ticket: context.ticket, head };
         match head.api.key {
             8 => {
                 let request = OffsetCommitRequest::read(&mut reader)?;
@@ -144,7 +144,7 @@ impl Groups {
                 }
                 let member_id = request.member_id.clone();
                 let (client, host) = client(whole, reader)?;
-                let arrival = Arrival { waiting, now: context.now, client, host };
+                let arrival = JoinContext { waiting, now: context.now, client, host };
                 // A new member gets its id first. Otherwise the group would wait for a client that gave up before it
                 // learned its id.
                 let joined = if is_new && request.group_instance_id.is_none() && head.version >= 4 {
@@ -159,7 +159,7 @@ impl Groups {
             }
             12 => {
                 let request = HeartbeatRequest::read(&mut reader)?;
-                let error_code = self.live(&request, context.now);
+                let error_code = self.handle_classic_heartbeat(&request, context.now);
                 waiting.answer(&HeartbeatResponse { throttle_time_ms: 0, error_code }, commands);
             }
             13 => {
@@ -204,7 +204,7 @@ impl Groups {
             }
             if matches!(group.state, State::Joining(until) if now >= until) {
                 group.members.retain(|_, member| member.waiting.is_some());
-                group.begin(now, commands);
+                group.start_generation(now, commands);
             }
             if before != (group.generation, group.members.len()) {
                 self.changed.insert(name.clone());
@@ -235,7 +235,7 @@ impl Groups {
             return Err(error::COORDINATOR_NOT_AVAILABLE);
         }
         let group = self.classic.entry(request.group_id.clone()).or_default();
-        if !group.takes(&request.protocol_type, &request.protocols) {
+        if !group.supports_protocols(&request.protocol_type, &request.protocols) {
             return Err(error::INCONSISTENT_GROUP_PROTOCOL);
         }
         if group.members.len() >= MEMBERS_MAX && !group.members.contains_key(&request.member_id) {
@@ -247,7 +247,7 @@ impl Groups {
     fn join(
         &mut self,
         request: JoinGroupRequest,
-        Arrival { waiting, now, client, host }: Arrival,
+        JoinContext { waiting, now, client, host }: JoinContext,
         commands: &mut Vec<Command>,
     ) -> Result<(), i16> {
         let session = Duration::from_millis(u64::try_from(request.session_timeout_ms).unwrap_or(0));
@@ -282,18 +282,18 @@ impl Groups {
         match before {
             // A restarted static member keeps its partitions without a rebalance.
             Some((former, _)) if is_same && former != id && group.state == State::Stable => {
-                waiting.answer(&group.joined(&id, Some(former)), commands);
+                waiting.answer(&group.join_response(&id, Some(former)), commands);
             }
             Some(_) if is_same && group.state == State::Stable && group.leader != id => {
-                waiting.answer(&group.joined(&id, None), commands);
+                waiting.answer(&group.join_response(&id, None), commands);
             }
             // The member is retrying because the previous response was lost.
             Some(_) if is_same && group.state == State::Assigning => {
-                waiting.answer(&group.joined(&id, None), commands);
+                waiting.answer(&group.join_response(&id, None), commands);
             }
             _ => {
                 group.member(&id).waiting = Some(waiting);
-                group.gather(now, commands);
+                group.start_rebalance(now, commands);
             }
         }
         Ok(())
@@ -302,7 +302,7 @@ impl Groups {
     fn assign(
         &mut self,
         request: SyncGroupRequest,
-        waiting: Waiting,
+        waiting: PendingGroupRequest,
         now: Duration,
         commands: &mut Vec<Command>,
     ) -> Result<(), i16> {
@@ -312,7 +312,7 @@ impl Groups {
         group.member(id).heard = now;
         match group.state {
             State::Joining(_) => return Err(error::REBALANCE_IN_PROGRESS),
-            State::Stable => waiting.answer(&group.assigned(id), commands),
+            State::Stable => waiting.answer(&group.sync_response(id), commands),
             State::Assigning => {
                 group.member(id).waiting = Some(waiting);
                 if group.leader == *id {
@@ -322,7 +322,7 @@ impl Groups {
                         }
                     }
                     group.state = State::Stable;
-                    group.answer_all(now, commands, Group::assigned);
+                    group.answer_all(now, commands, Group::sync_response);
                     self.changed.insert(request.group_id);
                 }
             }
@@ -330,7 +330,7 @@ impl Groups {
         Ok(())
     }
 
-    fn live(&mut self, request: &HeartbeatRequest, now: Duration) -> i16 {
+    fn handle_classic_heartbeat(&mut self, request: &HeartbeatRequest, now: Duration) -> i16 {
         let (id, instance) = (&request.member_id, request.group_instance_id.as_ref());
         match self.member_of(&request.group_id, id, instance, request.generation_id) {
             Err(code) => code,
@@ -435,13 +435,13 @@ impl Group {
 
     /// Returns whether a joining member has the group's protocol type and an assignment protocol that all members
     /// support.
-    fn takes(&self, kind: &str, protocols: &[JoinGroupRequestProtocol]) -> bool {
+    fn supports_protocols(&self, kind: &str, protocols: &[JoinGroupRequestProtocol]) -> bool {
         let is_of_kind = self.members.is_empty() || self.kind == kind;
-        is_of_kind && protocols.iter().any(|protocol| self.all_know(protocol))
+        is_of_kind && protocols.iter().any(|protocol| self.all_members_support(protocol))
     }
 
-    fn all_know(&self, protocol: &JoinGroupRequestProtocol) -> bool {
-        self.members.values().all(|member| member.knows(&protocol.name))
+    fn all_members_support(&self, protocol: &JoinGroupRequestProtocol) -> bool {
+        self.members.values().all(|member| member.supports_protocol(&protocol.name))
     }
 
     /// Removes and returns a member's previous entry, which is under its current id or, for a static member, its id
@@ -470,12 +470,12 @@ impl Group {
         if let Some(waiting) = member.waiting {
             waiting.refuse(error::UNKNOWN_MEMBER_ID, commands);
         }
-        self.gather(now, commands);
+        self.start_rebalance(now, commands);
         Some(())
     }
 
     /// Asks every member to rejoin, and starts the next generation once all have.
-    fn gather(&mut self, now: Duration, commands: &mut Vec<Command>) {
+    fn start_rebalance(&mut self, now: Duration, commands: &mut Vec<Command>) {
         if !matches!(self.state, State::Joining(_)) {
             if self.state == State::Assigning {
                 let others = self.members.values_mut().filter(|member| {
@@ -493,21 +493,21 @@ impl Group {
             self.state = State::Joining(now + patience.unwrap_or_default());
         }
         if self.members.values().all(|member| member.waiting.is_some()) {
-            self.begin(now, commands);
+            self.start_generation(now, commands);
         }
     }
 
     /// Starts the next generation with the members that have joined.
-    fn begin(&mut self, now: Duration, commands: &mut Vec<Command>) {
+    fn start_generation(&mut self, now: Duration, commands: &mut Vec<Command>) {
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.state = State::Assigning;
         let Some((first, member)) = self.members.first_key_value() else { return };
         if !self.members.contains_key(&self.leader) {
             self.leader.clone_from(first);
         }
-        let protocol = member.protocols.iter().find(|protocol| self.all_know(protocol));
+        let protocol = member.protocols.iter().find(|protocol| self.all_members_support(protocol));
         self.protocol = protocol.map(|protocol| protocol.name.clone()).unwrap_or_default();
-        self.answer_all(now, commands, |group, id| group.joined(id, None));
+        self.answer_all(now, commands, |group, id| group.join_response(id, None));
     }
 
     fn answer_all<A: Field>(
@@ -528,7 +528,7 @@ impl Group {
 
     /// Builds a member's `JoinGroup` response. A static member that `replaced` its old entry is never named as the
     /// leader, because the partitions are already assigned.
-    fn joined(&self, id: &str, replaced: Option<String>) -> JoinGroupResponse {
+    fn join_response(&self, id: &str, replaced: Option<String>) -> JoinGroupResponse {
         let leads = self.leader == id && replaced.is_none();
         let members =
             self.members.iter().filter(|_| leads).map(|(id, member)| JoinGroupResponseMember {
@@ -547,7 +547,7 @@ impl Group {
         }
     }
 
-    fn assigned(&self, id: &str) -> SyncGroupResponse {
+    fn sync_response(&self, id: &str) -> SyncGroupResponse {
         SyncGroupResponse {
             protocol_type: Some(self.kind.clone()),
             protocol_name: Some(self.protocol.clone()),
@@ -568,7 +568,7 @@ impl Group {
 }
 
 impl Member {
-    fn knows(&self, protocol: &str) -> bool {
+    fn supports_protocol(&self, protocol: &str) -> bool {
         self.protocols.iter().any(|known| known.name == protocol)
     }
 
@@ -579,9 +579,9 @@ impl Member {
     }
 }
 
-impl Waiting {
+impl PendingGroupRequest {
     fn answer(&self, message: &impl Field, commands: &mut Vec<Command>) {
-        commands.push(Command::Answer(self.ticket, self.head.answer(message)));
+        commands.push(Command::Answer(self.ticket, self.head.encode_response(message)));
     }
 
     /// Responds to a pending `JoinGroup` or `SyncGroup` request with an error.
@@ -597,7 +597,7 @@ impl Waiting {
 /// Returns the client id from the request header, and the client's address from the bytes in `rest` that follow the
 /// message.
 fn client(request: Bytes, rest: Reader) -> Result<(String, String), Malformed> {
-    Ok((Head::client(request)?, String::from_utf8_lossy(&rest.rest()).into_owned()))
+    Ok((RequestHead::client(request)?, String::from_utf8_lossy(&rest.rest()).into_owned()))
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ pub(crate) const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 pub(crate) type Refusal = (i16, String);
 
 /// Converts a result to the `error_code` and `error_message` fields of a response.
-pub(crate) fn told(outcome: Result<(), Refusal>) -> (i16, Option<String>) {
+pub(crate) fn to_error_fields(outcome: Result<(), Refusal>) -> (i16, Option<String>) {
     outcome.err().map(|(code, text)| (code, Some(text))).unwrap_or_default()
 }
 

@@ -18,14 +18,14 @@ use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE, WAIT_MAX};
 use crate::messages::{
     FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData,
 };
-use crate::records::for_readers;
+use crate::records::to_kafka_batches;
 
 /// Minimum share of a response, in bytes, that each partition gets.
 const PART_BYTES_MIN: usize = 64 << 10;
 
 /// The fetch parameters for one partition.
 #[derive(Clone, Copy, Debug)]
-struct Wanted {
+struct PartitionFetch {
     /// The indexes of the topic and the partition in the response.
     place: (usize, usize),
     log: Result<LogId, i16>,
@@ -54,7 +54,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
             let most = usize::try_from(it.partition_max_bytes).unwrap_or(0).min(share);
             let bytes_max = u32::try_from(most).unwrap_or(u32::MAX);
             let log = log.and_then(|log| broker.check_leader(log, partition(index)?).map(|()| log));
-            Wanted { place: (place, at), log, index, offset, bytes_max }
+            PartitionFetch { place: (place, at), log, index, offset, bytes_max }
         }));
         answer.responses.push(FetchableTopicResponse {
             topic: topic.topic,
@@ -64,7 +64,7 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
     }
     let enough = usize::try_from(request.min_bytes).unwrap_or(0).min(bytes);
     let (mut total, mut has_failed) = (0, false);
-    let mut put = |Wanted { place, .. }: Wanted, data: PartitionData| {
+    let mut put = |PartitionFetch { place, .. }: PartitionFetch, data: PartitionData| {
         total += data.records.len();
         has_failed |= data.error_code != error::NONE;
         answer.responses[place.0].partitions[place.1] = data;
@@ -114,11 +114,12 @@ pub(crate) async fn read_from(
     bytes_max: u32,
     wait_ms: u32,
 ) -> PartitionData {
-    read(broker, Wanted { place: (0, 0), log: Ok(log), index, offset, bytes_max }, wait_ms).await
+    read(broker, PartitionFetch { place: (0, 0), log: Ok(log), index, offset, bytes_max }, wait_ms)
+        .await
 }
 
 /// Reads a partition from an offset, and waits up to `wait_ms` for records.
-async fn read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> PartitionData {
+async fn read(broker: &Broker, wanted: PartitionFetch, wait_ms: u32) -> PartitionData {
     match try_read(broker, wanted, wait_ms).await {
         Ok(data) => PartitionData { partition_index: wanted.index, ..data },
         Err(error_code) => {
@@ -127,7 +128,11 @@ async fn read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> PartitionData {
     }
 }
 
-async fn try_read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> Result<PartitionData, i16> {
+async fn try_read(
+    broker: &Broker,
+    wanted: PartitionFetch,
+    wait_ms: u32,
+) -> Result<PartitionData, i16> {
     let (log, partition) = (wanted.log?, partition(wanted.index)?);
     let offset = u64::try_from(wanted.offset).map_err(|_| error::OFFSET_OUT_OF_RANGE)?;
     let (from, level) = (FetchFrom::Offset(Offset::new(offset)), ReadLevel::default());
@@ -159,7 +164,7 @@ async fn try_read(broker: &Broker, wanted: Wanted, wait_ms: u32) -> Result<Parti
             });
         }
     };
-    let records = for_readers(&ours).map_err(|problem| {
+    let records = to_kafka_batches(&ours).map_err(|problem| {
         tracing::warn!(%problem, "cannot read records for a Kafka client");
         error::CORRUPT_MESSAGE
     })?;

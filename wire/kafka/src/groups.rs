@@ -16,7 +16,7 @@ use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::positions::{METADATA, PositionKey, Subject, decode_position};
 use pyralog_wire::{ErrorReply, LogConfig};
 
-use crate::api::Head;
+use crate::api::RequestHead;
 use crate::broker::{Broker, Pending, Reply, ask};
 use crate::brokers::BrokerInfo;
 use crate::error;
@@ -46,7 +46,7 @@ pub(crate) async fn find(
     let (node_id, host, port) = found
         .as_ref()
         .map_or((-1, String::new(), -1), |it| (it.id, it.host.clone(), it.port.into()));
-    let (error_code, error_message) = error::told(found.map(drop));
+    let (error_code, error_message) = error::to_error_fields(found.map(drop));
     let coordinators = request.coordinator_keys.into_iter().map(|key| Coordinator {
         key,
         node_id,
@@ -78,7 +78,7 @@ impl Broker {
             let leader = self.core.leaders(log, 1).await.pop().and_then(|it| it.leader);
             leader.ok_or(error::COORDINATOR_NOT_AVAILABLE)
         };
-        let leader = self.patiently(leader, |code| *code).await;
+        let leader = self.retry_while_busy(leader, |code| *code).await;
         let mut brokers = self.core.brokers().into_iter();
         brokers.find(|it| leader.map_or(it.is_available, |id| it.id == id))
     }
@@ -143,7 +143,9 @@ impl Broker {
                 // A failure fails the whole group, because clients retry only group-level errors.
                 let found =
                     self.position(positions, group, (log, PartitionId::new(number))).await?;
-                Ok::<_, ErrorReply>(found.map_or(none, |committed| committed.told(index)))
+                Ok::<_, ErrorReply>(
+                    found.map_or(none, |committed| committed.into_response_partition(index)),
+                )
             });
             let partitions = partitions.buffered(PARTITIONS_AT_ONCE).try_collect().await?;
             found.push(OffsetFetchResponseTopic { name: topic.name, partitions });
@@ -159,11 +161,11 @@ impl Broker {
     ) -> Result<Option<Committed>, ErrorReply> {
         let subject = Subject::Position(log, partition);
         let key = PositionKey { group: group.to_owned(), subject }.encode();
-        self.kept(positions, key, Committed::of).await
+        self.read_latest_record(positions, key, Committed::of).await
     }
 
     /// Applies `read` to the newest record with `key` in the offsets log.
-    pub(crate) async fn kept<T>(
+    pub(crate) async fn read_latest_record<T>(
         &self,
         positions: LogId,
         key: Vec<u8>,
@@ -249,7 +251,7 @@ impl Broker {
                 found.push(OffsetFetchResponseTopic { name: name.clone(), partitions });
             }
             let topic = found.last_mut().expect("an element was just added");
-            topic.partitions.push(committed.told(partition.get().cast_signed()));
+            topic.partitions.push(committed.into_response_partition(partition.get().cast_signed()));
         }
         Ok(found)
     }
@@ -271,7 +273,7 @@ impl Committed {
         Some(Self { next: decode_position(row.value?)?, metadata, queue })
     }
 
-    fn told(self, partition_index: i32) -> OffsetFetchResponsePartition {
+    fn into_response_partition(self, partition_index: i32) -> OffsetFetchResponsePartition {
         OffsetFetchResponsePartition {
             partition_index,
             committed_offset: self.next.get().cast_signed(),
@@ -287,7 +289,7 @@ impl Committed {
 /// would then stay in the group and never read its partitions.
 pub(crate) async fn fetch_offsets(
     broker: Broker,
-    head: Head,
+    head: RequestHead,
     request: OffsetFetchRequest,
     frame: Bytes,
 ) -> Reply {
@@ -296,7 +298,7 @@ pub(crate) async fn fetch_offsets(
     if codes.any(|code| code == error::COORDINATOR_NOT_AVAILABLE) {
         return Reply::Close;
     }
-    Reply::Frame(head.answer_in_pieces(&response))
+    Reply::Frame(head.encode_response_buffers(&response))
 }
 
 /// Returns the committed offsets of groups.

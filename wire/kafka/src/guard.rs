@@ -3,7 +3,7 @@
 //! A connection calls the core on behalf of its client, and the core authorizes operations on logs. The core lets only
 //! admins call the coordinator or read the offsets log. Group and transaction requests are therefore authorized here,
 //! and only an authorized request may perform those two operations with the server's rights. A request type that
-//! [`judge`] does not list closes the connection.
+//! [`authorize_request`] does not list closes the connection.
 //!
 //! If a response has a result for each topic or group, the denied entries are removed from the request and added to the
 //! response as errors.
@@ -19,7 +19,7 @@ use pyralog_wire::ErrorReply;
 use pyralog_wire::rights::Permission::{self, Read, Write};
 use pyralog_wire::rights::{Rights, Scope};
 
-use crate::api::{self, Head};
+use crate::api::{self, RequestHead};
 use crate::broker::{Broker, Pending, Reply};
 use crate::codec::{Field, Malformed};
 use crate::error::{self, Refusal};
@@ -37,7 +37,7 @@ use crate::messages::transactions::{AddOffsetsToTxnRequest, EndTxnRequest, TxnRe
 use crate::messages::{InitProducerIdRequest, InitProducerIdResponse};
 
 /// The result of authorizing a request.
-pub(crate) enum Verdict {
+pub(crate) enum AuthorizationDecision {
     /// The request runs with only the client's rights, and the core authorizes it.
     ForCore,
     /// The given frame is executed and may call the coordinator. The function converts its response into the response
@@ -50,7 +50,7 @@ pub(crate) enum Verdict {
 type Allowed = Result<(), Refusal>;
 
 /// The authorizer for one request, with the rights of the client's account.
-struct Judge<'a> {
+struct RequestAuthorizer<'a> {
     broker: &'a Broker,
     rights: Rc<Rights>,
     frame: Bytes,
@@ -73,13 +73,13 @@ macro_rules! refusal {
 
 /// Authorizes a request. `frame` has no length prefix.
 #[expect(clippy::too_many_lines, reason = "one table")]
-pub(crate) fn judge(
+pub(crate) fn authorize_request(
     broker: &Broker,
     rights: Rc<Rights>,
     api: &api::Api,
     frame: Bytes,
-) -> Result<Verdict, Malformed> {
-    let judge = Judge { broker, rights, frame, has_refused: Cell::new(false) };
+) -> Result<AuthorizationDecision, Malformed> {
+    let judge = RequestAuthorizer { broker, rights, frame, has_refused: Cell::new(false) };
     let member = |group: &str| judge.require(Read, Scope::Group, group);
     let producer = |id: &str| judge.require(Write, Scope::Transaction, id);
     match *api {
@@ -98,23 +98,28 @@ pub(crate) fn judge(
         | api::DESCRIBE_LOG_DIRS
         | api::DESCRIBE_ACLS
         | api::CREATE_ACLS
-        | api::DELETE_ACLS => Ok(Verdict::ForCore),
+        | api::DELETE_ACLS => Ok(AuthorizationDecision::ForCore),
 
-        api::JOIN_GROUP => judge.whole(refusal!(JoinGroupResponse), |it: JoinGroupRequest| {
-            member(&it.group_id)?;
-            let protocols = it.protocols.iter().filter(|_| it.protocol_type == CONSUMER);
-            // Metadata that cannot be parsed names no topics that another member could read from it.
-            judge.reads(protocols.flat_map(|it| subscription(&it.metadata).unwrap_or_default()))
-        }),
-        api::SYNC_GROUP => {
-            judge.whole(refusal!(SyncGroupResponse), |it: SyncGroupRequest| member(&it.group_id))
+        api::JOIN_GROUP => {
+            judge.authorize_whole(refusal!(JoinGroupResponse), |it: JoinGroupRequest| {
+                member(&it.group_id)?;
+                let protocols = it.protocols.iter().filter(|_| it.protocol_type == CONSUMER);
+                // Metadata that cannot be parsed names no topics that another member could read from it.
+                judge.reads(protocols.flat_map(|it| subscription(&it.metadata).unwrap_or_default()))
+            })
         }
-        api::HEARTBEAT => {
-            judge.whole(refusal!(HeartbeatResponse), |it: HeartbeatRequest| member(&it.group_id))
-        }
-        api::LEAVE_GROUP => {
-            judge.whole(refusal!(LeaveGroupResponse), |it: LeaveGroupRequest| member(&it.group_id))
-        }
+        api::SYNC_GROUP => judge
+            .authorize_whole(refusal!(SyncGroupResponse), |it: SyncGroupRequest| {
+                member(&it.group_id)
+            }),
+        api::HEARTBEAT => judge
+            .authorize_whole(refusal!(HeartbeatResponse), |it: HeartbeatRequest| {
+                member(&it.group_id)
+            }),
+        api::LEAVE_GROUP => judge
+            .authorize_whole(refusal!(LeaveGroupResponse), |it: LeaveGroupRequest| {
+                member(&it.group_id)
+            }),
         api::CONSUMER_GROUP_HEARTBEAT => judge.heartbeat(|it: ConsumerGroupHeartbeatRequest| {
             (it.group_id, it.subscribed_topic_names)
         }),
@@ -122,53 +127,53 @@ pub(crate) fn judge(
             .heartbeat(|it: ShareGroupHeartbeatRequest| (it.group_id, it.subscribed_topic_names)),
         // The share session authorizes the topics of these two requests, because it remembers topics from earlier
         // requests.
-        api::SHARE_FETCH => judge
-            .whole(refusal!(ShareFetchResponse, error_message), |it: ShareFetchRequest| {
-                member(&it.group_id.unwrap_or_default())
-            }),
-        api::SHARE_ACKNOWLEDGE => judge.whole(
+        api::SHARE_FETCH => judge.authorize_whole(
+            refusal!(ShareFetchResponse, error_message),
+            |it: ShareFetchRequest| member(&it.group_id.unwrap_or_default()),
+        ),
+        api::SHARE_ACKNOWLEDGE => judge.authorize_whole(
             refusal!(ShareAcknowledgeResponse, error_message),
             |it: ShareAcknowledgeRequest| member(&it.group_id.unwrap_or_default()),
         ),
 
-        api::OFFSET_COMMIT => judge.in_parts(parts::commit),
-        api::OFFSET_FETCH => judge.in_parts(parts::positions),
-        api::OFFSET_DELETE => judge.in_parts(parts::delete_positions),
-        api::LIST_GROUPS => judge.in_parts(parts::list_groups),
-        api::DESCRIBE_GROUPS => judge.in_parts(parts::describe_groups),
-        api::CONSUMER_GROUP_DESCRIBE => judge.in_parts(parts::describe_modern_groups),
-        api::SHARE_GROUP_DESCRIBE => judge.in_parts(parts::describe_share_groups),
-        api::DELETE_GROUPS => judge.in_parts(parts::delete_groups),
-        api::DESCRIBE_SHARE_GROUP_OFFSETS => judge.in_parts(parts::share_offsets),
-        api::ALTER_SHARE_GROUP_OFFSETS => judge.in_parts(parts::alter_share_offsets),
-        api::DELETE_SHARE_GROUP_OFFSETS => judge.in_parts(parts::delete_share_offsets),
+        api::OFFSET_COMMIT => judge.authorize_parts(parts::commit),
+        api::OFFSET_FETCH => judge.authorize_parts(parts::positions),
+        api::OFFSET_DELETE => judge.authorize_parts(parts::delete_positions),
+        api::LIST_GROUPS => judge.authorize_parts(parts::list_groups),
+        api::DESCRIBE_GROUPS => judge.authorize_parts(parts::describe_groups),
+        api::CONSUMER_GROUP_DESCRIBE => judge.authorize_parts(parts::describe_modern_groups),
+        api::SHARE_GROUP_DESCRIBE => judge.authorize_parts(parts::describe_share_groups),
+        api::DELETE_GROUPS => judge.authorize_parts(parts::delete_groups),
+        api::DESCRIBE_SHARE_GROUP_OFFSETS => judge.authorize_parts(parts::share_offsets),
+        api::ALTER_SHARE_GROUP_OFFSETS => judge.authorize_parts(parts::alter_share_offsets),
+        api::DELETE_SHARE_GROUP_OFFSETS => judge.authorize_parts(parts::delete_share_offsets),
 
         api::INIT_PRODUCER_ID => judge
-            .whole(refusal!(InitProducerIdResponse), |it: InitProducerIdRequest| {
+            .authorize_whole(refusal!(InitProducerIdResponse), |it: InitProducerIdRequest| {
                 it.transactional_id.as_deref().map_or(Ok(()), producer)
             }),
         api::ADD_OFFSETS_TO_TXN => {
-            judge.whole(refusal!(TxnResponse), |it: AddOffsetsToTxnRequest| {
+            judge.authorize_whole(refusal!(TxnResponse), |it: AddOffsetsToTxnRequest| {
                 producer(&it.transactional_id).and_then(|()| member(&it.group_id))
             })
         }
-        api::END_TXN => {
-            judge.whole(refusal!(TxnResponse), |it: EndTxnRequest| producer(&it.transactional_id))
-        }
-        api::ADD_PARTITIONS_TO_TXN => judge.in_parts(parts::add_partitions),
-        api::TXN_OFFSET_COMMIT => judge.in_parts(parts::commit_in_transaction),
-        api::WRITE_TXN_MARKERS => judge.in_parts(parts::write_markers),
-        api::LIST_TRANSACTIONS => judge.in_parts(parts::list_transactions),
-        api::DESCRIBE_TRANSACTIONS => judge.in_parts(parts::describe_transactions),
+        api::END_TXN => judge.authorize_whole(refusal!(TxnResponse), |it: EndTxnRequest| {
+            producer(&it.transactional_id)
+        }),
+        api::ADD_PARTITIONS_TO_TXN => judge.authorize_parts(parts::add_partitions),
+        api::TXN_OFFSET_COMMIT => judge.authorize_parts(parts::commit_in_transaction),
+        api::WRITE_TXN_MARKERS => judge.authorize_parts(parts::write_markers),
+        api::LIST_TRANSACTIONS => judge.authorize_parts(parts::list_transactions),
+        api::DESCRIBE_TRANSACTIONS => judge.authorize_parts(parts::describe_transactions),
 
-        api::DESCRIBE_CONFIGS => judge.in_parts(parts::describe_configs),
-        api::ALTER_CONFIGS => judge.in_parts(parts::replace_configs),
-        api::INCREMENTAL_ALTER_CONFIGS => judge.in_parts(parts::change_configs),
+        api::DESCRIBE_CONFIGS => judge.authorize_parts(parts::describe_configs),
+        api::ALTER_CONFIGS => judge.authorize_parts(parts::replace_configs),
+        api::INCREMENTAL_ALTER_CONFIGS => judge.authorize_parts(parts::change_configs),
         _ => Err(Malformed("no permission allows this request type")),
     }
 }
 
-impl Judge<'_> {
+impl RequestAuthorizer<'_> {
     fn require(&self, permission: Permission, scope: Scope, name: &str) -> Allowed {
         match self.rights.require(permission, scope, name) {
             Err(_) if !self.has_refused.replace(true) => {
@@ -179,7 +184,7 @@ impl Judge<'_> {
     }
 
     /// Checks that the account has at least one permission on the resource.
-    fn sees(&self, scope: Scope, name: &str) -> Allowed {
+    fn require_visible(&self, scope: Scope, name: &str) -> Allowed {
         if self.rights.show(scope, name) { Ok(()) } else { self.require(Read, scope, name) }
     }
 
@@ -188,66 +193,70 @@ impl Judge<'_> {
     }
 
     /// Authorizes a request that is either allowed or denied as a whole.
-    fn whole<Q: Field, A: Field>(
+    fn authorize_whole<Q: Field, A: Field>(
         &self,
         refuse: impl FnOnce(Refusal) -> A,
         needs: impl FnOnce(Q) -> Allowed,
-    ) -> Result<Verdict, Malformed> {
-        let (head, mut reader) = Head::read(self.frame.clone())?;
+    ) -> Result<AuthorizationDecision, Malformed> {
+        let (head, mut reader) = RequestHead::read(self.frame.clone())?;
         Ok(match needs(Q::read(&mut reader)?) {
             // Strip any bytes that the client put after the message, because the coordinator trusts the data in that
             // position.
             Ok(()) => {
                 let len = self.frame.len() - reader.rest().len();
-                Verdict::Allowed(self.frame.slice(..len), Box::new(|answer| answer))
+                AuthorizationDecision::Allowed(self.frame.slice(..len), Box::new(|answer| answer))
             }
-            Err(refusal) => Verdict::Refused(head.answer(&refuse(refusal))),
+            Err(refusal) => AuthorizationDecision::Refused(head.encode_response(&refuse(refusal))),
         })
     }
 
     /// Authorizes a member's heartbeat by its group and topics. The coordinator resolves regular expressions and
     /// remembers subscriptions, so the account's current grants on logs are appended to each heartbeat. See
-    /// [`readable`].
+    /// [`parse_heartbeat_trailer`].
     fn heartbeat<Q: Field>(
         &self,
         named: fn(Q) -> (String, Option<Vec<String>>),
-    ) -> Result<Verdict, Malformed> {
-        let verdict = self.whole(refusal!(GroupHeartbeatResponse, error_message), |request| {
-            let (group, topics) = named(request);
-            self.require(Read, Scope::Group, &group)?;
-            self.reads(topics.unwrap_or_default())
-        })?;
-        let Verdict::Allowed(frame, amend) = verdict else { return Ok(verdict) };
+    ) -> Result<AuthorizationDecision, Malformed> {
+        let verdict =
+            self.authorize_whole(refusal!(GroupHeartbeatResponse, error_message), |request| {
+                let (group, topics) = named(request);
+                self.require(Read, Scope::Group, &group)?;
+                self.reads(topics.unwrap_or_default())
+            })?;
+        let AuthorizationDecision::Allowed(frame, amend) = verdict else { return Ok(verdict) };
         let on_logs = self.rights.grants.iter().filter(|grant| grant.scope == Scope::Log);
         let grants = on_logs.map(ToString::to_string).collect::<Vec<_>>().join(" ");
-        Ok(Verdict::Allowed([&frame, grants.as_bytes(), b"\0"].concat().into(), amend))
+        Ok(AuthorizationDecision::Allowed(
+            [&frame, grants.as_bytes(), b"\0"].concat().into(),
+            amend,
+        ))
     }
 
     /// Authorizes each part of a request separately. `sift` removes the denied parts.
-    fn in_parts<Q: Field, A: Field + Default + 'static>(
+    fn authorize_parts<Q: Field, A: Field + Default + 'static>(
         &self,
-        sift: fn(&Self, &mut Q) -> parts::Sifted<A>,
-    ) -> Result<Verdict, Malformed> {
-        let (head, mut reader) = Head::read(self.frame.clone())?;
+        sift: fn(&Self, &mut Q) -> parts::FilteredRequest<A>,
+    ) -> Result<AuthorizationDecision, Malformed> {
+        let (head, mut reader) = RequestHead::read(self.frame.clone())?;
         let mut request = Q::read(&mut reader)?;
-        let parts::Sifted { has_rest, amend } = sift(self, &mut request);
+        let parts::FilteredRequest { has_rest, amend } = sift(self, &mut request);
         let rights = Rc::clone(&self.rights);
         let amended = move |mut answer: A| {
             amend(&mut answer, &rights);
-            head.answer(&answer)
+            head.encode_response(&answer)
         };
         if !has_rest {
-            return Ok(Verdict::Refused(amended(A::default())));
+            return Ok(AuthorizationDecision::Refused(amended(A::default())));
         }
         let finish = async move |pending: Pending| match pending.await {
-            Reply::Frame(pieces) => match head.read_answer(pieces.concat()) {
+            Reply::Frame(pieces) => match head.decode_response(pieces.concat()) {
                 Ok(answer) => Reply::Frame(vec![amended(answer).into()]),
                 Err(_too_long) => Reply::Close,
             },
             other => other,
         };
         let rest = head.request(&request).into();
-        Ok(Verdict::Allowed(rest, Box::new(|pending| Box::pin(finish(pending)))))
+        Ok(AuthorizationDecision::Allowed(rest, Box::new(|pending| Box::pin(finish(pending)))))
     }
 }
 
@@ -273,7 +282,7 @@ impl Broker {
 
 /// Parses the data after a heartbeat: the account's grants on logs if its rights are limited, followed by the member's
 /// address.
-pub(crate) fn readable(rest: &str) -> (Option<Rights>, &str) {
+pub(crate) fn parse_heartbeat_trailer(rest: &str) -> (Option<Rights>, &str) {
     let Some((grants, host)) = rest.split_once('\0') else { return (None, rest) };
     let grants = grants.split(' ').flat_map(str::parse).collect();
     (Some(Rights { grants, ..Rights::default() }), host)

@@ -32,13 +32,13 @@ use crate::{
 };
 
 /// A type whose values can be generated randomly, with a bias toward plausible ones.
-pub(crate) trait Thrown: Sized {
+pub(crate) trait RandomField: Sized {
     fn thrown(dice: &mut Gen) -> Self;
 }
 
 macro_rules! numbers {
     ($($number:ty)+) => {$(
-        impl Thrown for $number {
+        impl RandomField for $number {
             fn thrown(dice: &mut Gen) -> Self {
                 let any = Self::arbitrary(dice);
                 *dice.choose(&[0, 0, 0, 1, 1, 2, 3, Self::MIN, Self::MAX, any]).unwrap()
@@ -50,20 +50,20 @@ macro_rules! numbers {
 numbers! { i8 i16 i32 i64 }
 
 /// Generates a topic id.
-impl Thrown for u128 {
+impl RandomField for u128 {
     fn thrown(dice: &mut Gen) -> Self {
         let any = Self::arbitrary(dice);
         *dice.choose(&[0, 0, shares::TOPIC, shares::TOPIC, shares::TOPIC, Self::MAX, any]).unwrap()
     }
 }
 
-impl Thrown for bool {
+impl RandomField for bool {
     fn thrown(dice: &mut Gen) -> Self {
         Self::arbitrary(dice)
     }
 }
 
-impl Thrown for String {
+impl RandomField for String {
     fn thrown(dice: &mut Gen) -> Self {
         let any = Self::arbitrary(dice);
         let names = ["a", "b", "", "group", "consumer", "range", "cleanup.policy", "compact", "-1"];
@@ -72,31 +72,31 @@ impl Thrown for String {
     }
 }
 
-impl Thrown for Bytes {
+impl RandomField for Bytes {
     fn thrown(dice: &mut Gen) -> Self {
         Vec::<u8>::arbitrary(dice).into()
     }
 }
 
-impl Thrown for Pieces {
+impl RandomField for Pieces {
     fn thrown(dice: &mut Gen) -> Self {
         Vec::<u8>::arbitrary(dice).into()
     }
 }
 
-impl<T: Thrown> Thrown for Option<T> {
+impl<T: RandomField> RandomField for Option<T> {
     fn thrown(dice: &mut Gen) -> Self {
         (u8::arbitrary(dice) > 40).then(|| T::thrown(dice))
     }
 }
 
-impl<T: Thrown> Thrown for Nullable<T> {
+impl<T: RandomField> RandomField for Nullable<T> {
     fn thrown(dice: &mut Gen) -> Self {
         Self(Option::thrown(dice))
     }
 }
 
-impl<T: Thrown> Thrown for Vec<T> {
+impl<T: RandomField> RandomField for Vec<T> {
     fn thrown(dice: &mut Gen) -> Self {
         let len = *dice.choose(&[0, 1, 1, 1, 2, 3]).unwrap();
         (0..len).map(|_| T::thrown(dice)).collect()
@@ -104,7 +104,7 @@ impl<T: Thrown> Thrown for Vec<T> {
 }
 
 /// Generates a random request frame without a length prefix.
-fn frame<Q: Thrown + Field>(api: &Api, version: i16, dice: &mut Gen) -> Vec<u8> {
+fn frame<Q: RandomField + Field>(api: &Api, version: i16, dice: &mut Gen) -> Vec<u8> {
     let mut head = Vec::new();
     for number in [api.key, version, 0, 7, -1] {
         head.extend(number.to_be_bytes());
@@ -225,7 +225,7 @@ fn description(name: String) -> LogDescription {
 }
 
 /// Returns the mock response to a native request.
-fn carry_out(request: Request, payload: &[u8]) -> Result<Response, ErrorReply> {
+fn mock_response(request: Request, payload: &[u8]) -> Result<Response, ErrorReply> {
     let offset = Offset::new(3);
     Ok(match request {
         Request::Metadata(asked) => {
@@ -343,7 +343,7 @@ impl Core for Server {
             }
         } else {
             let records = if matches!(request, Request::Fetch(_)) { stored() } else { Vec::new() };
-            let response = carry_out(request, &payload);
+            let response = mock_response(request, &payload);
             Box::pin(ready(response.map(|response| (response, records.into()))))
         };
         Box::pin(ready(answer))
@@ -403,11 +403,11 @@ fn a_refusal_of_the_longest_name_fits_its_answer() {
     let resource_name = "x".repeat(i16::MAX as usize);
     let resources =
         vec![AlterConfigsResource { resource_type: 32, resource_name, configs: vec![] }];
-    let head = api::Head::of(&api::ALTER_CONFIGS).in_version(0);
+    let head = api::RequestHead::of(&api::ALTER_CONFIGS).in_version(0);
     let frame = head.request(&AlterConfigsRequest { resources, validate_only: false });
     let answer = broker.begin(frame.into()).now_or_never().unwrap().unwrap().now_or_never();
     let Some(Reply::Frame(frame)) = answer else { panic!("{answer:?}") };
-    let answer: AlterConfigsResponse = head.read_answer(frame.concat()).unwrap();
+    let answer: AlterConfigsResponse = head.decode_response(frame.concat()).unwrap();
     assert_eq!(answer.responses[0].error_code, crate::error::GROUP_AUTHORIZATION_FAILED);
 }
 
@@ -424,13 +424,17 @@ fn no_request_of_a_member_makes_a_share_group_panic() {
             let (group_id, member_id) = (group_id.clone(), member_id.clone());
             let frame = match u8::arbitrary(dice) % 4 {
                 0 | 1 => {
-                    let request = ShareFetchRequest { group_id, member_id, ..Thrown::thrown(dice) };
-                    api::Head::ask(&api::SHARE_FETCH, &request).1
+                    let request =
+                        ShareFetchRequest { group_id, member_id, ..RandomField::thrown(dice) };
+                    api::RequestHead::encode_internal_request(&api::SHARE_FETCH, &request).1
                 }
                 2 => {
-                    let request =
-                        ShareAcknowledgeRequest { group_id, member_id, ..Thrown::thrown(dice) };
-                    api::Head::ask(&api::SHARE_ACKNOWLEDGE, &request).1
+                    let request = ShareAcknowledgeRequest {
+                        group_id,
+                        member_id,
+                        ..RandomField::thrown(dice)
+                    };
+                    api::RequestHead::encode_internal_request(&api::SHARE_ACKNOWLEDGE, &request).1
                 }
                 _ => {
                     let all: Vec<_> = api::ALL.iter().filter(|api| api.key >= 76).collect();
@@ -448,7 +452,7 @@ fn no_request_of_a_member_makes_a_share_group_panic() {
 #[test]
 fn an_answer_does_not_grow_with_what_is_asked_for_again() {
     fn len(api: &'static Api, request: &impl Field) -> usize {
-        let (_, frame) = crate::api::Head::ask(api, request);
+        let (_, frame) = crate::api::RequestHead::encode_internal_request(api, request);
         match broker().begin(frame.into()).now_or_never().unwrap().unwrap().now_or_never() {
             Some(Reply::Frame(frame)) => frame.concat().len(),
             other => panic!("{other:?}"),

@@ -18,7 +18,7 @@ const TRIES: usize = 100;
 
 /// A record to append to the offsets log.
 #[derive(Debug, Default)]
-pub(crate) struct Kept {
+pub(crate) struct JournalRecord {
     pub(crate) key: Vec<u8>,
     pub(crate) value: Option<Vec<u8>>,
     pub(crate) header: Option<(&'static str, Vec<u8>)>,
@@ -31,13 +31,13 @@ pub(crate) struct Journal {
     session: SessionId,
     /// The key of the record that stores the coordinator's epoch.
     epoch_key: Vec<u8>,
-    life: Cell<Life>,
+    life: Cell<JournalState>,
     epoch: Cell<u32>,
     next_sequence: Cell<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
+enum JournalState {
     New,
     /// The coordinator is loading the state that its predecessors wrote.
     Loading,
@@ -54,7 +54,8 @@ impl Journal {
         session: SessionId,
         epoch_key: Vec<u8>,
     ) -> Self {
-        let (life, epoch, next_sequence) = (Cell::new(Life::New), Cell::new(0), Cell::new(0));
+        let (life, epoch, next_sequence) =
+            (Cell::new(JournalState::New), Cell::new(0), Cell::new(0));
         Self { broker, log, session, epoch_key, life, epoch, next_sequence }
     }
 
@@ -64,15 +65,15 @@ impl Journal {
 
     /// Returns whether this coordinator has been replaced, or has failed to load.
     pub(crate) fn is_over(&self) -> bool {
-        self.life.get() == Life::Over
+        self.life.get() == JournalState::Over
     }
 
     /// Appends records to the offsets log and returns their base offset. Fails if a newer coordinator has written to
     /// the log.
-    pub(crate) async fn append(&self, records: &[Kept]) -> Result<Offset, i16> {
+    pub(crate) async fn append(&self, records: &[JournalRecord]) -> Result<Offset, i16> {
         let AskCoordinator { log, partition } = self.log;
         let mut builder = RowsBuilder::new(BuilderConfig::default());
-        for Kept { key, value, header } in records {
+        for JournalRecord { key, value, header } in records {
             let header = header.as_ref().map(|(name, value)| (*name, Some(&value[..])));
             let record = Record {
                 key: Some(key),
@@ -88,7 +89,9 @@ impl Journal {
             let append = Append { log, partition, durability: None, acks: Acks::Quorum };
             match ask!(self.broker, Append, append, batch.clone()) {
                 Ok((appended, _)) if !appended.duplicate => return Ok(appended.base_offset),
-                Ok(_) if self.life.get() == Life::Loading => return Err(self.end_life()),
+                Ok(_) if self.life.get() == JournalState::Loading => {
+                    return Err(self.mark_replaced());
+                }
                 // Another append of this coordinator has already used the sequence number.
                 Ok(_) => {}
                 Err(refused) => match (refused.code(), refused.detail) {
@@ -96,7 +99,7 @@ impl Journal {
                     (_, ErrorDetail::SequenceGap { expected }) => self.next_sequence.set(expected),
                     (Some(ErrorCode::DuplicateTooOld), _) => {}
                     (Some(ErrorCode::SessionFenced | ErrorCode::UnknownSession), _) => {
-                        return Err(self.end_life());
+                        return Err(self.mark_replaced());
                     }
                     _ => {
                         tracing::debug!(%refused, "a coordinator cannot write its state");
@@ -112,7 +115,7 @@ impl Journal {
     /// Appends this coordinator's epoch and returns the record's offset. Fails if the coordinator has been replaced.
     pub(crate) async fn confirm(&self) -> Result<Offset, i16> {
         let value = Some(self.epoch.get().to_le_bytes().to_vec());
-        self.append(&[Kept { key: self.epoch_key.clone(), value, header: None }]).await
+        self.append(&[JournalRecord { key: self.epoch_key.clone(), value, header: None }]).await
     }
 
     /// Reserves `count` sequence numbers, and returns the producer session that starts at the first of them.
@@ -123,23 +126,23 @@ impl Journal {
     }
 
     /// Marks this coordinator as replaced, and returns `NOT_COORDINATOR`.
-    pub(crate) fn end_life(&self) -> i16 {
-        self.life.set(Life::Over);
+    pub(crate) fn mark_replaced(&self) -> i16 {
+        self.life.set(JournalState::Over);
         error::NOT_COORDINATOR
     }
 
     /// Checks that the coordinator is ready. The first call replays the existing records through `show` and fences
     /// earlier coordinators.
-    pub(crate) async fn be_ready(&self, show: impl Fn(&RecordView<'_>)) -> Result<(), i16> {
+    pub(crate) async fn ensure_loaded(&self, show: impl Fn(&RecordView<'_>)) -> Result<(), i16> {
         match self.life.get() {
-            Life::Ready => return Ok(()),
-            Life::Loading => return Err(error::COORDINATOR_LOAD_IN_PROGRESS),
-            Life::Over => return Err(error::NOT_COORDINATOR),
-            Life::New => {}
+            JournalState::Ready => return Ok(()),
+            JournalState::Loading => return Err(error::COORDINATOR_LOAD_IN_PROGRESS),
+            JournalState::Over => return Err(error::NOT_COORDINATOR),
+            JournalState::New => {}
         }
-        self.life.set(Life::Loading);
+        self.life.set(JournalState::Loading);
         let loaded = self.load(show).await;
-        let life = if loaded.is_ok() { Life::Ready } else { Life::Over };
+        let life = if loaded.is_ok() { JournalState::Ready } else { JournalState::Over };
         self.life.set(life);
         loaded
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::api::{self, Head};
+use crate::api::{self, RequestHead};
 use crate::codec::{Field, Malformed, Reader, messages};
 use crate::messages::groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroupMember, ListGroupsRequest,
@@ -50,32 +50,33 @@ messages! {
 
 /// Encodes a request for the names of all groups that have members.
 #[must_use]
-pub fn ask_names() -> Vec<u8> {
-    Head::ask(&api::LIST_GROUPS, &ListGroupsRequest::default()).1
+pub fn encode_list_groups() -> Vec<u8> {
+    RequestHead::encode_internal_request(&api::LIST_GROUPS, &ListGroupsRequest::default()).1
 }
 
-/// Decodes the response to [`ask_names`] into a map from each group's name to Kafka's name for its type.
+/// Decodes the response to [`encode_list_groups`] into a map from each group's name to Kafka's name for its type.
 ///
 /// # Errors
 /// Fails if the response is malformed.
-pub fn read_names(answer: Vec<u8>) -> Result<BTreeMap<String, String>, Malformed> {
-    let answer: ListGroupsResponse = Head::of(&api::LIST_GROUPS).read_answer(answer)?;
+pub fn decode_group_names(answer: Vec<u8>) -> Result<BTreeMap<String, String>, Malformed> {
+    let answer: ListGroupsResponse = RequestHead::of(&api::LIST_GROUPS).decode_response(answer)?;
     Ok(answer.groups.into_iter().map(|group| (group.group_id, group.group_type)).collect())
 }
 
 /// Encodes a request for the members of `groups`.
 #[must_use]
-pub fn ask_members(groups: Vec<String>) -> Vec<u8> {
+pub fn encode_describe_groups(groups: Vec<String>) -> Vec<u8> {
     let request = DescribeGroupsRequest { groups, ..Default::default() };
-    Head::ask(&api::DESCRIBE_GROUPS, &request).1
+    RequestHead::encode_internal_request(&api::DESCRIBE_GROUPS, &request).1
 }
 
-/// Decodes the response to [`ask_members`]. The members are ordered by group, then by member id.
+/// Decodes the response to [`encode_describe_groups`]. The members are ordered by group, then by member id.
 ///
 /// # Errors
 /// Fails if the response is malformed.
-pub fn read_members(answer: Vec<u8>) -> Result<Vec<Member>, Malformed> {
-    let answer: DescribeGroupsResponse = Head::of(&api::DESCRIBE_GROUPS).read_answer(answer)?;
+pub fn decode_group_members(answer: Vec<u8>) -> Result<Vec<Member>, Malformed> {
+    let answer: DescribeGroupsResponse =
+        RequestHead::of(&api::DESCRIBE_GROUPS).decode_response(answer)?;
     let members = answer.groups.into_iter().flat_map(|group| {
         let name = group.group_id;
         group.members.into_iter().map(move |member| Member::of(name.clone(), member))

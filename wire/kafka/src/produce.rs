@@ -19,7 +19,7 @@ use pyralog_wire::name::user_of;
 use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Response};
 
-use crate::api::Head;
+use crate::api::RequestHead;
 use crate::broker::{Answer, Broker, Pending, Reply, ask, partition};
 use crate::codec::{Field, Malformed, Reader};
 use crate::error;
@@ -64,8 +64,8 @@ impl Pipelines {
         &mut self,
         key: ProducerPartition,
         producer: Producer,
-        outcome: Result<Appended, Refused>,
-    ) -> Result<Appended, Refused> {
+        outcome: Result<Appended, ProduceError>,
+    ) -> Result<Appended, ProduceError> {
         let is_behind_failure = self.0.remove(&key).is_some_and(|(epoch, failed)| {
             // Sequence numbers wrap after 31 bits.
             let distance = producer.first_sequence.wrapping_sub(failed) & i32::MAX;
@@ -87,12 +87,12 @@ impl Pipelines {
 }
 
 /// The reason why records were not appended: a Kafka error code and a human-readable message.
-type Refused = (i16, String);
+type ProduceError = (i16, String);
 
 /// Starts handling a `Produce` request. Resolves once the core has accepted all its records.
 pub(crate) async fn produce(
     broker: &Broker,
-    head: Head,
+    head: RequestHead,
     mut reader: Reader,
 ) -> Result<Pending, Malformed> {
     let request = ProduceRequest::read(&mut reader)?;
@@ -123,7 +123,7 @@ pub(crate) async fn produce(
                 (Ok(acks), Ok(log), Ok(partition)) => {
                     let append = Append { log, partition, durability: None, acks: *acks };
                     let records = records.unwrap_or_default();
-                    Begun::new(broker, &terms, append, &records).await
+                    PendingProduce::new(broker, &terms, append, &records).await
                 }
             };
             let broker = broker.clone();
@@ -132,7 +132,7 @@ pub(crate) async fn produce(
                     Ok(begun) => begun.finish(&broker).await,
                     Err(refused) => Err(refused),
                 };
-                let mut answer = answer(index, appended);
+                let mut answer = partition_response(index, appended);
                 if answer.error_code == error::UNKNOWN_PRODUCER {
                     // A producer that was idle for a long time resets its sequence if it gets the log start offset, and
                     // fails otherwise.
@@ -151,7 +151,11 @@ pub(crate) async fn produce(
     }
     Ok(Box::pin(async move {
         let answer = ProduceResponse { responses: join_all(topics).await, throttle_time_ms: 0 };
-        if wants_answer { Reply::Frame(head.answer_in_pieces(&answer)) } else { Reply::Nothing }
+        if wants_answer {
+            Reply::Frame(head.encode_response_buffers(&answer))
+        } else {
+            Reply::Nothing
+        }
     }))
 }
 
@@ -162,7 +166,10 @@ async fn log_start(broker: &Broker, log: Result<LogId, i16>, index: i32) -> Resu
     Ok(found.0.low.get().cast_signed())
 }
 
-fn answer(index: i32, appended: Result<Appended, Refused>) -> PartitionProduceResponse {
+fn partition_response(
+    index: i32,
+    appended: Result<Appended, ProduceError>,
+) -> PartitionProduceResponse {
     match appended {
         Ok(appended) => PartitionProduceResponse {
             index,
@@ -187,7 +194,7 @@ struct RequestTerms {
 }
 
 /// An append that has been submitted to the core, or that is being redirected.
-struct Begun {
+struct PendingProduce {
     append: Append,
     producer: Option<Producer>,
     is_transactional: bool,
@@ -203,13 +210,13 @@ fn key(producer: Producer, append: &Append) -> ProducerPartition {
     (producer.id, append.log, append.partition)
 }
 
-impl Begun {
+impl PendingProduce {
     async fn new(
         broker: &Broker,
         terms: &RequestTerms,
         append: Append,
         records: &[u8],
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, ProduceError> {
         let (may_be_kafkajs, transaction) =
             (terms.version <= KAFKAJS_VERSION_MAX, &terms.transaction);
         let bad = |bad: BadRecords| {
@@ -251,14 +258,14 @@ impl Begun {
         Ok(Self { append, producer, is_transactional, session, checksums, answer })
     }
 
-    async fn finish(self, broker: &Broker) -> Result<Appended, Refused> {
+    async fn finish(self, broker: &Broker) -> Result<Appended, ProduceError> {
         let producer = self.producer.map(|producer| (key(producer, &self.append), producer));
         let outcome = self.outcome(broker).await;
         let Some((key, producer)) = producer else { return outcome };
         broker.pipelines.borrow_mut().report(key, producer, outcome)
     }
 
-    async fn outcome(self, broker: &Broker) -> Result<Appended, Refused> {
+    async fn outcome(self, broker: &Broker) -> Result<Appended, ProduceError> {
         let refused = match self.answer.map_err(|code| (code, String::new()))?.await {
             Ok((Response::Append(appended), _)) => {
                 if let Some(checksums) = self.checksums.filter(|_| appended.duplicate) {
@@ -280,7 +287,7 @@ impl Begun {
         if let (Some(producer), Some(session)) = (self.producer, self.session) {
             let expected = expected_sequence(broker, self.append, session, &refused).await;
             let expected = expected.map_err(|it| (error::REQUEST_TIMED_OUT, it.message))?;
-            let meant = expected.map(|expected| meant(producer.first_sequence, expected));
+            let meant = expected.map(|expected| unwrap_sequence(producer.first_sequence, expected));
             if let Some(meant) = meant.filter(|meant| *meant != session.first_sequence) {
                 let ahead = meant - u64::from(producer.first_sequence.unsigned_abs());
                 broker.sequences.borrow_mut().insert(key(producer, &self.append), ahead);
@@ -302,7 +309,7 @@ impl Begun {
 }
 
 /// Returns the error that makes clients abort and take a new epoch. `OUT_OF_ORDER_SEQUENCE_NUMBER` would be fatal for librdkafka.
-fn reused_in_transaction() -> Refused {
+fn reused_in_transaction() -> ProduceError {
     let text =
         "different records already have these sequence numbers: abort the transaction and retry it";
     (error::UNKNOWN_PRODUCER, text.to_owned())
@@ -337,7 +344,7 @@ async fn expected_sequence(
 }
 
 /// Expands a 31-bit sequence number to the full sequence number that is closest to `expected`.
-fn meant(sequence: i32, expected: u64) -> u64 {
+fn unwrap_sequence(sequence: i32, expected: u64) -> u64 {
     let sequence = u64::from(sequence.unsigned_abs());
     let behind = expected.wrapping_sub(sequence) % SEQUENCES;
     if behind <= SEQUENCES / 2 {

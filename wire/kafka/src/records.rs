@@ -22,7 +22,7 @@ const MARKER_ATTRIBUTES: i16 = 16 | 32;
 ///
 /// # Errors
 /// Fails if a batch cannot be decoded.
-pub(crate) fn for_readers(ours: &Pieces) -> Result<Pieces, BatchError> {
+pub(crate) fn to_kafka_batches(ours: &Pieces) -> Result<Pieces, BatchError> {
     let (mut pieces, mut out, mut decoder) = (Vec::new(), Vec::new(), Decoder::new());
     for piece in &ours.0 {
         for batch in Items::new(piece).batches() {

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use pyralog_formats::ids::PartitionId;
 
-use crate::api::{self, Head};
+use crate::api::{self, RequestHead};
 use crate::broker::{Broker, Pending, Reply};
 use crate::codec::{Field, Malformed};
 use crate::error;
@@ -57,10 +57,10 @@ impl Broker {
 
 /// Builds the response that fails a whole request with one code.
 fn failure(frame: Bytes, error_code: i16) -> Result<Reply, Malformed> {
-    let (head, mut reader) = Head::read(frame)?;
+    let (head, mut reader) = RequestHead::read(frame)?;
     macro_rules! failed {
         ($response:ident) => {
-            head.answer(&$response { error_code, ..Default::default() })
+            head.encode_response(&$response { error_code, ..Default::default() })
         };
     }
     macro_rules! failed_commit {
@@ -72,7 +72,7 @@ fn failure(frame: Bytes, error_code: i16) -> Result<Reply, Malformed> {
                 });
                 OffsetCommitResponseTopic { partitions: partitions.collect(), name: topic.name }
             });
-            head.answer(&$response { throttle_time_ms: 0, topics: topics.collect() })
+            head.encode_response(&$response { throttle_time_ms: 0, topics: topics.collect() })
         }};
     }
     let response = match *head.api {
@@ -95,7 +95,7 @@ fn failure(frame: Bytes, error_code: i16) -> Result<Reply, Malformed> {
                 name: topic.name,
                 results: topic.partitions.into_iter().map(failed).collect(),
             });
-            head.answer(&AddPartitionsToTxnResponse {
+            head.encode_response(&AddPartitionsToTxnResponse {
                 throttle_time_ms: 0,
                 results: results.collect(),
             })

@@ -39,16 +39,16 @@ use pyralog_wire::message::{AskCoordinator, FetchFrom};
 use pyralog_wire::positions::{PositionKey, Subject, encode_position};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use crate::api::Head;
+use crate::api::RequestHead;
 use crate::broker::Broker;
 use crate::codec::{Field, Malformed};
-use crate::coordinator::{Groups, ModernGroup, Place};
+use crate::coordinator::{Groups, ModernGroup, PartitionKey};
 use crate::error;
-use crate::journal::{Journal, Kept};
+use crate::journal::{Journal, JournalRecord};
 use crate::limits::{SHARE_QUEUES_MAX, SHARE_WINDOW_MAX};
 use exchange::{Exchange, Exchanged, Ranges, Refused};
-use queue::{Holder, Lock, Queue, Room, offsets};
-use settings::{Begin, Settings};
+use queue::{Holder, Lock, Queue, ResponseCapacity, offsets};
+use settings::{AutoOffsetReset, Settings};
 
 /// The producer session in which the share group coordinator writes to the offsets log.
 pub(crate) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYSHRCOO"));
@@ -60,8 +60,8 @@ pub struct Shares {
     journal: Journal,
     groups: RefCell<BTreeMap<String, Group>>,
     /// The records for the next write, by key.
-    unwritten: RefCell<BTreeMap<Vec<u8>, Kept>>,
-    /// Whether a task holds the [`Turn`].
+    unwritten: RefCell<BTreeMap<Vec<u8>, JournalRecord>>,
+    /// Whether a task holds the [`OffsetsLogGuard`].
     is_taken: Cell<bool>,
     waiting: RefCell<Vec<Waker>>,
     given_up: Cell<u64>,
@@ -74,14 +74,14 @@ struct Group {
     life: u64,
     settings: Settings,
     /// The queues by partition, each with its topic name for log messages.
-    queues: BTreeMap<Place, (String, Queue)>,
+    queues: BTreeMap<PartitionKey, (String, Queue)>,
 }
 
 /// A lock guard for reading and writing the offsets log. With one write at a time, an older state never overwrites a
 /// newer one.
-struct Turn<'a>(&'a Shares);
+struct OffsetsLogGuard<'a>(&'a Shares);
 
-impl Drop for Turn<'_> {
+impl Drop for OffsetsLogGuard<'_> {
     fn drop(&mut self) {
         self.0.is_taken.set(false);
         self.0.waiting.take().into_iter().for_each(Waker::wake);
@@ -131,36 +131,36 @@ impl Shares {
         members: &RefCell<Groups>,
         now: Duration,
     ) -> Result<Vec<u8>, Malformed> {
-        let (head, mut reader) = Head::read(frame)?;
+        let (head, mut reader) = RequestHead::read(frame)?;
         Ok(match head.api.key {
-            _ if !head.is_understood() => return Err(Malformed("unsupported API version")),
-            44 => head.answer(&self.change_settings(Field::read(&mut reader)?).await),
+            _ if !head.is_supported_version() => return Err(Malformed("unsupported API version")),
+            44 => head.encode_response(&self.change_settings(Field::read(&mut reader)?).await),
             78 => {
                 let answer = self.exchange(&Exchange::read(&mut reader)?, members, now).await;
                 let failed = |error_code| Exchanged { error_code, ..Default::default() };
-                head.answer(&answer.unwrap_or_else(failed))
+                head.encode_response(&answer.unwrap_or_else(failed))
             }
-            91 => head.answer(&self.reset(Field::read(&mut reader)?, members).await),
-            92 => head.answer(&self.delete(Field::read(&mut reader)?, members).await),
+            91 => head.encode_response(&self.reset(Field::read(&mut reader)?, members).await),
+            92 => head.encode_response(&self.delete(Field::read(&mut reader)?, members).await),
             _ => return Err(Malformed("not a share group request")),
         })
     }
 
     /// Releases expired locks, and unloads queues that no member uses. Returns whether any queues still need this
     /// maintenance.
-    pub async fn look_after(&self, members: &RefCell<Groups>, now: Duration) -> bool {
+    pub async fn run_maintenance(&self, members: &RefCell<Groups>, now: Duration) -> bool {
         self.groups.borrow_mut().retain(|name, group| {
             let members = members.borrow();
-            let present = members.share_group(name).filter(|it| it.life() == group.life);
+            let present = members.share_group(name).filter(|it| it.incarnation() == group.life);
             // A queue with locks is kept, because a member may acknowledge after it has left.
             let is_read = |log| present.is_some_and(|it| it.topic(log).is_some());
             group.queues.retain(|(log, _), (_, queue)| is_read(*log) || queue.is_locked(now));
             if present.is_some() {
-                self.settle(name, group, |_| true, |lock| lock.until <= now);
+                self.expire_and_stage(name, group, |_| true, |lock| lock.until <= now);
             }
             !group.queues.is_empty()
         });
-        let is_written = self.unwritten.borrow().is_empty() || self.turn().await.is_ok();
+        let is_written = self.unwritten.borrow().is_empty() || self.lock_and_flush().await.is_ok();
         is_written && !self.groups.borrow().is_empty()
     }
 
@@ -171,7 +171,7 @@ impl Shares {
         now: Duration,
     ) -> Result<Exchanged, i16> {
         if !self.missing(request, &members.borrow()).is_empty() {
-            let _turn = self.turn().await?;
+            let _turn = self.lock_and_flush().await?;
             if let Err(refused) = self.load(request, members).await {
                 tracing::debug!(%refused, "cannot load the offsets of a share group");
             }
@@ -179,16 +179,21 @@ impl Shares {
             // after a restart.
             self.write().await?;
         }
-        let (answer, has_changed) = self.decide(request, &members.borrow(), now);
+        let (answer, has_changed) = self.apply_exchange(request, &members.borrow(), now);
         if has_changed {
-            self.turn().await?;
+            self.lock_and_flush().await?;
         }
         Ok(answer)
     }
 
     /// Applies an exchange to the in-memory state. Also returns whether changes must be written before the response is
     /// sent.
-    fn decide(&self, request: &Exchange, members: &Groups, now: Duration) -> (Exchanged, bool) {
+    fn apply_exchange(
+        &self,
+        request: &Exchange,
+        members: &Groups,
+        now: Duration,
+    ) -> (Exchanged, bool) {
         let (name, mut groups) = (&request.group, self.groups.borrow_mut());
         let mut unknown = Group { life: 0, settings: Settings::default(), queues: BTreeMap::new() };
         let group = groups.get_mut(name).unwrap_or(&mut unknown);
@@ -199,9 +204,9 @@ impl Shares {
         let mut answer = Exchanged { lock_ms, ..Default::default() };
 
         let named = request.places().filter_map(|(id, index)| self.place(id, index));
-        let named: BTreeSet<Place> = named.collect();
+        let named: BTreeSet<PartitionKey> = named.collect();
         let mut has_changed =
-            self.settle(name, group, |it| named.contains(it), |it| it.until <= now);
+            self.expire_and_stage(name, group, |it| named.contains(it), |it| it.until <= now);
         for topic in &request.acknowledged {
             for partition in topic.partitions.iter().filter(|it| !it.batches.is_empty()) {
                 let (topic_id, index) = (topic.topic_id, partition.partition_index);
@@ -215,14 +220,14 @@ impl Shares {
             }
         }
         self.each_range(group, &request.gaps, Queue::skip);
-        self.each_range(group, &request.unsent, |queue, range| queue.give_back(member, range));
+        self.each_range(group, &request.unsent, |queue, range| queue.release_unsent(member, range));
         for extent in &request.wanted {
             if let Some(queue) = group.queue(self.place(extent.topic_id, extent.partition)) {
                 queue.skip(&(0..extent.low.max(0).unsigned_abs()));
             }
         }
         let ends = request.ends_session;
-        has_changed |= self.settle(
+        has_changed |= self.expire_and_stage(
             name,
             group,
             |it| ends || named.contains(it),
@@ -230,9 +235,9 @@ impl Shares {
         );
 
         let present =
-            members.share_group(name).filter(|it| it.life() == group.life && it.has(member));
+            members.share_group(name).filter(|it| it.incarnation() == group.life && it.has(member));
         let records = usize::try_from(request.records_max).unwrap_or(0).min(SHARE_WINDOW_MAX);
-        let mut room = Room { records, is_empty: true };
+        let mut room = ResponseCapacity { records, is_empty: true };
         for extent in &request.wanted {
             let (topic_id, partition, high) =
                 (extent.topic_id, extent.partition, extent.high.max(0).unsigned_abs());
@@ -266,11 +271,11 @@ impl Shares {
 
     /// Releases the locks that `over` selects in the `chosen` queues, drops records that have no attempts left, and
     /// stages the changed queues for writing. Returns whether any queue changed.
-    fn settle(
+    fn expire_and_stage(
         &self,
         name: &str,
         group: &mut Group,
-        chosen: impl Fn(&Place) -> bool,
+        chosen: impl Fn(&PartitionKey) -> bool,
         over: impl Fn(&Lock) -> bool,
     ) -> bool {
         let mut has_changed = false;
@@ -289,7 +294,7 @@ impl Shares {
                 self.given_up.set(self.given_up.get() + offsets.len() as u64);
             }
             if queue.take_changed() {
-                self.note(position(name, *place, Some(queue)));
+                self.stage_record(position(name, *place, Some(queue)));
                 has_changed = true;
             }
         }
@@ -297,20 +302,20 @@ impl Shares {
     }
 
     /// Returns the requested partitions whose queues are not loaded, each with its topic name.
-    fn missing(&self, request: &Exchange, members: &Groups) -> BTreeMap<Place, String> {
+    fn missing(&self, request: &Exchange, members: &Groups) -> BTreeMap<PartitionKey, String> {
         let present = members.share_group(&request.group).filter(|it| it.has(&request.member));
         let Some(present) = present else { return BTreeMap::new() };
         let groups = self.groups.borrow();
-        let known = groups.get(&request.group).filter(|group| group.life == present.life());
+        let known = groups.get(&request.group).filter(|group| group.life == present.incarnation());
         let places = request.wanted.iter().filter_map(|it| self.place(it.topic_id, it.partition));
         let places = places.filter(|place| known.is_none_or(|it| !it.queues.contains_key(place)));
         places.filter_map(|place| Some((place, present.topic(place.0)?.to_owned()))).collect()
     }
 
-    /// Loads the missing queues, or creates them. The caller must hold the `Turn`.
+    /// Loads the missing queues, or creates them. The caller must hold the `OffsetsLogGuard`.
     async fn load(&self, request: &Exchange, members: &RefCell<Groups>) -> Result<(), ErrorReply> {
         let name = &request.group;
-        let Some(life) = members.borrow().share_group(name).map(ModernGroup::life) else {
+        let Some(life) = members.borrow().share_group(name).map(ModernGroup::incarnation) else {
             return Ok(());
         };
         // The queues of the group's previous incarnation are dropped, and their staged changes are written before
@@ -330,9 +335,9 @@ impl Shares {
                 break;
             }
             let at = match settings.begin {
-                Begin::Earliest => FetchFrom::Earliest,
-                Begin::Latest => FetchFrom::Latest,
-                Begin::Ago(time) => {
+                AutoOffsetReset::Earliest => FetchFrom::Earliest,
+                AutoOffsetReset::Latest => FetchFrom::Latest,
+                AutoOffsetReset::Ago(time) => {
                     let us = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
                     FetchFrom::Time(Timestamp::new(self.broker.now().get().saturating_sub(us)))
                 }
@@ -345,9 +350,9 @@ impl Shares {
             let stored = kept.as_ref().and_then(|kept| kept.queue.clone());
             let start = kept.map_or(found.offset, |kept| kept.next);
             let mut queue = stored.clone().unwrap_or_else(|| Queue::new(start.get()));
-            queue.cut(found.high.get());
+            queue.truncate_to(found.high.get());
             if stored.as_ref() != Some(&queue) {
-                self.note(position(name, place, Some(&queue)));
+                self.stage_record(position(name, place, Some(&queue)));
             }
             let mut groups = self.groups.borrow_mut();
             let new = || Group { life, settings, queues: BTreeMap::new() };
@@ -356,31 +361,31 @@ impl Shares {
         Ok(())
     }
 
-    fn place(&self, topic_id: u128, partition: i32) -> Option<Place> {
+    fn place(&self, topic_id: u128, partition: i32) -> Option<PartitionKey> {
         Some((self.broker.log_of_id(topic_id)?, u32::try_from(partition).ok()?))
     }
 
     /// Stages a record for the next write.
-    fn note(&self, record: Kept) {
+    fn stage_record(&self, record: JournalRecord) {
         self.unwritten.borrow_mut().insert(record.key.clone(), record);
     }
 
-    /// Acquires the `Turn`. Resolves once all previously staged records are durable.
-    async fn turn(&self) -> Result<Turn<'_>, i16> {
+    /// Acquires the `OffsetsLogGuard`. Resolves once all previously staged records are durable.
+    async fn lock_and_flush(&self) -> Result<OffsetsLogGuard<'_>, i16> {
         let turn = poll_fn(|context| {
             if self.is_taken.replace(true) {
                 self.waiting.borrow_mut().push(context.waker().clone());
                 return Poll::Pending;
             }
-            Poll::Ready(Turn(self))
+            Poll::Ready(OffsetsLogGuard(self))
         });
         let turn = turn.await;
-        self.journal.be_ready(|_| {}).await?;
+        self.journal.ensure_loaded(|_| {}).await?;
         self.write().await?;
         Ok(turn)
     }
 
-    /// Writes the staged records. The caller must hold the `Turn`.
+    /// Writes the staged records. The caller must hold the `OffsetsLogGuard`.
     async fn write(&self) -> Result<(), i16> {
         let mut records = self.unwritten.take().into_values().peekable();
         while records.peek().is_some() && !self.is_over() {
@@ -391,9 +396,9 @@ impl Shares {
                 batch.push(record);
             }
             let append = async || self.journal.append(&batch).await;
-            if self.broker.patiently(append, |code| *code).await.is_err() {
+            if self.broker.retry_while_busy(append, |code| *code).await.is_err() {
                 // The in-memory state is now ahead of the log. The next coordinator starts from the state in the log.
-                self.journal.end_life();
+                self.journal.mark_replaced();
             }
         }
         if self.is_over() { Err(error::NOT_COORDINATOR) } else { Ok(()) }
@@ -401,7 +406,7 @@ impl Shares {
 }
 
 impl Group {
-    fn queue(&mut self, place: Option<Place>) -> Option<&mut Queue> {
+    fn queue(&mut self, place: Option<PartitionKey>) -> Option<&mut Queue> {
         self.queues.get_mut(&place?).map(|(_, queue)| queue)
     }
 }
@@ -419,9 +424,9 @@ impl Exchange {
 
 /// Builds the record that stores a queue, or deletes it if `queue` is `None`. Other readers see an ordinary committed
 /// offset.
-fn position(group: &str, (log, partition): Place, queue: Option<&Queue>) -> Kept {
+fn position(group: &str, (log, partition): PartitionKey, queue: Option<&Queue>) -> JournalRecord {
     let subject = Subject::Position(log, PartitionId::new(partition));
-    Kept {
+    JournalRecord {
         key: PositionKey { group: group.to_owned(), subject }.encode(),
         value: queue.map(|queue| encode_position(Offset::new(queue.start())).into()),
         header: queue.map(|queue| (queue::HEADER, queue.encode())),

@@ -4,8 +4,8 @@
 
 mod records;
 
-pub use crate::configs::carried_over;
-pub use records::Found;
+pub use crate::configs::import_topic_configs;
+pub use records::SourceRecord;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pyralog_formats::ids::Offset;
 
-use crate::api::{self, Api, Head};
+use crate::api::{self, Api, RequestHead};
 use crate::codec::{Field, Malformed};
 use crate::error;
 use crate::limits::{SOURCE_ANSWER_BYTES_MAX, SOURCE_FETCH_BYTES};
@@ -186,12 +186,12 @@ impl<S: Read + Write> Source<S> {
         Self(stream)
     }
 
-    fn ask<A: Field>(
+    fn send_request<A: Field>(
         &mut self,
         (api, version): (&'static Api, i16),
         message: &impl Field,
     ) -> Result<A, SourceError> {
-        let head = Head::of(api).in_version(version);
+        let head = RequestHead::of(api).in_version(version);
         let request = head.request(message);
         let len = u32::try_from(request.len()).expect("requests are shorter than 4 GiB");
         let mut frame = [&len.to_be_bytes(), &*request].concat();
@@ -205,7 +205,7 @@ impl<S: Read + Write> Source<S> {
         }
         frame.resize(4 + len, 0);
         self.0.read_exact(&mut frame[4..])?;
-        head.read_answer(frame).map_err(SourceError::Malformed)
+        head.decode_response(frame).map_err(SourceError::Malformed)
     }
 
     /// Returns the brokers and the requested topics, or all topics if `topics` is `None`. Omits topics that do not
@@ -220,7 +220,7 @@ impl<S: Read + Write> Source<S> {
             allow_auto_topic_creation: false,
             ..Default::default()
         };
-        let answer: MetadataResponse = self.ask((&api::METADATA, 7), &request)?;
+        let answer: MetadataResponse = self.send_request((&api::METADATA, 7), &request)?;
         let brokers = answer.brokers.into_iter();
         let brokers = brokers.map(|it| (it.node_id, format!("{}:{}", it.host, it.port)));
         let mut topology = Topology { brokers: brokers.collect(), ..Default::default() };
@@ -253,7 +253,8 @@ impl<S: Read + Write> Source<S> {
             resources: topics.map(resource).collect(),
             ..Default::default()
         };
-        let answer: DescribeConfigsResponse = self.ask((&api::DESCRIBE_CONFIGS, 1), &request)?;
+        let answer: DescribeConfigsResponse =
+            self.send_request((&api::DESCRIBE_CONFIGS, 1), &request)?;
         let described = answer.results.into_iter().map(|topic| {
             check(topic.error_code)?;
             let settings = topic.configs.into_iter().map(|it| Setting {
@@ -274,25 +275,25 @@ impl<S: Read + Write> Source<S> {
     pub fn offsets<'a>(
         &mut self,
         partitions: impl Iterator<Item = (&'a str, i32)>,
-        at: At,
+        at: OffsetSpec,
     ) -> Result<Vec<(String, i32, Offset)>, SourceError> {
         let mut topics: BTreeMap<&str, Vec<ListOffsetsPartition>> = BTreeMap::new();
         for (topic, partition_index) in partitions {
             topics.entry(topic).or_default().push(ListOffsetsPartition {
                 partition_index,
-                timestamp: if at == At::Start { -2 } else { -1 },
+                timestamp: if at == OffsetSpec::Start { -2 } else { -1 },
                 ..Default::default()
             });
         }
         let topics = topics.into_iter();
         let request = ListOffsetsRequest {
-            _isolation_level: if at == At::End { 0 } else { READ_COMMITTED },
+            _isolation_level: if at == OffsetSpec::End { 0 } else { READ_COMMITTED },
             topics: topics
                 .map(|(name, partitions)| ListOffsetsTopic { name: name.to_owned(), partitions })
                 .collect(),
             ..Default::default()
         };
-        let answer: ListOffsetsResponse = self.ask((&api::LIST_OFFSETS, 4), &request)?;
+        let answer: ListOffsetsResponse = self.send_request((&api::LIST_OFFSETS, 4), &request)?;
         let mut found = Vec::new();
         for topic in answer.topics {
             for partition in topic.partitions {
@@ -337,7 +338,7 @@ impl<S: Read + Write> Source<S> {
             topics: topics.collect(),
             ..Default::default()
         };
-        let answer: FetchResponse = self.ask((&api::FETCH, 10), &request)?;
+        let answer: FetchResponse = self.send_request((&api::FETCH, 10), &request)?;
         check(answer.error_code)?;
         let mut fetched = Vec::new();
         for topic in answer.responses {
@@ -366,16 +367,18 @@ impl<S: Read + Write> Source<S> {
     /// Fails if a request fails or the broker reports an error.
     pub fn groups(&mut self) -> Result<Vec<Group>, SourceError> {
         let listed: ListGroupsResponse =
-            self.ask((&api::LIST_GROUPS, 2), &ListGroupsRequest::default())?;
+            self.send_request((&api::LIST_GROUPS, 2), &ListGroupsRequest::default())?;
         check(listed.error_code)?;
         let groups = listed.groups.into_iter().map(|group| group.group_id).collect();
         let request = DescribeGroupsRequest { groups, ..Default::default() };
-        let described: DescribeGroupsResponse = self.ask((&api::DESCRIBE_GROUPS, 2), &request)?;
+        let described: DescribeGroupsResponse =
+            self.send_request((&api::DESCRIBE_GROUPS, 2), &request)?;
         let mut groups = Vec::new();
         for group in described.groups {
             let request =
                 OffsetFetchRequest { group_id: group.group_id.clone(), ..Default::default() };
-            let answer: OffsetFetchResponse = self.ask((&api::OFFSET_FETCH, 5), &request)?;
+            let answer: OffsetFetchResponse =
+                self.send_request((&api::OFFSET_FETCH, 5), &request)?;
             check(answer.error_code)?;
             let positions = answer.topics.into_iter().flat_map(|topic| {
                 let name = topic.name;
@@ -394,7 +397,7 @@ impl<S: Read + Write> Source<S> {
 
 /// A position in a partition whose offset can be looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum At {
+pub enum OffsetSpec {
     /// The offset of the oldest record.
     Start,
     /// The last stable offset, below which every transaction has ended.
@@ -407,7 +410,7 @@ impl Group {
     /// Encodes a request that commits this group's offsets on a Pyralog server. It succeeds only if the group has no
     /// members there.
     #[must_use]
-    pub fn ask_to_commit(&self) -> Vec<u8> {
+    pub fn encode_offset_commit(&self) -> Vec<u8> {
         let mut topics: BTreeMap<&str, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
         for (topic, partition, next, said) in &self.positions {
             topics.entry(topic).or_default().push(OffsetCommitRequestPartition {
@@ -426,17 +429,18 @@ impl Group {
             topics: topics.collect(),
             ..Default::default()
         };
-        Head::ask(&api::OFFSET_COMMIT, &request).1
+        RequestHead::encode_internal_request(&api::OFFSET_COMMIT, &request).1
     }
 
-    /// Decodes the response to [`Self::ask_to_commit`]. Returns `true` if the offsets were committed, and `false` if
+    /// Decodes the response to [`Self::encode_offset_commit`]. Returns `true` if the offsets were committed, and `false` if
     /// the group has members on that server.
     ///
     /// # Errors
     /// Fails if the response is malformed, or if the commit failed for another reason.
-    pub fn read_committed(answer: Vec<u8>) -> Result<bool, SourceError> {
-        let answer: OffsetCommitResponse =
-            Head::of(&api::OFFSET_COMMIT).read_answer(answer).map_err(SourceError::Malformed)?;
+    pub fn decode_offset_commit(answer: Vec<u8>) -> Result<bool, SourceError> {
+        let answer: OffsetCommitResponse = RequestHead::of(&api::OFFSET_COMMIT)
+            .decode_response(answer)
+            .map_err(SourceError::Malformed)?;
         let mut codes = answer.topics.iter().flat_map(|topic| &topic.partitions);
         match codes.find(|it| it.error_code != error::NONE).map(|it| it.error_code) {
             None => Ok(true),

@@ -233,7 +233,7 @@ impl Broker {
             topic_id,
             num_partitions: config.partitions.cast_signed(),
             replication_factor: topic.replication_factor.max(1),
-            configs: Some(configs::of_new(&config, defaults)),
+            configs: Some(configs::new_topic_config_entries(&config, defaults)),
             ..Default::default()
         })
     }
@@ -294,7 +294,7 @@ pub(crate) async fn extend(
                 ask!(broker, AddPartitions, AddPartitions { name: name.clone(), partitions });
             added.map(drop).map_err(|refused| (error::of(&refused), refused.message))
         };
-        let (error_code, error_message) = error::told(extended);
+        let (error_code, error_message) = error::to_error_fields(extended);
         answer.results.push(CreatePartitionsTopicResult { name, error_code, error_message });
     }
     answer

@@ -33,7 +33,7 @@ use pyralog_formats::durability::Durability;
 use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{Acks, Append, AskCoordinator};
 
-use crate::api::Head;
+use crate::api::RequestHead;
 use crate::broker::{Broker, ask, partition};
 use crate::codec::{Field, Malformed};
 use crate::error;
@@ -49,11 +49,11 @@ use crate::messages::transactions::{
 use crate::messages::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::producer_id::{self, Owner};
 use connections::{Connection, ProducerConnections};
-use state::{Place, Stage, Transaction};
+use state::{Stage, Transaction, TransactionPartition};
 pub use status::TransactionStatus;
 
 /// Backoff before retrying a transaction that could not be ended.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The identity of a group member that commits offsets.
 #[derive(Debug)]
@@ -82,12 +82,12 @@ impl fmt::Debug for Transactions {
 }
 
 /// A lock guard for one transactional id. Other tasks wait until it is dropped.
-struct Turn<'a>(&'a Transactions, &'a str);
+struct TransactionGuard<'a>(&'a Transactions, &'a str);
 
-impl Drop for Turn<'_> {
+impl Drop for TransactionGuard<'_> {
     fn drop(&mut self) {
         self.0.busy.borrow_mut().remove(self.1);
-        self.0.look();
+        self.0.wake_waiters();
     }
 }
 
@@ -127,8 +127,8 @@ impl Transactions {
         frame: Bytes,
         may_commit: MayCommit<'_>,
     ) -> Result<Vec<u8>, Malformed> {
-        let (head, mut reader) = Head::read(frame)?;
-        let ready = self.be_ready().await;
+        let (head, mut reader) = RequestHead::read(frame)?;
+        let ready = self.ensure_state_loaded().await;
         let code = |outcome: Result<(), i16>| {
             ready.and(outcome).err().map_or(error::NONE, |code| code_for(head, code))
         };
@@ -147,7 +147,7 @@ impl Transactions {
                     Err(code) => Err(code),
                 };
                 let begun = begun.map_err(|code| code_for(head, code));
-                head.answer(&match begun {
+                head.encode_response(&match begun {
                     Ok((producer_id, producer_epoch)) => {
                         InitProducerIdResponse { producer_id, producer_epoch, ..Default::default() }
                     }
@@ -156,7 +156,7 @@ impl Transactions {
             }
             24 => {
                 let request = AddPartitionsToTxnRequest::read(&mut reader)?;
-                head.answer(&self.add(&request, &reader.into(), head, ready).await)
+                head.encode_response(&self.add(&request, &reader.into(), head, ready).await)
             }
             25 => {
                 let request = AddOffsetsToTxnRequest::read(&mut reader)?;
@@ -164,7 +164,7 @@ impl Transactions {
                     Ok(()) => self.add_group(&request, &reader.into()).await,
                     Err(code) => Err(code),
                 };
-                head.answer(&TxnResponse { throttle_time_ms: 0, error_code: code(begun) })
+                head.encode_response(&TxnResponse { throttle_time_ms: 0, error_code: code(begun) })
             }
             26 => {
                 let request = EndTxnRequest::read(&mut reader)?;
@@ -172,24 +172,26 @@ impl Transactions {
                     Ok(()) => self.end(&request, &reader.into(), head.version).await,
                     Err(code) => Err(code),
                 };
-                head.answer(&TxnResponse { throttle_time_ms: 0, error_code: code(ended) })
+                head.encode_response(&TxnResponse { throttle_time_ms: 0, error_code: code(ended) })
             }
             27 => {
                 let request = WriteTxnMarkersRequest::read(&mut reader)?;
-                head.answer(&self.end_forgotten(request, ready).await)
+                head.encode_response(&self.end_forgotten(request, ready).await)
             }
             28 => {
                 let request = TxnOffsetCommitRequest::read(&mut reader)?;
                 let from = reader.into();
-                head.answer(&self.commit_positions(&request, &from, ready, may_commit).await)
+                head.encode_response(
+                    &self.commit_positions(&request, &from, ready, may_commit).await,
+                )
             }
             65 => {
                 let request = DescribeTransactionsRequest::read(&mut reader)?;
-                head.answer(&self.describe(request, ready).await)
+                head.encode_response(&self.describe(request, ready).await)
             }
             66 => {
                 let request = ListTransactionsRequest::read(&mut reader)?;
-                head.answer(&self.list(&request, code(Ok(()))))
+                head.encode_response(&self.list(&request, code(Ok(()))))
             }
             _ => return Err(Malformed("not a transaction request")),
         })
@@ -197,8 +199,8 @@ impl Transactions {
 
     /// Aborts transactions that have timed out, and retries those that could not be ended before. Returns the time
     /// until the next deadline, if there is one.
-    pub async fn look_after(&self) -> Option<Duration> {
-        self.be_ready().await.ok()?;
+    pub async fn run_timeouts(&self) -> Option<Duration> {
+        self.ensure_state_loaded().await.ok()?;
         let now = self.broker.now_ms();
         let due: Vec<String> = {
             let all = self.all.borrow();
@@ -211,7 +213,7 @@ impl Transactions {
         }
         let due = self.all.borrow().values().map(Transaction::due_ms).min()?;
         let wait = due.saturating_sub(self.broker.now_ms());
-        Some(Duration::from_millis(u64::try_from(wait).unwrap_or(0)).max(AGAIN))
+        Some(Duration::from_millis(u64::try_from(wait).unwrap_or(0)).max(RETRY_BACKOFF))
     }
 
     async fn overdue(&self, id: &str, now: i64) -> Result<(), i16> {
@@ -226,23 +228,23 @@ impl Transactions {
                 found.is_expired = true;
                 self.finish(id, found, Outcome::Aborted).await.map(drop)
             }
-            Stage::Empty | Stage::Ended(_) => self.keep(id, None, Vec::new()).await,
+            Stage::Empty | Stage::Ended(_) => self.persist_state(id, None, Vec::new()).await,
         }
     }
 
     /// Locks a known transactional id, and returns the guard with the id's state.
-    async fn take<'a>(&'a self, id: &'a str) -> Result<(Turn<'a>, Transaction), i16> {
-        let turn = self.turn(id).await?;
+    async fn take<'a>(&'a self, id: &'a str) -> Result<(TransactionGuard<'a>, Transaction), i16> {
+        let turn = self.lock_transaction(id).await?;
         let found = self.all.borrow().get(id).cloned();
         Ok((turn, found.ok_or(error::INVALID_PRODUCER_ID_MAPPING)?))
     }
 
     /// Locks a transactional id, waiting for other requests that are changing its state. Fails with a retriable error
     /// instead of waiting if its transaction is being ended, which may take long.
-    async fn turn<'a>(&'a self, id: &'a str) -> Result<Turn<'a>, i16> {
+    async fn lock_transaction<'a>(&'a self, id: &'a str) -> Result<TransactionGuard<'a>, i16> {
         poll_fn(|context| {
             if self.busy.borrow_mut().insert(id.to_owned()) {
-                return Poll::Ready(Ok(Turn(self, id)));
+                return Poll::Ready(Ok(TransactionGuard(self, id)));
             }
             if self.all.borrow().get(id).is_some_and(|it| matches!(it.stage, Stage::Ending(_))) {
                 return Poll::Ready(Err(error::CONCURRENT_TRANSACTIONS));
@@ -254,12 +256,12 @@ impl Transactions {
     }
 
     /// Wakes the requests that are waiting for a lock.
-    fn look(&self) {
+    fn wake_waiters(&self) {
         self.waiting.take().into_iter().for_each(Waker::wake);
     }
 
     /// Returns the state of a transactional id, after checking that `producer` is its current producer id and epoch.
-    fn known(&self, id: &str, producer: (i64, i16)) -> Result<Transaction, i16> {
+    fn state_for_producer(&self, id: &str, producer: (i64, i16)) -> Result<Transaction, i16> {
         let all = self.all.borrow();
         let found = all.get(id).filter(|found| found.producer_id == producer.0);
         let found = found.ok_or(error::INVALID_PRODUCER_ID_MAPPING)?;
@@ -290,7 +292,7 @@ impl Transactions {
         if timeout.is_zero() || timeout > TRANSACTION_MAX {
             return Err(error::INVALID_TRANSACTION_TIMEOUT);
         }
-        let _turn = self.turn(id).await?;
+        let _turn = self.lock_transaction(id).await?;
         let found = self.all.borrow().get(id).cloned();
         if found.is_none() && self.all.borrow().len() >= TRANSACTION_IDS_MAX {
             return Err(error::COORDINATOR_NOT_AVAILABLE);
@@ -303,7 +305,7 @@ impl Transactions {
         next.stage = Stage::Empty;
         (next.timeout_ms, next.changed_ms) = (request.transaction_timeout_ms, self.broker.now_ms());
         let producer = (next.producer_id, next.epoch);
-        self.keep(id, Some(next), Vec::new()).await?;
+        self.persist_state(id, Some(next), Vec::new()).await?;
         // A late duplicate of this request gets the current epoch, and fences nothing.
         if epoch_before != Some(producer) {
             *self.connections(id) = ProducerConnections::new(from);
@@ -348,7 +350,7 @@ impl Transactions {
         &self,
         request: &AddPartitionsToTxnRequest,
         from: &Connection,
-        head: Head,
+        head: RequestHead,
         ready: Result<(), i16>,
     ) -> AddPartitionsToTxnResponse {
         let mut places = Vec::new();
@@ -356,7 +358,8 @@ impl Transactions {
         for topic in &request.topics {
             let log = self.broker.log_or(&topic.name, 0, error::of_coordinator).await;
             let found = topic.partitions.iter().map(|index| {
-                let place = log.and_then(|log| Ok(Place::new(log, partition(*index)?)));
+                let place =
+                    log.and_then(|log| Ok(TransactionPartition::new(log, partition(*index)?)));
                 places.extend(place);
                 let error_code = place.err().unwrap_or(error::NONE);
                 AddPartitionsToTxnPartitionResult { partition_index: *index, error_code }
@@ -369,7 +372,9 @@ impl Transactions {
             results.iter().flat_map(|topic| &topic.results).all(|it| it.error_code == error::NONE);
         let producer = (request.producer_id, request.producer_epoch);
         let outcome = match ready {
-            Ok(()) if is_known => self.go_on(&request.transactional_id, producer, places).await,
+            Ok(()) if is_known => {
+                self.begin_or_extend(&request.transactional_id, producer, places).await
+            }
             Ok(()) => Err(error::OPERATION_NOT_ATTEMPTED),
             Err(code) => Err(code),
         };
@@ -390,21 +395,26 @@ impl Transactions {
         from: &Connection,
     ) -> Result<(), i16> {
         let id = &request.transactional_id;
-        self.go_on(id, (request.producer_id, request.producer_epoch), Vec::new()).await?;
+        self.begin_or_extend(id, (request.producer_id, request.producer_epoch), Vec::new()).await?;
         self.connections(id).add_offsets(from);
         Ok(())
     }
 
     /// Begins a transaction if none is ongoing, and adds the partitions `places` to it.
-    async fn go_on(&self, id: &str, producer: (i64, i16), places: Vec<Place>) -> Result<(), i16> {
-        let _turn = self.turn(id).await?;
-        let before = self.known(id, producer)?;
+    async fn begin_or_extend(
+        &self,
+        id: &str,
+        producer: (i64, i16),
+        places: Vec<TransactionPartition>,
+    ) -> Result<(), i16> {
+        let _turn = self.lock_transaction(id).await?;
+        let before = self.state_for_producer(id, producer)?;
         let mut next = before.clone();
         next.begin(self.broker.now_ms());
         next.places.extend(places);
         next.places.sort_unstable();
         next.places.dedup();
-        if next == before { Ok(()) } else { self.keep(id, Some(next), Vec::new()).await }
+        if next == before { Ok(()) } else { self.persist_state(id, Some(next), Vec::new()).await }
     }
 
     async fn end(
@@ -446,23 +456,23 @@ impl Transactions {
     ) -> Result<Transaction, i16> {
         if transaction.stage != Stage::Ending(outcome) {
             transaction.stage = Stage::Ending(outcome);
-            self.keep(id, Some(transaction.clone()), Vec::new()).await?;
+            self.persist_state(id, Some(transaction.clone()), Vec::new()).await?;
         }
         let session = Owner::Transaction(id).session(transaction.producer_id, transaction.epoch);
         let marker =
             marker(session.id, session.epoch, outcome, (self.journal.epoch(), self.broker.now()));
-        let told = transaction.places.iter().map(|place| self.mark(*place, &marker));
+        let told = transaction.places.iter().map(|place| self.append_marker(*place, &marker));
         join_all(told).await.into_iter().collect::<Result<(), i16>>()?;
         let positions = std::mem::take(&mut transaction.positions);
         transaction.places.clear();
         (transaction.stage, transaction.changed_ms) = (Stage::Ended(outcome), self.broker.now_ms());
         let positions = if outcome == Outcome::Committed { positions } else { Vec::new() };
-        self.keep(id, Some(transaction.clone()), positions).await?;
+        self.persist_state(id, Some(transaction.clone()), positions).await?;
         Ok(transaction)
     }
 
     /// Appends a transaction marker to a partition.
-    async fn mark(&self, place: Place, marker: &[u8]) -> Result<(), i16> {
+    async fn append_marker(&self, place: TransactionPartition, marker: &[u8]) -> Result<(), i16> {
         let (log, partition) = place.ids();
         // A transaction's records become visible once its marker is on stable storage. An in-memory log has no stable
         // storage.
@@ -476,11 +486,11 @@ impl Transactions {
                 Some(
                     ErrorCode::UnknownLog | ErrorCode::UnknownPartition | ErrorCode::InvalidRequest,
                 ) => return Ok(()),
-                Some(ErrorCode::SessionFenced) => return Err(self.journal.end_life()),
+                Some(ErrorCode::SessionFenced) => return Err(self.journal.mark_replaced()),
                 Some(ErrorCode::DurabilityUnavailable) => {}
                 // The marker may still arrive, and then end the producer's next transaction. A new coordinator epoch fences it.
                 Some(ErrorCode::DeadlineExceeded) => {
-                    self.journal.end_life();
+                    self.journal.mark_replaced();
                     return Err(error::CONCURRENT_TRANSACTIONS);
                 }
                 _ => {
@@ -525,7 +535,7 @@ impl Transactions {
 }
 
 /// Translates `code` into the equivalent that clients of this API and version understand.
-fn code_for(head: Head, code: i16) -> i16 {
+fn code_for(head: RequestHead, code: i16) -> i16 {
     match (code, head.api.key, head.version) {
         (error::PRODUCER_FENCED, 22, ..4) | (error::PRODUCER_FENCED, 24..=26, ..2) => {
             error::INVALID_PRODUCER_EPOCH

@@ -9,29 +9,33 @@ use std::time::Duration;
 use pyralog_wire::message::SpaceAnswered;
 use pyralog_wire::resp::write_command;
 
-use crate::commands::{Command, Done, Keys, Way, reads, writes};
+use crate::commands::{Command, CommandResult, CommandRouting, Keys, reads, writes};
 use crate::limits::{MAILBOX_BYTES_MAX, MAILBOX_TIME_MAX};
-use crate::owner::{Answer, Call, Ticket};
-use crate::reply::Out;
-use crate::words::{Refusal, SYNTAX, Words, check_names, check_value, lower, matches, pattern};
+use crate::owner::{CommandContext, PartitionResponse, Ticket};
+use crate::reply::ReplyWriter;
+use crate::words::{
+    CommandError, SYNTAX, Words, check_names, check_value, lower, matches, pattern,
+};
 
 pub(crate) const COMMANDS: &[Command] = &[
     writes("publish", 3, Keys::None, |call, words| publish(call, words, false)),
     writes("spublish", 3, Keys::None, |call, words| publish(call, words, true)),
     reads("pubsub", -2, Keys::None, describe),
-    reads("join", -4, Keys::None, |call, words| subscribe(call, words, true)).goes(Way::Internal),
-    reads("leave", -3, Keys::None, |call, words| subscribe(call, words, false)).goes(Way::Internal),
-    reads("listen", 1, Keys::None, listen).goes(Way::Internal),
+    reads("join", -4, Keys::None, |call, words| subscribe(call, words, true))
+        .with_routing(CommandRouting::Internal),
+    reads("leave", -3, Keys::None, |call, words| subscribe(call, words, false))
+        .with_routing(CommandRouting::Internal),
+    reads("listen", 1, Keys::None, listen).with_routing(CommandRouting::Internal),
 ];
 
 /// The command name prefixes for the three subscription kinds: channels, patterns and shard channels.
 pub(crate) const KINDS: [&str; 3] = ["", "p", "s"];
-const LOST: Refusal =
-    Refusal::of("ERR the subscriber has fallen too far behind, or its space was loaded again");
+const LOST: CommandError =
+    CommandError::of("ERR the subscriber has fallen too far behind, or its space was loaded again");
 
 #[derive(Default)]
 struct Mailbox {
-    mail: Out,
+    mail: ReplyWriter,
     names: BTreeSet<(usize, Box<[u8]>)>,
     listener: Option<(Ticket, SpaceAnswered)>,
     /// The last time that the mailbox had a listener, in milliseconds.
@@ -46,7 +50,7 @@ pub(crate) struct Channels {
     mailboxes: BTreeMap<u64, Mailbox>,
     /// The clients whose pending `LISTEN` must get a reply.
     due: BTreeSet<u64>,
-    ended: Vec<Answer>,
+    ended: Vec<PartitionResponse>,
     pub(crate) outbox: Vec<u8>,
     /// The deferred messages, while a transaction or script is running.
     pub(crate) deferred: Option<Deferred>,
@@ -62,11 +66,11 @@ pub(crate) struct Deferred {
 
 impl Mailbox {
     /// Completes the pending `LISTEN`, if there is one, with the queued messages as one bulk string.
-    fn answer(&mut self) -> Option<Answer> {
+    fn answer(&mut self) -> Option<PartitionResponse> {
         let (ticket, answered) = self.listener.take()?;
-        let mut out = Out::default();
+        let mut out = ReplyWriter::default();
         out.bulk(std::mem::take(&mut self.mail.bytes));
-        Some(Answer { ticket, answered, replies: out.bytes, version: 0 })
+        Some(PartitionResponse { ticket, answered, replies: out.bytes, version: 0 })
     }
 }
 
@@ -148,7 +152,7 @@ impl Channels {
         client: u64,
         ticket: Ticket,
         answered: SpaceAnswered,
-    ) -> Option<Answer> {
+    ) -> Option<PartitionResponse> {
         let mailbox = self.mailboxes.get_mut(&client)?;
         let earlier = mailbox.answer();
         mailbox.listener = Some((ticket, answered));
@@ -156,7 +160,7 @@ impl Channels {
         earlier
     }
 
-    pub(crate) fn deliver(&mut self, answers: &mut Vec<Answer>) {
+    pub(crate) fn deliver(&mut self, answers: &mut Vec<PartitionResponse>) {
         answers.append(&mut self.ended);
         while let Some(client) = self.due.pop_first() {
             answers.extend(self.mailboxes.get_mut(&client).and_then(Mailbox::answer));
@@ -180,7 +184,7 @@ impl Channels {
 }
 
 /// Validates the channel names or patterns of a subscription of the given kind.
-pub(crate) fn check(kind: usize, names: Words<'_>) -> Done {
+pub(crate) fn check(kind: usize, names: Words<'_>) -> CommandResult {
     if kind == 1 {
         names.iter().try_for_each(|name| pattern(name).map(drop))
     } else {
@@ -188,7 +192,7 @@ pub(crate) fn check(kind: usize, names: Words<'_>) -> Done {
     }
 }
 
-fn publish(call: &mut Call<'_>, words: Words<'_>, is_spread: bool) -> Done {
+fn publish(call: &mut CommandContext<'_>, words: Words<'_>, is_spread: bool) -> CommandResult {
     check_names([&words[1]])?;
     check_value(words[1].len() + words[2].len())?;
     call.out.integer(call.channels.publish(words[1], words[2], is_spread));
@@ -197,7 +201,7 @@ fn publish(call: &mut Call<'_>, words: Words<'_>, is_spread: bool) -> Done {
 
 /// Handles `JOIN kind first|again name…`, and `LEAVE` with the same arguments. Both complete the pending `LISTEN`, and
 /// reply with any earlier messages that have not been sent.
-fn subscribe(call: &mut Call<'_>, words: Words<'_>, joins: bool) -> Done {
+fn subscribe(call: &mut CommandContext<'_>, words: Words<'_>, joins: bool) -> CommandResult {
     let (client, channels) = (call.asked.client, &mut *call.channels);
     let kind = KINDS.iter().position(|kind| kind.as_bytes() == words[1]).ok_or(SYNTAX)?;
     check(kind, &words[3..])?;
@@ -225,14 +229,14 @@ fn subscribe(call: &mut Call<'_>, words: Words<'_>, joins: bool) -> Done {
     Ok(())
 }
 
-fn listen(call: &mut Call<'_>, _: Words<'_>) -> Done {
+fn listen(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
     call.channels.mailboxes.get(&call.asked.client).ok_or(LOST)?;
     call.wait(&[], None, 0);
     call.out.bulk("");
     Ok(())
 }
 
-fn describe(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn describe(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (name, subscribers, out) = (lower(words[1]), &call.channels.subscribers, &mut *call.out);
     let (of_kind, name) = name
         .strip_prefix(b"shard")
@@ -252,7 +256,7 @@ fn describe(call: &mut Call<'_>, words: Words<'_>) -> Done {
                 out.integer(of_kind.get(*name).map_or(0, BTreeSet::len));
             }
         }
-        _ => return Err(Refusal::subcommand(words)),
+        _ => return Err(CommandError::subcommand(words)),
     }
     Ok(())
 }

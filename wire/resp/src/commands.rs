@@ -19,14 +19,14 @@ use std::sync::LazyLock;
 use hashbrown::HashMap;
 use pyralog_wire::resp::{self, partition_of};
 
-use crate::owner::Call;
+use crate::owner::CommandContext;
 use crate::session;
-use crate::words::{Refusal, Words, check_names, shown};
+use crate::words::{CommandError, Words, check_names, printable_argument};
 
 /// The result of a command. On `Ok`, the command has written its reply.
-pub(crate) type Done = Result<(), Refusal>;
+pub(crate) type CommandResult = Result<(), CommandError>;
 
-pub(crate) type Run = fn(&mut Call<'_>, Words<'_>) -> Done;
+pub(crate) type Run = fn(&mut CommandContext<'_>, Words<'_>) -> CommandResult;
 
 pub(crate) struct Command {
     /// The command name, in lowercase.
@@ -35,7 +35,7 @@ pub(crate) struct Command {
     pub(crate) arity: i8,
     pub(crate) effect: Effect,
     pub(crate) keys: Keys,
-    pub(crate) way: Way,
+    pub(crate) way: CommandRouting,
     /// The handler, or `None` if only a connection can execute the command.
     pub(crate) run: Option<Run>,
 }
@@ -70,7 +70,7 @@ pub(crate) const ALL: Keys = Keys::At(1, -1, 1);
 
 /// The way in which a connection routes a command for execution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum CommandRouting {
     /// Runs on the partition of its keys, or on the first partition if it has no keys.
     Plain,
     /// Is routed like `Plain`, and may block on the partition.
@@ -96,7 +96,7 @@ pub(crate) enum Merge {
 }
 
 pub(crate) const fn reads(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command {
-    Command { name, arity, effect: Effect::Reads, keys, way: Way::Plain, run: Some(run) }
+    Command { name, arity, effect: Effect::Reads, keys, way: CommandRouting::Plain, run: Some(run) }
 }
 
 pub(crate) const fn writes(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command {
@@ -161,34 +161,38 @@ pub(crate) fn named(name: &[u8]) -> Option<&'static Command> {
 }
 
 /// Looks up the command that `words` names, and checks its number of arguments.
-pub(crate) fn find(words: Words<'_>, is_from_server: bool) -> Result<&'static Command, Refusal> {
-    let found = named(words[0]).filter(|command| is_from_server || command.way != Way::Internal);
+pub(crate) fn find(
+    words: Words<'_>,
+    is_from_server: bool,
+) -> Result<&'static Command, CommandError> {
+    let found =
+        named(words[0]).filter(|command| is_from_server || command.way != CommandRouting::Internal);
     let command = found.ok_or_else(|| unknown(words))?;
     let least = usize::from(command.arity.unsigned_abs());
     if words.len() < least || command.arity > 0 && words.len() > least {
-        return Err(Refusal::arity(command.name));
+        return Err(CommandError::arity(command.name));
     }
     Ok(command)
 }
 
-fn unknown(words: Words<'_>) -> Refusal {
+fn unknown(words: Words<'_>) -> CommandError {
     let (name, is_it) =
-        (shown(words[0]), |name: &str| name.as_bytes().eq_ignore_ascii_case(words[0]));
+        (printable_argument(words[0]), |name: &str| name.as_bytes().eq_ignore_ascii_case(words[0]));
     if let Some((_, advice)) = MISSING.iter().find(|(names, _)| names.split(' ').any(is_it)) {
-        return Refusal::exceeded(format_args!(
+        return CommandError::exceeded(format_args!(
             "unknown command '{name}', which Pyralog does not support: {advice}"
         ));
     }
     let first: Vec<_> =
-        words[1..].iter().take(3).map(|word| format!("'{}' ", shown(word))).collect();
-    Refusal::because(format_args!(
+        words[1..].iter().take(3).map(|word| format!("'{}' ", printable_argument(word))).collect();
+    CommandError::with_err_code(format_args!(
         "unknown command '{name}', with args beginning with: {}",
         first.concat()
     ))
 }
 
 impl Command {
-    pub(crate) const fn goes(self, way: Way) -> Self {
+    pub(crate) const fn with_routing(self, way: CommandRouting) -> Self {
         Self { way, ..self }
     }
 
@@ -231,13 +235,13 @@ impl Command {
         &self,
         words: Words<'_>,
         partitions: u32,
-    ) -> Result<Option<u32>, Refusal> {
+    ) -> Result<Option<u32>, CommandError> {
         let mut found = None;
         for key in self.keys(words) {
             check_names([key])?;
             let partition = partition_of(key, partitions);
             if *found.get_or_insert(partition) != partition {
-                return Err(SPREAD);
+                return Err(CROSS_SLOT_ERROR);
             }
         }
         Ok(found)
@@ -245,26 +249,26 @@ impl Command {
 
     /// Returns whether the command concerns all keys of a key-value space.
     pub(crate) fn is_about_all(&self) -> bool {
-        matches!(self.way, Way::Everywhere(_)) || matches!(self.name, "keys" | "scan")
+        matches!(self.way, CommandRouting::Everywhere(_)) || matches!(self.name, "keys" | "scan")
     }
 }
 
-pub(crate) const SPREAD: Refusal = Refusal::limit(
+pub(crate) const CROSS_SLOT_ERROR: CommandError = CommandError::limit(
     "CROSSSLOT Keys in request don't hash to the same slot: give them the same {tag}, or use a space with one partition",
 );
 
 /// Parses a blocking command's timeout in seconds, and returns it in milliseconds. 0 means no timeout.
-fn timeout(word: &[u8]) -> Result<u64, Refusal> {
+fn timeout(word: &[u8]) -> Result<u64, CommandError> {
     let seconds = crate::words::float(word)
-        .ok_or(Refusal::of("ERR timeout is not a float or out of range"))?;
+        .ok_or(CommandError::of("ERR timeout is not a float or out of range"))?;
     if seconds < 0.0 {
-        return Err(Refusal::of("ERR timeout is negative"));
+        return Err(CommandError::of("ERR timeout is negative"));
     }
     let time = std::time::Duration::try_from_secs_f64(seconds).ok();
     let ms = time.and_then(|time| i64::try_from(time.as_nanos().div_ceil(1_000_000)).ok());
     ms.filter(|ms| *ms < i64::MAX / 2)
         .map(i64::unsigned_abs)
-        .ok_or(Refusal::of("ERR timeout is out of range"))
+        .ok_or(CommandError::of("ERR timeout is out of range"))
 }
 
 /// Maximum size of the popped values in one reply.
@@ -273,7 +277,7 @@ const POP_BYTES_MAX: usize = crate::limits::REPLY_BYTES_MAX - 2 * crate::limits:
 /// Returns the byte limit for popped values. A standalone command pops fewer values than requested if they would not
 /// fit in one reply. In a transaction or script the next command may rely on the count, so all values are popped and an
 /// oversized reply causes a rollback.
-fn pop_room(call: &Call<'_>) -> usize {
+fn pop_room(call: &CommandContext<'_>) -> usize {
     if call.table.is_in_transaction() { usize::MAX } else { POP_BYTES_MAX }
 }
 

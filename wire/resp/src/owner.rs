@@ -12,20 +12,22 @@ use pyralog_wire::message::{AskSpace, Eviction, SpaceAnswered, SpaceConfig, Spac
 use pyralog_wire::resp::write_command;
 
 use crate::channels::Channels;
-use crate::commands::{self, Command, Done, Effect, Keys, SPREAD, server::Settings};
+use crate::commands::{
+    self, CROSS_SLOT_ERROR, Command, CommandResult, Effect, Keys, server::Settings,
+};
 use crate::limits::{STEP_COMMANDS_MAX, WAIT_LEASE, WAITING_BYTES_MAX};
-use crate::reply::Out;
+use crate::reply::ReplyWriter;
 use crate::request;
 use crate::scripts::Scripts;
-use crate::table::{Changes, Fate, Foreign, Keeps, Table};
-use crate::words::{Refusal, Words, check_value, exceed, shown};
+use crate::table::{Changes, ImplicitKeyEvent, JournalMode, Table, UnrecognizedRecordError};
+use crate::words::{CommandError, Words, check_value, exceed, printable_argument};
 
 /// The reply size and the elapsed time after which the remaining commands of a request are deferred to the next
 /// request.
 const STEP_BYTES: usize = 256 << 10;
 const STEP_TIME: Duration = Duration::from_micros(500);
 
-const FULL: Refusal = Refusal::limit(
+const FULL: CommandError = CommandError::limit(
     "OOM command not allowed when used memory > 'maxmemory'. Change --memory or --evict with \
      `pyralog kv alter`",
 );
@@ -38,7 +40,7 @@ pub type Ticket = u64;
 
 /// The position of a partition within its key-value space.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct PartitionPosition {
     /// The partition number.
     pub partition: u32,
     /// The number of partitions in the space.
@@ -47,7 +49,7 @@ pub struct Place {
 
 /// The replies to a request.
 #[derive(Debug)]
-pub struct Answer {
+pub struct PartitionResponse {
     /// The id of the request.
     pub ticket: Ticket,
     /// The number of commands and bytes of the request that were executed.
@@ -59,7 +61,7 @@ pub struct Answer {
 }
 
 /// The condition that a blocked command is waiting for.
-pub(crate) struct Wait {
+pub(crate) struct BlockCondition {
     keys: BTreeSet<Box<[u8]>>,
     /// The type that one of the keys must have to wake the command. With `None`, any change wakes it.
     kind: Option<&'static str>,
@@ -71,7 +73,7 @@ struct Waiter {
     ticket: Ticket,
     asked: AskSpace,
     answered: SpaceAnswered,
-    wait: Wait,
+    wait: BlockCondition,
     /// The time in milliseconds after which the client is considered disconnected. It is `u64::MAX` until the first
     /// renewal.
     lease: u64,
@@ -89,19 +91,19 @@ pub(crate) struct Waiters {
 }
 
 /// The execution context of a command.
-pub(crate) struct Call<'c> {
+pub(crate) struct CommandContext<'c> {
     pub(crate) table: &'c mut Table,
-    pub(crate) out: &'c mut Out,
+    pub(crate) out: &'c mut ReplyWriter,
     pub(crate) channels: &'c mut Channels,
     /// The script cache and interpreter, or `None` while a script is calling the command.
     pub(crate) scripts: Option<&'c mut Scripts>,
     pub(crate) settings: &'c mut Settings,
     pub(crate) config: &'c SpaceConfig,
-    pub(crate) place: Place,
+    pub(crate) place: PartitionPosition,
     pub(crate) asked: AskSpace,
     pub(crate) waiters: &'c mut Waiters,
-    pub(crate) answers: &'c mut Vec<Answer>,
-    pub(crate) wait: Option<Wait>,
+    pub(crate) answers: &'c mut Vec<PartitionResponse>,
+    pub(crate) wait: Option<BlockCondition>,
 }
 
 /// The state of one partition of a key-value space.
@@ -111,9 +113,9 @@ pub struct Owner {
     scripts: Scripts,
     settings: Settings,
     config: SpaceConfig,
-    place: Place,
+    place: PartitionPosition,
     waiters: Waiters,
-    answers: Vec<Answer>,
+    answers: Vec<PartitionResponse>,
 }
 
 impl std::fmt::Debug for Owner {
@@ -147,7 +149,11 @@ impl Waiters {
     }
 
     /// Unblocks a client with the reply that `write` produces.
-    pub(crate) fn end(&mut self, client: u64, write: impl FnOnce(&mut Out)) -> Option<Answer> {
+    pub(crate) fn end(
+        &mut self,
+        client: u64,
+        write: impl FnOnce(&mut ReplyWriter),
+    ) -> Option<PartitionResponse> {
         let Waiter { ticket, asked, answered, wait, .. } = self.all.remove(&client)?;
         self.deadlines.remove(&(wait.deadline, client));
         for key in &wait.keys {
@@ -157,52 +163,52 @@ impl Waiters {
                 self.by_key.remove(key);
             }
         }
-        let mut out = Out::new(asked.is_resp3);
+        let mut out = ReplyWriter::new(asked.is_resp3);
         write(&mut out);
-        Some(Answer { ticket, answered, replies: out.bytes, version: 0 })
+        Some(PartitionResponse { ticket, answered, replies: out.bytes, version: 0 })
     }
 }
 
-impl Call<'_> {
+impl CommandContext<'_> {
     /// Executes a command and writes its reply or its error. Returns the limit that the command exceeded, if any.
-    pub(crate) fn run(&mut self, words: Words<'_>, is_inner: bool) -> Option<Refusal> {
+    pub(crate) fn run(&mut self, words: Words<'_>, is_inner: bool) -> Option<CommandError> {
         let start = self.out.bytes.len();
         let done = commands::find(words, !is_inner)
             .and_then(|command| self.try_run(command, words, is_inner));
         self.table.stats.commands += 1;
-        self.tell_fates();
+        self.notify_implicit_events();
         let refusal = self.check_limits(done).err()?;
         self.out.bytes.truncate(start);
         self.out.error(&refusal.0);
         refusal.is_limit().then_some(refusal)
     }
 
-    fn try_run(&mut self, command: &Command, words: Words<'_>, is_inner: bool) -> Done {
-        let Place { partition, partitions } = self.place;
+    fn try_run(&mut self, command: &Command, words: Words<'_>, is_inner: bool) -> CommandResult {
+        let PartitionPosition { partition, partitions } = self.place;
         let Some(run) =
             command.run.filter(|_| !(is_inner && partitions > 1 && command.is_about_all()))
         else {
             return exceed(format_args!(
                 "'{}' is not allowed in a transaction or script of this space",
-                shown(words[0])
+                printable_argument(words[0])
             ));
         };
         if command.partition(words, partitions)?.is_some_and(|found| found != partition) {
-            return Err(SPREAD);
+            return Err(CROSS_SLOT_ERROR);
         }
         if command.effect > Effect::Reads {
             if !self.asked.may_write {
-                return Err(Refusal::of(
+                return Err(CommandError::of(
                     "NOPERM this command modifies data, but the user has only read permission",
                 ));
             }
             if self.table.journal.waiting_bytes > WAITING_BYTES_MAX {
-                return Err(Refusal::limit(
+                return Err(CommandError::limit(
                     "TRYAGAIN too many changes are waiting to be written to disk",
                 ));
             }
             if self.table.is_frozen {
-                return Err(Refusal::limit(
+                return Err(CommandError::limit(
                     "MISCONF the disk is not accepting writes at the moment: see `pyralog status`",
                 ));
             }
@@ -214,13 +220,13 @@ impl Call<'_> {
         run(self, words)
     }
 
-    pub(crate) fn make_room(&mut self, bytes: usize) -> Done {
+    pub(crate) fn make_room(&mut self, bytes: usize) -> CommandResult {
         if self.table.make_room(bytes) { Ok(()) } else { Err(FULL) }
     }
 
     /// Fails if memory is over budget and eviction is disabled. It never evicts, so a command can call it to grow
     /// slightly without losing the key that it is working on.
-    pub(crate) fn check_room(&self) -> Done {
+    pub(crate) fn check_room(&self) -> CommandResult {
         if self.table.is_over_budget() && self.config.evict == Eviction::Refuse {
             Err(FULL)
         } else {
@@ -230,24 +236,27 @@ impl Call<'_> {
 
     /// Reports that a command changed `key`: wakes blocked clients and publishes a keyspace notification. `class` is
     /// the event's letter in `notify-keyspace-events`.
-    pub(crate) fn tell(&mut self, class: u8, event: &str, key: &[u8]) {
-        let is_emptied =
-            self.table.fates.as_mut().and_then(|it| it.pop_if(|(fate, _)| *fate == Fate::Emptied));
-        self.tell_fates();
+    pub(crate) fn notify_key_event(&mut self, class: u8, event: &str, key: &[u8]) {
+        let is_emptied = self
+            .table
+            .fates
+            .as_mut()
+            .and_then(|it| it.pop_if(|(fate, _)| *fate == ImplicitKeyEvent::Emptied));
+        self.notify_implicit_events();
         self.announce(class, event, key);
         if is_emptied.is_some() {
             self.announce(b'g', "del", key);
         }
     }
 
-    fn tell_fates(&mut self) {
+    fn notify_implicit_events(&mut self) {
         let Some(fates) = self.table.fates.as_mut().map(std::mem::take) else { return };
         for (fate, key) in fates {
             let (class, event) = match fate {
-                Fate::New => (b'n', "new"),
-                Fate::Expired => (b'x', "expired"),
-                Fate::Evicted => (b'e', "evicted"),
-                Fate::Emptied => (b'g', "del"),
+                ImplicitKeyEvent::New => (b'n', "new"),
+                ImplicitKeyEvent::Expired => (b'x', "expired"),
+                ImplicitKeyEvent::Evicted => (b'e', "evicted"),
+                ImplicitKeyEvent::Emptied => (b'g', "del"),
             };
             self.announce(class, event, &key);
         }
@@ -281,7 +290,7 @@ impl Call<'_> {
     pub(crate) fn wait(&mut self, keys: Words<'_>, kind: Option<&'static str>, ms: u64) {
         let deadline = if ms == 0 { u64::MAX } else { self.table.now().saturating_add(ms) };
         let keys = keys.iter().map(|key| Box::from(*key)).collect();
-        self.wait = Some(Wait { keys, kind, deadline, command: Vec::new() });
+        self.wait = Some(BlockCondition { keys, kind, deadline, command: Vec::new() });
     }
 
     /// Makes the retries of the blocked command use `words` instead of the original arguments.
@@ -295,13 +304,16 @@ impl Owner {
     /// first. `clock` enforces the time limit of scripts.
     #[must_use]
     pub fn new(
-        place: Place,
+        place: PartitionPosition,
         is_lasting: bool,
         (now, seed): (Timestamp, u64),
         clock: fn() -> Duration,
     ) -> Self {
-        let table =
-            Table::new(if is_lasting { Keeps::Everything } else { Keeps::Nothing }, now, seed);
+        let table = Table::new(
+            if is_lasting { JournalMode::Everything } else { JournalMode::Nothing },
+            now,
+            seed,
+        );
         let (settings, config, waiters, answers) = Default::default();
         let (channels, scripts) = (Channels::new(place.partition == 0), Scripts::new(clock));
         Self { table, channels, scripts, settings, config, place, waiters, answers }
@@ -323,12 +335,12 @@ impl Owner {
         self.table.journal.may_use_markers = is_allowed;
     }
 
-    fn call<'c>(&'c mut self, asked: AskSpace, out: &'c mut Out) -> Call<'c> {
+    fn call<'c>(&'c mut self, asked: AskSpace, out: &'c mut ReplyWriter) -> CommandContext<'c> {
         let Self { table, channels, scripts, settings, config, place, waiters, answers } = self;
         scripts.budget.reset();
         // A client that is blocked on any change of a key must also be woken when the key expires.
         table.fates = (!settings.events.is_empty() || waiters.len() > 0).then(Vec::new);
-        Call {
+        CommandContext {
             table,
             out,
             channels,
@@ -343,7 +355,7 @@ impl Owner {
         }
     }
 
-    /// Executes the first commands of a request. The [response](Self::answers) is available at once, unless the request
+    /// Executes the first commands of a request. The [response](Self::take_responses) is available at once, unless the request
     /// is a single command that blocks. `has_gone` returns whether a request was cancelled. No element is popped for a
     /// cancelled request.
     pub fn run(
@@ -357,9 +369,10 @@ impl Owner {
         let all = request::read_all(payload, &mut words, STEP_COMMANDS_MAX);
         let until = (all.len() > 1).then(|| (self.scripts.budget.clock)() + STEP_TIME);
         if all.len() > 1 {
-            self.table.warm(all.iter().filter_map(|(of, _)| words[of.clone()].get(1).copied()));
+            self.table
+                .prefetch_keys(all.iter().filter_map(|(of, _)| words[of.clone()].get(1).copied()));
         }
-        let (mut out, mut version, mut wait) = (Out::new(asked.is_resp3), 0, None);
+        let (mut out, mut version, mut wait) = (ReplyWriter::new(asked.is_resp3), 0, None);
         let (mut commands, mut bytes) = (0, 0);
         out.bytes.reserve(128 * all.len());
         for (of, end) in all {
@@ -368,9 +381,9 @@ impl Owner {
             call.run(&words[of], false);
             wait = call.wait.filter(|_| (commands, end) == (1, payload.len()) && asked.client != 0);
             version = version.max(self.table.take_seen());
-            self.settle(has_gone);
+            self.retry_blocked_commands(has_gone);
             let is_late = until.is_some_and(|until| (self.scripts.budget.clock)() > until);
-            if is_late || out.bytes.len() >= STEP_BYTES || self.table.journal.is_behind() {
+            if is_late || out.bytes.len() >= STEP_BYTES || self.table.journal.has_backlog() {
                 break;
             }
         }
@@ -380,7 +393,12 @@ impl Owner {
         }
         let answered = SpaceAnswered { commands, bytes: u32::try_from(bytes).unwrap_or(u32::MAX) };
         let Some(mut wait) = wait else {
-            return self.answers.push(Answer { ticket, answered, replies: out.bytes, version });
+            return self.answers.push(PartitionResponse {
+                ticket,
+                answered,
+                replies: out.bytes,
+                version,
+            });
         };
         if wait.command.is_empty() {
             wait.command = payload.to_vec();
@@ -388,12 +406,12 @@ impl Owner {
         if wait.keys.is_empty() {
             return self.answers.extend(self.channels.listen(asked.client, ticket, answered));
         }
-        self.answers.extend(self.waiters.end(asked.client, Out::null_list));
+        self.answers.extend(self.waiters.end(asked.client, ReplyWriter::null_list));
         self.waiters.add(Waiter { ticket, asked, answered, wait, lease: u64::MAX });
     }
 
     /// Finishes a command by retrying the commands that are blocked on the keys it changed.
-    fn settle(&mut self, has_gone: &dyn Fn(Ticket) -> bool) {
+    fn retry_blocked_commands(&mut self, has_gone: &dyn Fn(Ticket) -> bool) {
         while let Some(key) = self.waiters.changed.pop_front() {
             for client in self.waiters.by_key.get(&key).cloned().unwrap_or_default() {
                 let Some(Waiter { ticket, asked, wait, lease, .. }) = self.waiters.all.get(&client)
@@ -403,33 +421,35 @@ impl Owner {
                 if has_gone(*ticket) || *lease < self.table.now() {
                     continue;
                 }
-                if wait
-                    .kind
-                    .is_some_and(|kind| self.table.about(&key).is_none_or(|it| it.kind != kind))
-                {
+                if wait.kind.is_some_and(|kind| {
+                    self.table.key_metadata(&key).is_none_or(|it| it.kind != kind)
+                }) {
                     continue;
                 }
                 let (asked, command, mut words) = (*asked, wait.command.clone(), Vec::new());
                 request::read(&command, &mut words, false)
                     .expect("the command was parsed successfully before");
-                let mut out = Out::new(asked.is_resp3);
+                let mut out = ReplyWriter::new(asked.is_resp3);
                 let mut call = self.call(asked, &mut out);
                 call.run(&words, true);
                 if call.wait.is_none() {
                     let answer = self.waiters.end(client, |reply| reply.bytes = out.bytes);
                     self.answers.extend(
-                        answer.map(|it| Answer { version: self.table.journal.version, ..it }),
+                        answer.map(|it| PartitionResponse {
+                            version: self.table.journal.version,
+                            ..it
+                        }),
                     );
                 }
             }
             self.table.take_seen();
         }
-        self.table.journal.settle();
+        self.table.journal.end_command();
     }
 
     /// Runs one step of background maintenance, such as timeouts and expiry. `has_gone` returns whether a request was
     /// cancelled. Returns the milliseconds until the next step is due, if known.
-    pub fn tidy(&mut self, has_gone: impl Fn(Ticket) -> bool) -> Option<u64> {
+    pub fn run_maintenance(&mut self, has_gone: impl Fn(Ticket) -> bool) -> Option<u64> {
         let now = self.table.now();
         let lapsed = self.waiters.all.iter().filter(|(_, it)| it.lease < now);
         for client in lapsed.map(|(client, _)| *client).collect::<Vec<_>>() {
@@ -443,7 +463,7 @@ impl Owner {
             .map(|(client, _)| *client);
         let late = self.waiters.deadlines.range(..(now, 0)).map(|(_, client)| *client);
         for client in gone.chain(late).collect::<Vec<_>>() {
-            self.answers.extend(self.waiters.end(client, Out::null_list));
+            self.answers.extend(self.waiters.end(client, ReplyWriter::null_list));
         }
         self.channels.tidy(now, &has_gone);
         let of_server = AskSpace {
@@ -453,12 +473,12 @@ impl Owner {
             may_write: false,
             is_resp3: false,
         };
-        let mut out = Out::default();
+        let mut out = ReplyWriter::default();
         let mut call = self.call(of_server, &mut out);
-        let is_behind = call.table.journal.is_behind();
-        let has_more = is_behind || call.table.tidy();
-        call.tell_fates();
-        self.settle(&has_gone);
+        let is_behind = call.table.journal.has_backlog();
+        let has_more = is_behind || call.table.reclaim_memory();
+        call.notify_implicit_events();
+        self.retry_blocked_commands(&has_gone);
         self.table.take_seen();
         if has_more { Some(is_behind.into()) } else { self.next_deadline() }
     }
@@ -473,7 +493,7 @@ impl Owner {
     }
 
     /// Returns the responses produced since the last call.
-    pub fn answers(&mut self) -> Vec<Answer> {
+    pub fn take_responses(&mut self) -> Vec<PartitionResponse> {
         self.channels.deliver(&mut self.answers);
         std::mem::take(&mut self.answers)
     }
@@ -502,9 +522,9 @@ impl Owner {
     }
 
     /// Notes that a client is reading the log. From now on, an in-memory space records which keys change.
-    pub fn be_watched(&mut self) {
-        if self.table.journal.keeps == Keeps::Nothing {
-            self.table.journal.keeps = Keeps::Keys;
+    pub fn enable_change_tracking(&mut self) {
+        if self.table.journal.keeps == JournalMode::Nothing {
+            self.table.journal.keeps = JournalMode::Keys;
         }
     }
 
@@ -517,7 +537,7 @@ impl Owner {
     }
 
     /// Records that a step occupied the core for `time`, for the `longest_step_us` statistic.
-    pub fn took(&mut self, time: Duration) {
+    pub fn record_step_time(&mut self, time: Duration) {
         let longest = &mut self.table.stats.longest_step_us;
         *longest = (*longest).max(time.as_micros().try_into().unwrap_or(u64::MAX));
     }
@@ -528,10 +548,10 @@ impl Owner {
         self.table.is_loading()
     }
 
-    /// Returns the keys to [load early](Self::settle_key) so that a request can run while the log is being replayed.
+    /// Returns the keys to [load early](Self::load_key_early) so that a request can run while the log is being replayed.
     /// Returns `None` if the request must wait until the replay ends.
     #[must_use]
-    pub fn unsettled<'p>(&self, mut payload: &'p [u8]) -> Option<Vec<&'p [u8]>> {
+    pub fn keys_to_load<'p>(&self, mut payload: &'p [u8]) -> Option<Vec<&'p [u8]>> {
         let (mut words, mut keys) = (Vec::new(), Vec::new());
         for _ in 0..STEP_COMMANDS_MAX {
             let Ok(len) = request::read(payload, &mut words, false) else { break };
@@ -551,19 +571,19 @@ impl Owner {
     ///
     /// # Errors
     /// Fails if the record is not a valid record of a key-value space.
-    pub fn settle_key(
+    pub fn load_key_early(
         &mut self,
         key: &[u8],
         newest: Option<&RecordView<'_>>,
-    ) -> Result<(), Foreign> {
-        self.table.settle(key, newest)
+    ) -> Result<(), UnrecognizedRecordError> {
+        self.table.load_key_from_newest(key, newest)
     }
 
     /// Applies the next record of the log.
     ///
     /// # Errors
     /// Fails if the record is not a valid record of a key-value space.
-    pub fn replay(&mut self, record: &RecordView<'_>) -> Result<(), Foreign> {
+    pub fn replay(&mut self, record: &RecordView<'_>) -> Result<(), UnrecognizedRecordError> {
         self.table.replay(record)
     }
 
@@ -571,7 +591,7 @@ impl Owner {
     ///
     /// # Errors
     /// Fails if the records are inconsistent with each other.
-    pub fn finish_loading(&mut self) -> Result<bool, Foreign> {
+    pub fn finish_loading(&mut self) -> Result<bool, UnrecognizedRecordError> {
         self.table.finish_loading()
     }
 }

@@ -9,7 +9,7 @@ use crate::limits::REPLY_BYTES_MAX;
 
 /// A buffer of consecutive encoded replies.
 #[derive(Debug, Default)]
-pub(crate) struct Out {
+pub(crate) struct ReplyWriter {
     pub(crate) bytes: Vec<u8>,
     pub(crate) is_resp3: bool,
     /// The offset at which the current reply starts. Once a reply exceeds the size limit, writing stops and the reply
@@ -17,7 +17,7 @@ pub(crate) struct Out {
     pub(crate) start: usize,
 }
 
-impl Out {
+impl ReplyWriter {
     pub(crate) fn new(is_resp3: bool) -> Self {
         Self { is_resp3, ..Self::default() }
     }
@@ -68,7 +68,7 @@ impl Out {
         }
     }
 
-    pub(crate) fn shown(&mut self, value: impl Display) {
+    pub(crate) fn bulk_display(&mut self, value: impl Display) {
         self.bulk(value.to_string());
     }
 
@@ -134,7 +134,7 @@ impl Out {
     }
 
     /// Starts a list of `len` items, which are single values or pairs. RESP2 flattens pairs into one list.
-    pub(crate) fn things(&mut self, len: usize, are_pairs: bool) {
+    pub(crate) fn item_list(&mut self, len: usize, are_pairs: bool) {
         self.list(if are_pairs && !self.is_resp3 { 2 * len } else { len });
     }
 

@@ -7,13 +7,13 @@ use pyralog_wire::resp::{integer, write_command};
 use crate::limits::{COMMAND_BYTES_MAX, LINE_BYTES_MAX, STRANGER_WORD_BYTES_MAX, WORDS_MAX};
 
 /// The maximum number of words in a command from an unauthenticated client, as in Redis.
-const STRANGER_WORDS_MAX: usize = 10;
+const UNAUTHENTICATED_WORDS_MAX: usize = 10;
 /// The size of the shortest encoded word: `$0` and two line endings.
 const WORD_BYTES_MIN: usize = 6;
 
 /// The reason why no command could be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Unread {
+pub(crate) enum CommandParseError {
     /// The command is incomplete. It needs at least this many bytes in total.
     Short(usize),
     /// The input violates the protocol for the given reason, so the connection is unusable.
@@ -26,9 +26,9 @@ pub(crate) fn read<'i>(
     input: &'i [u8],
     words: &mut Vec<&'i [u8]>,
     is_stranger: bool,
-) -> Result<usize, Unread> {
+) -> Result<usize, CommandParseError> {
     words.clear();
-    read_on(input, words, is_stranger)
+    read_appending(input, words, is_stranger)
 }
 
 /// Parses up to `most` commands, stopping at one that is incomplete or empty. Returns each command's range in `words`
@@ -41,7 +41,7 @@ pub(crate) fn read_all<'i>(
     let (mut all, mut at) = (Vec::with_capacity((input.len() / 32).clamp(1, most)), 0);
     while at < input.len() && all.len() < most {
         let first = words.len();
-        match read_on(&input[at..], words, false) {
+        match read_appending(&input[at..], words, false) {
             Ok(len) if words.len() > first => at += len,
             _ => break,
         }
@@ -51,25 +51,25 @@ pub(crate) fn read_all<'i>(
 }
 
 /// Parses a command and appends its words to `words`.
-fn read_on<'i>(
+fn read_appending<'i>(
     input: &'i [u8],
     words: &mut Vec<&'i [u8]>,
     is_stranger: bool,
-) -> Result<usize, Unread> {
-    let broken = |problem: &str| Err(Unread::Broken(problem.to_owned()));
+) -> Result<usize, CommandParseError> {
+    let broken = |problem: &str| Err(CommandParseError::Broken(problem.to_owned()));
     let (count, mut at) = length(input, 0, b'*')?;
     let count = match count.map(|count| usize::try_from(count).unwrap_or(0)) {
-        Some(count) if is_stranger && count > STRANGER_WORDS_MAX => {
+        Some(count) if is_stranger && count > UNAUTHENTICATED_WORDS_MAX => {
             return broken("unauthenticated multibulk length");
         }
         Some(count @ ..=WORDS_MAX) => count,
         _ => return broken("invalid multibulk length"),
     };
     for left in (0..count).rev() {
-        let short = |len: usize| Unread::Short(len + left * WORD_BYTES_MIN);
+        let short = |len: usize| CommandParseError::Short(len + left * WORD_BYTES_MIN);
         let (len, start) = length(input, at, b'$').map_err(|unread| match unread {
-            Unread::Short(len) => short(len),
-            broken @ Unread::Broken(_) => broken,
+            CommandParseError::Short(len) => short(len),
+            broken @ CommandParseError::Broken(_) => broken,
         })?;
         let Some(len) = len.and_then(|len| usize::try_from(len).ok()) else {
             return broken("invalid bulk length");
@@ -93,7 +93,7 @@ fn read_on<'i>(
 
 /// Parses the number in the line at offset `at`. Returns it with the offset of the next line.
 #[inline]
-fn length(input: &[u8], at: usize, kind: u8) -> Result<(Option<i64>, usize), Unread> {
+fn length(input: &[u8], at: usize, kind: u8) -> Result<(Option<i64>, usize), CommandParseError> {
     let digit = |byte: u8| i64::from(byte - b'0');
     let (number, len) = match input[at..] {
         [first, ..] if first != kind => return any_length(input, at, kind),
@@ -108,33 +108,41 @@ fn length(input: &[u8], at: usize, kind: u8) -> Result<(Option<i64>, usize), Unr
 }
 
 #[cold]
-fn any_length(input: &[u8], at: usize, kind: u8) -> Result<(Option<i64>, usize), Unread> {
+fn any_length(
+    input: &[u8],
+    at: usize,
+    kind: u8,
+) -> Result<(Option<i64>, usize), CommandParseError> {
     let line = &input[at..];
     if let Some(found) = line.first().filter(|found| **found != kind) {
         let (kind, found) = (char::from(kind), found.escape_ascii());
-        return Err(Unread::Broken(format!("expected '{kind}', got '{found}'")));
+        return Err(CommandParseError::Broken(format!("expected '{kind}', got '{found}'")));
     }
     // The line of a valid number is never longer than 24 bytes.
     match line.iter().take(24).position(|byte| *byte == b'\r') {
         Some(end) if end + 2 <= line.len() => Ok((integer(&line[1..end]), at + end + 2)),
         None if line.len() >= 24 => Ok((None, at)),
-        _ => Err(Unread::Short(input.len() + 1)),
+        _ => Err(CommandParseError::Short(input.len() + 1)),
     }
 }
 
 /// Parses an inline command, which is typed as one line. Returns the command encoded as a RESP array, and the length of
 /// the line.
-pub(crate) fn read_typed(input: &[u8]) -> Result<(Vec<u8>, usize), Unread> {
+pub(crate) fn read_inline(input: &[u8]) -> Result<(Vec<u8>, usize), CommandParseError> {
     let Some(end) = input.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
         return Err(match input.len() {
-            len @ ..LINE_BYTES_MAX => Unread::Short(len + 1),
-            _ => Unread::Broken("too big inline request".to_owned()),
+            len @ ..LINE_BYTES_MAX => CommandParseError::Short(len + 1),
+            _ => CommandParseError::Broken("too big inline request".to_owned()),
         });
     };
     let (mut line, mut words) = (input[..end].trim_ascii(), Vec::new());
     while !line.is_empty() {
-        let word = typed_word(&mut line);
-        words.push(word.ok_or_else(|| Unread::Broken("unbalanced quotes in request".to_owned()))?);
+        let word = inline_word(&mut line);
+        words.push(
+            word.ok_or_else(|| {
+                CommandParseError::Broken("unbalanced quotes in request".to_owned())
+            })?,
+        );
         line = line.trim_ascii_start();
     }
     let mut command = Vec::new();
@@ -143,7 +151,7 @@ pub(crate) fn read_typed(input: &[u8]) -> Result<(Vec<u8>, usize), Unread> {
 }
 
 /// Removes the first word from `line` and returns it. The word may end with a quoted part, which may contain escapes.
-fn typed_word(line: &mut &[u8]) -> Option<Vec<u8>> {
+fn inline_word(line: &mut &[u8]) -> Option<Vec<u8>> {
     let (mut word, mut quote) = (Vec::new(), None);
     loop {
         let Some(&byte) = line.split_off_first() else { return quote.is_none().then_some(word) };
@@ -187,7 +195,8 @@ mod tests {
         let command = b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$4\r\na\r\nb\r\n";
         let mut words = Vec::new();
         for len in 0..command.len() {
-            let Err(Unread::Short(least)) = read(&command[..len], &mut words, false) else {
+            let Err(CommandParseError::Short(least)) = read(&command[..len], &mut words, false)
+            else {
                 panic!("{len}")
             };
             assert!(len < least && least <= command.len(), "{len}: {least}");
@@ -198,11 +207,11 @@ mod tests {
 
     #[test]
     fn a_typed_line_may_have_quotes_and_escapes() {
-        let (command, len) = read_typed(b" set 'it\\'s' k\"\\x41\\n\"\r\nrest").unwrap();
+        let (command, len) = read_inline(b" set 'it\\'s' k\"\\x41\\n\"\r\nrest").unwrap();
         assert_eq!(
             (&command[..], len),
             (&b"*3\r\n$3\r\nset\r\n$4\r\nit's\r\n$3\r\nkA\n\r\n"[..], 24)
         );
-        assert!(matches!(read_typed(b"get \"a\"b\n"), Err(Unread::Broken(_))));
+        assert!(matches!(read_inline(b"get \"a\"b\n"), Err(CommandParseError::Broken(_))));
     }
 }

@@ -16,11 +16,11 @@ use mlua::{
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::{DEPTH_MAX, Reply};
 
-use crate::commands::{Command, Done, Keys, Merge, Way, reads};
+use crate::commands::{Command, CommandResult, CommandRouting, Keys, Merge, reads};
 use crate::limits::{COMMAND_BYTES_MAX, REPLY_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPTS_MAX};
-use crate::owner::Call;
-use crate::reply::Out;
-use crate::words::{Refusal, Words, integer, lower, refuse};
+use crate::owner::CommandContext;
+use crate::reply::ReplyWriter;
+use crate::words::{CommandError, Words, integer, lower, refuse};
 use budget::{ScriptBudget, is_out_of_memory, out_of_memory};
 
 /// The scripting commands. They count as reads, because each command that a script calls is authorized when it is
@@ -34,10 +34,10 @@ pub(crate) const COMMANDS: &[Command] = &[
     }),
     reads("eval_ro", -3, Keys::Counted(2), |call, words| run(call, words, false, false)),
     reads("evalsha_ro", -3, Keys::Counted(2), |call, words| run(call, words, true, false)),
-    reads("script", -2, Keys::None, manage).goes(Way::Everywhere(Merge::Any)),
+    reads("script", -2, Keys::None, manage).with_routing(CommandRouting::Everywhere(Merge::Any)),
 ];
 
-const NESTED: Refusal = Refusal::of("ERR This command is not allowed from script");
+const NESTED: CommandError = CommandError::of("ERR This command is not allowed from script");
 
 pub(crate) struct Scripts {
     pub(crate) budget: Rc<ScriptBudget>,
@@ -52,13 +52,13 @@ struct Interpreter {
     known: BTreeMap<String, Function>,
 }
 
-impl From<mlua::Error> for Refusal {
+impl From<mlua::Error> for CommandError {
     fn from(error: mlua::Error) -> Self {
         if is_out_of_memory(&error) {
             return out_of_memory();
         }
         let text = error.to_string();
-        Self::because(format_args!(
+        Self::with_err_code(format_args!(
             "Error running script: {:.1000}",
             text.lines().next().unwrap_or_default()
         ))
@@ -79,13 +79,13 @@ impl Scripts {
     }
 
     /// Compiles a script unless it is already cached. Returns its SHA-1 digest.
-    fn load(&mut self, text: &[u8]) -> Result<String, Refusal> {
+    fn load(&mut self, text: &[u8]) -> Result<String, CommandError> {
         self.budget.start();
         let loaded = self.compile(text);
         self.budget.outcome().and(loaded)
     }
 
-    fn compile(&mut self, text: &[u8]) -> Result<String, Refusal> {
+    fn compile(&mut self, text: &[u8]) -> Result<String, CommandError> {
         if self.interpreter.is_none() {
             self.interpreter = Some(Interpreter::new(&self.budget)?);
         }
@@ -110,7 +110,7 @@ impl Scripts {
                 name.clone(),
                 script.map_err(|error| match error {
                     mlua::Error::SyntaxError { .. } => {
-                        Refusal::because(format_args!("Error compiling script: {error}"))
+                        CommandError::with_err_code(format_args!("Error compiling script: {error}"))
                     }
                     error => error.into(),
                 })?,
@@ -135,7 +135,7 @@ impl Interpreter {
         let native = libraries::all(&lua, budget)?;
         let [aborted, inspected, searching, hooked] = [budget; 4].map(Rc::clone);
         let abort =
-            move |_: &Lua, text: String| Err::<(), _>(aborted.exceed(Refusal::exceeded(text)));
+            move |_: &Lua, text: String| Err::<(), _>(aborted.exceed(CommandError::exceeded(text)));
         native.set("abort", lua.create_function(abort)?)?;
         let inspect = move |_: &Lua, error: Value| {
             inspected.inspect(&error);
@@ -161,7 +161,7 @@ impl Interpreter {
     }
 }
 
-fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn manage(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let scripts = call.scripts.as_deref_mut().ok_or(NESTED)?;
     match (&*lower(words[1]), &words[2..]) {
         (b"load", [text]) => call.out.bulk(scripts.load(text)?),
@@ -175,19 +175,26 @@ fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
             scripts.interpreter = None;
             call.out.ok();
         }
-        (b"kill", []) => return Err(Refusal::of("NOTBUSY No scripts in execution right now.")),
-        _ => return Err(Refusal::subcommand(words)),
+        (b"kill", []) => {
+            return Err(CommandError::of("NOTBUSY No scripts in execution right now."));
+        }
+        _ => return Err(CommandError::subcommand(words)),
     }
     Ok(())
 }
 
-fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -> Done {
+fn run(
+    call: &mut CommandContext<'_>,
+    words: Words<'_>,
+    is_named: bool,
+    may_write: bool,
+) -> CommandResult {
     let count =
         usize::try_from(integer(words[2])?).or(refuse("Number of keys can't be negative"))?;
     let parts = words[3..].split_at_checked(count);
     let (keys, arguments) =
-        parts.ok_or(Refusal::of("ERR Number of keys can't be greater than number of args"))?;
-    let Call {
+        parts.ok_or(CommandError::of("ERR Number of keys can't be greater than number of args"))?;
+    let CommandContext {
         table,
         channels,
         scripts,
@@ -206,15 +213,16 @@ fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -
     if let Some(Interpreter { lua, .. }) = &scripts.interpreter
         && lua.used_memory() > SCRIPT_BYTES_MAX / 4
     {
-        lua.gc_collect().map_err(Refusal::exceeded)?;
+        lua.gc_collect().map_err(CommandError::exceeded)?;
     }
     let name = if is_named { words[1].to_vec() } else { scripts.load(words[1])?.into_bytes() };
-    let (interpreter, script) =
-        scripts.find(&name).ok_or(Refusal::of("NOSCRIPT No matching script. Please use EVAL."))?;
+    let (interpreter, script) = scripts
+        .find(&name)
+        .ok_or(CommandError::of("NOSCRIPT No matching script. Please use EVAL."))?;
     let Interpreter { lua, runner, .. } = interpreter;
     let (mut replies, asked) =
-        (Out::default(), AskSpace { may_write: may_write && asked.may_write, ..*asked });
-    let mut inner = Call {
+        (ReplyWriter::default(), AskSpace { may_write: may_write && asked.may_write, ..*asked });
+    let mut inner = CommandContext {
         table,
         out: &mut replies,
         channels,
@@ -236,7 +244,7 @@ fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -
         })?;
         runner.call::<(bool, Value)>((script, list(keys)?, list(arguments)?, dispatch))
     });
-    let done = ended.map_err(Refusal::from).and_then(|ended| match ended {
+    let done = ended.map_err(CommandError::from).and_then(|ended| match ended {
         (true, value) | (false, value @ Value::Table(_)) => write(out, &value, DEPTH_MAX - 1),
         (false, Value::Error(error)) => Err((*error).into()),
         (false, other) => refuse(format_args!("{:.1000}", other.to_string()?)),
@@ -247,14 +255,14 @@ fn run(call: &mut Call<'_>, words: Words<'_>, is_named: bool, may_write: bool) -
 /// Implements `redis.pcall`: executes a command on behalf of a script.
 fn dispatch(
     lua: &Lua,
-    call: &mut Call<'_>,
+    call: &mut CommandContext<'_>,
     budget: &ScriptBudget,
     values: &[Value],
 ) -> mlua::Result<Value> {
     let bytes = values.iter().filter_map(Value::as_string).map(|text| text.as_bytes().len());
     if bytes.sum::<usize>() > COMMAND_BYTES_MAX {
         let text = format_args!("a command has at most {COMMAND_BYTES_MAX} bytes");
-        return Err(budget.exceed(Refusal::exceeded(text)));
+        return Err(budget.exceed(CommandError::exceeded(text)));
     }
     let words = values.iter().map(|value| match value {
         Value::String(text) => Some(text.as_bytes().to_vec()),
@@ -292,19 +300,20 @@ fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
     })
 }
 
-fn write(out: &mut Out, value: &Value, depth: usize) -> Done {
+fn write(out: &mut ReplyWriter, value: &Value, depth: usize) -> CommandResult {
     match value {
         _ if out.is_too_long() => {}
         Value::Boolean(true) => out.integer(1),
         Value::Integer(number) => out.integer(*number),
-        Value::Number(number) => out.integer(libraries::whole(*number)),
+        Value::Number(number) => out.integer(libraries::truncate_to_integer(*number)),
         Value::String(text) => out.bulk(text.as_bytes()),
         Value::Table(table) => match (table.raw_get("err")?, table.raw_get("ok")?) {
             (Value::String(text), _) => out.error(&text.to_string_lossy()),
             (_, Value::String(text)) => out.status(&text.to_string_lossy()),
             _ => {
-                let depth =
-                    depth.checked_sub(1).ok_or(Refusal::limit("ERR reached lua stack limit"))?;
+                let depth = depth
+                    .checked_sub(1)
+                    .ok_or(CommandError::limit("ERR reached lua stack limit"))?;
                 let len = (1..=REPLY_BYTES_MAX)
                     .take_while(|at| table.raw_get::<Value>(*at).is_ok_and(|it| !it.is_nil()))
                     .count();

@@ -22,13 +22,17 @@ use pyralog_wire::resp::{Reply, partition_of, write_command};
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, Retry, name};
 
-use crate::commands::{self, ALL, Command, Done, Effect, Keys, SPREAD, Way, server};
+use crate::commands::{
+    self, ALL, CROSS_SLOT_ERROR, Command, CommandResult, CommandRouting, Effect, Keys, server,
+};
 use crate::limits::{DATABASES_MADE_MAX, PATIENCE};
-use crate::reply::Out;
-use crate::request::{self, Unread};
-use crate::words::{Refusal, Words, check_names, check_value, lower, refuse, shown};
+use crate::reply::ReplyWriter;
+use crate::request::{self, CommandParseError};
+use crate::words::{
+    CommandError, Words, check_names, check_value, lower, printable_argument, refuse,
+};
 pub use cluster::{RedisNode, Topology};
-use round::Round;
+use round::PipelineBatch;
 use subscriber::Subscriber;
 use transaction::Transaction;
 
@@ -39,7 +43,14 @@ const ROUND_COMMANDS_MAX: usize = 4096;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 const fn own(name: &'static str, arity: i8) -> Command {
-    Command { name, arity, effect: Effect::Reads, keys: Keys::None, way: Way::Session, run: None }
+    Command {
+        name,
+        arity,
+        effect: Effect::Reads,
+        keys: Keys::None,
+        way: CommandRouting::Session,
+        run: None,
+    }
 }
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -69,15 +80,15 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// A future that resolves to the response to a request and its payload.
-pub type Answered = LocalBoxFuture<'static, Result<(Response, Vec<u8>), ErrorReply>>;
+pub type ResponseFuture = LocalBoxFuture<'static, Result<(Response, Vec<u8>), ErrorReply>>;
 
 /// The outcome of sending commands to a partition: how many were executed, and their encoded replies.
-type Replies = Result<(SpaceAnswered, Vec<u8>), Refusal>;
+type Replies = Result<(SpaceAnswered, Vec<u8>), CommandError>;
 
 /// The core that serves a connection. It executes requests on behalf of the client.
 pub trait Core {
     /// Submits a request when the returned future is first polled.
-    fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> Answered;
+    fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> ResponseFuture;
 
     /// Returns the client's current permissions.
     ///
@@ -98,7 +109,7 @@ pub trait Core {
     fn space(&self, selected: &str) -> Option<Rc<SpaceInfo>>;
 
     /// Creates the key-value space of a database with the server's own authority.
-    fn create(&self, name: &str, database: u16) -> Answered;
+    fn create(&self, name: &str, database: u16) -> ResponseFuture;
 
     /// Returns the nodes at which the client reaches the partitions of a space.
     fn topology(&self, space: &SpaceInfo) -> Topology;
@@ -114,7 +125,7 @@ pub trait Core {
 }
 
 /// The state of a Redis connection.
-pub struct Session {
+pub struct RedisConnection {
     core: Rc<dyn Core>,
     /// The random client id, which distinguishes this client from the clients of all cores and nodes.
     id: u64,
@@ -123,8 +134,8 @@ pub struct Session {
     selected: String,
     /// The selected space and whether the client may write to it, as of the most recent input.
     space: Option<(Rc<SpaceInfo>, bool)>,
-    out: Out,
-    round: Round,
+    out: ReplyWriter,
+    round: PipelineBatch,
     transaction: Option<Transaction>,
     /// The watched keys, each followed by its version at the time of `WATCH`.
     watched: Vec<Vec<u8>>,
@@ -134,7 +145,7 @@ pub struct Session {
     is_over: bool,
 }
 
-impl From<ErrorReply> for Refusal {
+impl From<ErrorReply> for CommandError {
     fn from(error: ErrorReply) -> Self {
         let code = match error.code() {
             Some(ErrorCode::LoginRequired) => return Self::of("NOAUTH Authentication required."),
@@ -189,7 +200,7 @@ fn command(words: &[impl AsRef<[u8]>]) -> Rc<Vec<u8>> {
     command.into()
 }
 
-impl Session {
+impl RedisConnection {
     /// Creates the state of a new connection. The client id is derived from `random`.
     #[must_use]
     pub fn new(core: Rc<dyn Core>, random: u64) -> Self {
@@ -219,7 +230,7 @@ impl Session {
 
     /// Returns whether to close the connection once the output has been sent.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub fn should_close(&self) -> bool {
         self.is_over && self.round.len() == 0
     }
 
@@ -231,7 +242,7 @@ impl Session {
 
     /// Executes the first commands of `input`. Returns the number of bytes consumed, and the number of bytes that must
     /// follow them before another call is useful.
-    pub async fn take(&mut self, input: &[u8]) -> (usize, usize) {
+    pub async fn process_input(&mut self, input: &[u8]) -> (usize, usize) {
         let (mut rest, mut words, mut needed) = (input, Vec::new(), 0);
         self.space = None;
         if let Ok(rights) = self.core.rights() {
@@ -250,7 +261,7 @@ impl Session {
                 rest.first().is_some_and(|it| *it != b'*'),
                 Vec::new(),
             );
-            let line = typed.then(|| request::read_typed(rest));
+            let line = typed.then(|| request::read_inline(rest));
             let read = match &line {
                 None => request::read(rest, &mut words, is_stranger)
                     .map(|len| (&rest[..len], &words[..], len)),
@@ -261,17 +272,18 @@ impl Session {
             match read {
                 Ok((_, [], len)) => rest = &rest[len..],
                 Ok((bytes, words, len))
-                    if self.pass(bytes, words) || Box::pin(self.step(bytes, words)).await =>
+                    if self.try_fast_path(bytes, words)
+                        || Box::pin(self.step(bytes, words)).await =>
                 {
                     rest = &rest[len..];
                 }
                 Ok(_) => break,
-                Err(Unread::Short(len)) => {
+                Err(CommandParseError::Short(len)) => {
                     needed = len;
                     break;
                 }
-                Err(Unread::Broken(problem)) => {
-                    self.round.here(self.out.is_resp3, |out| {
+                Err(CommandParseError::Broken(problem)) => {
+                    self.round.push_local_reply(self.out.is_resp3, |out| {
                         out.error(&format!("ERR Protocol error: {problem}"));
                     });
                     self.is_over = true;
@@ -284,8 +296,8 @@ impl Session {
 
     /// Routes a command to the single partition that owns its keys. This is the fast path for most commands. Returns
     /// `false` if the command needs the general path.
-    fn pass(&mut self, bytes: &[u8], words: Words<'_>) -> bool {
-        let is_plain = |it: &&Command| it.way == Way::Plain && it.keys != Keys::None;
+    fn try_fast_path(&mut self, bytes: &[u8], words: Words<'_>) -> bool {
+        let is_plain = |it: &&Command| it.way == CommandRouting::Plain && it.keys != Keys::None;
         let Some(command) = commands::find(words, false).ok().filter(is_plain) else {
             return false;
         };
@@ -299,7 +311,9 @@ impl Session {
             partitions => command.partition(words, partitions),
         };
         partition
-            .map(|partition| self.round.there(self.asked(partition.unwrap_or(0)), bytes))
+            .map(|partition| {
+                self.round.push_command(self.partition_request(partition.unwrap_or(0)), bytes)
+            })
             .is_ok()
     }
 
@@ -320,7 +334,7 @@ impl Session {
             });
         let is_alone = !is_queued
             && found.as_ref().is_ok_and(|it| {
-                matches!(it.way, Way::Session | Way::Blocking)
+                matches!(it.way, CommandRouting::Session | CommandRouting::Blocking)
                     && !matches!(it.name, "multi" | "exec")
             });
         if is_alone
@@ -332,28 +346,28 @@ impl Session {
         self.out.start = self.out.bytes.len();
         let done = match found {
             Ok(command) if is_queued => self.queue(command, bytes, words),
-            Ok(command) if command.way == Way::Session => {
+            Ok(command) if command.way == CommandRouting::Session => {
                 Box::pin(self.own(command.name, words)).await
             }
             Ok(command) => self.route(command, bytes, words),
             Err(refusal) => Err(refusal),
         };
-        if let Err(Refusal(text, _)) = done {
+        if let Err(CommandError(text, _)) = done {
             self.transaction.iter_mut().for_each(|transaction| transaction.has_failed |= is_queued);
-            self.round.here(self.out.is_resp3, |out| out.error(&text));
+            self.round.push_local_reply(self.out.is_resp3, |out| out.error(&text));
         }
         true
     }
 
     /// Looks up a command and checks that the client may run it now. On success, the selected space is open if the
     /// command needs it.
-    async fn admit(&mut self, words: Words<'_>) -> Result<&'static Command, Refusal> {
+    async fn admit(&mut self, words: Words<'_>) -> Result<&'static Command, CommandError> {
         let command = commands::find(words, false).inspect_err(|_| {
             // These words mean that a web page made a browser send an HTTP request, whose body could contain commands.
             self.is_over |= matches!(&*lower(words[0]), b"post" | b"host:");
         })?;
         self.subscriber.permit(command.name, self.out.is_resp3)?;
-        let needs_space = command.way != Way::Session
+        let needs_space = command.way != CommandRouting::Session
             || matches!(command.name, "keys" | "watch" | "exec" | "cluster")
             || command.name.ends_with("subscribe");
         if self.space.is_none() && !matches!(command.name, "auth" | "hello" | "quit" | "reset") {
@@ -365,7 +379,9 @@ impl Session {
                 };
                 self.core.require(Permission::Read, &space.name)?;
                 self.open(&rights);
-                self.space.as_ref().ok_or(Refusal::of("TRYAGAIN the grants have just changed"))?;
+                self.space
+                    .as_ref()
+                    .ok_or(CommandError::of("TRYAGAIN the grants have just changed"))?;
             }
         }
         if let Some((space, false)) = self.space.as_ref().filter(|_| command.effect > Effect::Reads)
@@ -376,7 +392,7 @@ impl Session {
     }
 
     /// Creates the key-value space of a database on first use.
-    async fn create(&self) -> Result<Rc<SpaceInfo>, Refusal> {
+    async fn create(&self) -> Result<Rc<SpaceInfo>, CommandError> {
         let Ok(database @ ..DATABASES_MADE_MAX) = self.selected.parse() else {
             self.core.require(Permission::Read, &self.selected)?;
             return refuse(format_args!(
@@ -404,7 +420,7 @@ impl Session {
         self.space.as_ref().map_or(1, |(space, _)| space.partitions)
     }
 
-    fn asked(&self, partition: u32) -> AskSpace {
+    fn partition_request(&self, partition: u32) -> AskSpace {
         let (space, may_write) = self.space.as_ref().expect("the command was admitted");
         AskSpace {
             log: space.log,
@@ -416,91 +432,97 @@ impl Session {
     }
 
     /// Sends one command to a partition, and returns its reply in RESP2.
-    async fn ask(&self, partition: u32, words: Words<'_>) -> Result<Reply, Refusal> {
-        let (_, replies) =
-            send(&self.core, AskSpace { is_resp3: false, ..self.asked(partition) }, command(words))
-                .await?;
+    async fn ask(&self, partition: u32, words: Words<'_>) -> Result<Reply, CommandError> {
+        let (_, replies) = send(
+            &self.core,
+            AskSpace { is_resp3: false, ..self.partition_request(partition) },
+            command(words),
+        )
+        .await?;
         match Reply::read(&mut &replies[..]) {
-            Some(Reply::Error(text)) => Err(Refusal::coded(text)),
+            Some(Reply::Error(text)) => Err(CommandError::coded(text)),
             reply => Ok(reply.unwrap_or(Reply::Null)),
         }
     }
 
     /// Queues a command for the partitions that must execute it.
-    fn route(&mut self, found: &Command, bytes: &[u8], words: Words<'_>) -> Done {
+    fn route(&mut self, found: &Command, bytes: &[u8], words: Words<'_>) -> CommandResult {
         let partitions = self.partitions();
         let partition = match (found.partition(words, partitions), found.way, found.keys) {
-            (Err(refusal), Way::Split(merge), Keys::At(_, _, step))
-                if refusal == SPREAD && (words.len() - 1).is_multiple_of(step.into()) =>
+            (Err(refusal), CommandRouting::Split(merge), Keys::At(_, _, step))
+                if refusal == CROSS_SLOT_ERROR && (words.len() - 1).is_multiple_of(step.into()) =>
             {
                 // Validate first: one partition must not reject its part after another has executed its own.
                 check_names(found.keys(words))?;
                 words.iter().try_for_each(|word| check_value(word.len()))?;
                 let part = |part: Words<'_>| {
                     (
-                        self.asked(partition_of(part[0], partitions)),
+                        self.partition_request(partition_of(part[0], partitions)),
                         command(&[&words[..1], part].concat()),
                     )
                 };
                 let parts = words[1..].chunks(step.into()).map(part).collect();
-                self.round.merged(merge, parts);
+                self.round.push_split_command(merge, parts);
                 return Ok(());
             }
-            (_, Way::Everywhere(merge), _) if partitions > 1 || found.name == "dbsize" => {
+            (_, CommandRouting::Everywhere(merge), _)
+                if partitions > 1 || found.name == "dbsize" =>
+            {
                 let all = || (0..partitions).collect();
                 let covered =
                     if found.name == "dbsize" { self.covered_partitions() } else { all() };
                 let parts = covered
                     .into_iter()
-                    .map(|partition| (self.asked(partition), Rc::new(bytes.to_vec())))
+                    .map(|partition| (self.partition_request(partition), Rc::new(bytes.to_vec())))
                     .collect();
-                self.round.merged(merge, parts);
+                self.round.push_split_command(merge, parts);
                 return Ok(());
             }
             _ if found.name == "scan" => return self.scan(bytes, words),
             (partition, ..) => partition?.unwrap_or(0),
         };
-        if found.way == Way::Blocking {
+        if found.way == CommandRouting::Blocking {
             let may_write = found.effect > Effect::Reads;
-            let asked = AskSpace { client: self.id, may_write, ..self.asked(partition) };
+            let asked =
+                AskSpace { client: self.id, may_write, ..self.partition_request(partition) };
             self.blocked = Some(Box::pin(send(&self.core, asked, bytes.to_vec().into())));
         } else {
-            self.round.there(self.asked(partition), bytes);
+            self.round.push_command(self.partition_request(partition), bytes);
         }
         Ok(())
     }
 
-    async fn log_in(&mut self, user: Option<&[u8]>, password: &[u8]) -> Done {
+    async fn log_in(&mut self, user: Option<&[u8]>, password: &[u8]) -> CommandResult {
         let password = String::from_utf8_lossy(password);
         let (user, password) =
             match (user.filter(|user| *user != b"default"), name::split_token(&password)) {
                 (None, Some((token, secret))) => (token.into(), secret),
-                _ => (shown(user.unwrap_or(b"default")), &*password),
+                _ => (printable_argument(user.unwrap_or(b"default")), &*password),
             };
         self.space = None;
         match self.core.ask(Login::plain(&user, password).into(), Rc::default()).await {
             Err(error) if error.is(ErrorCode::Busy) => Err(error.into()),
-            Err(error) if !error.is(ErrorCode::NoAccounts) => {
-                Err(Refusal::of("WRONGPASS invalid username-password pair or user is disabled."))
-            }
+            Err(error) if !error.is(ErrorCode::NoAccounts) => Err(CommandError::of(
+                "WRONGPASS invalid username-password pair or user is disabled.",
+            )),
             _ => Ok(()),
         }
     }
 
-    fn select(&mut self, word: &[u8]) -> Done {
-        let wanted = shown(word).into_owned();
+    fn select(&mut self, word: &[u8]) -> CommandResult {
+        let wanted = printable_argument(word).into_owned();
         if !wanted.parse::<u16>().is_ok_and(|it| it < DATABASES_MADE_MAX) {
             let space = self.core.space(&wanted).filter(|it| {
                 self.core.rights().is_ok_and(|rights| rights.show(Scope::Log, &it.name))
             });
-            space.ok_or(Refusal::of("ERR DB index is out of range"))?;
+            space.ok_or(CommandError::of("ERR DB index is out of range"))?;
         }
         (self.selected, self.space) = (wanted, None);
         Ok(())
     }
 
     /// Executes a command that concerns the connection itself.
-    async fn own(&mut self, name: &str, words: Words<'_>) -> Done {
+    async fn own(&mut self, name: &str, words: Words<'_>) -> CommandResult {
         match (name, words) {
             ("ping", [_] | [_, _]) if self.subscriber.is_active() && !self.out.is_resp3 => {
                 self.out.bulks([b"pong", *words.get(1).unwrap_or(&&[][..])].into_iter());
@@ -532,16 +554,16 @@ impl Session {
                 self.leave().await;
                 self.core.log_out();
                 *self = Self {
-                    out: Out { is_resp3: false, ..std::mem::take(&mut self.out) },
+                    out: ReplyWriter { is_resp3: false, ..std::mem::take(&mut self.out) },
                     ..Self::new(Rc::clone(&self.core), self.id << 12)
                 };
                 self.out.status("RESET");
                 return Ok(());
             }
             _ if name.ends_with("subscribe") => return self.subscribe(name, &words[1..]).await,
-            _ => return self.about(name, words).await,
+            _ => return self.run_introspection_command(name, words).await,
         }
-        self.round.here(self.out.is_resp3, Out::ok);
+        self.round.push_local_reply(self.out.is_resp3, ReplyWriter::ok);
         Ok(())
     }
 
@@ -550,8 +572,8 @@ impl Session {
         poll_fn(|context| {
             match self.blocked.as_mut().map(|replies| replies.as_mut().poll(context)) {
                 Some(Poll::Ready(Ok((_, replies)))) => self.out.bytes.extend_from_slice(&replies),
-                Some(Poll::Ready(Err(Refusal(text, _)))) => self.out.error(&text),
-                _ => return self.poll_mail(context),
+                Some(Poll::Ready(Err(CommandError(text, _)))) => self.out.error(&text),
+                _ => return self.poll_messages(context),
             }
             self.blocked = None;
             Poll::Ready(())

@@ -25,16 +25,16 @@ use std::marker::PhantomData;
 use pyralog_formats::ids::Timestamp;
 use pyralog_wire::message::{Eviction, SpaceStats};
 
-use cells::{Head, Place};
+use cells::{CellAddress, CellHeader};
 pub(crate) use fields::{Fields, ORDERED_MAX};
 pub(crate) use index::HASH_BITS;
 pub use journal::Changes;
-pub(crate) use journal::{Elements, Journal, Keeps};
+pub(crate) use journal::{ElementJournal, Journal, JournalMode};
 pub(crate) use list::List;
-pub use load::Foreign;
+pub use load::UnrecognizedRecordError;
 pub(crate) use sorted::Sorted;
-use store::{New, Object, Store};
-pub(crate) use value::{Hashes, Lists, Sets, SortedSets, Streams, Type};
+use store::{NewValue, Object, Store};
+pub(crate) use value::{CollectionType, Hashes, Lists, Sets, SortedSets, Streams};
 
 /// The number of versions per millisecond since 2026. The first version is derived from the time at which the table is
 /// loaded. Versions stay below 2^53 for 69 years.
@@ -58,7 +58,7 @@ pub(crate) enum Expiry {
 
 /// An implicit event on a key, which no command reports itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ImplicitKeyEvent {
     New,
     Expired,
     Evicted,
@@ -73,7 +73,7 @@ pub(crate) struct Handle<T>(usize, PhantomData<T>);
 pub(crate) struct Replaced(Option<Box<Object>>);
 
 /// The metadata of a key.
-pub(crate) struct About {
+pub(crate) struct KeyMetadata {
     pub(crate) kind: &'static str,
     pub(crate) version: u64,
     pub(crate) expiry: Option<u64>,
@@ -83,7 +83,7 @@ pub(crate) struct About {
 pub(crate) struct Table {
     store: Store,
     pub(crate) journal: Journal,
-    room: room::Room,
+    room: room::ReclamationState,
     loading: Option<load::Loading>,
     /// The undo log, which exists only during a transaction or script.
     undo: Option<Box<undo::UndoLog>>,
@@ -93,7 +93,7 @@ pub(crate) struct Table {
     /// Whether all writes are suspended, including the removal of expired keys.
     pub(crate) is_frozen: bool,
     /// The implicit key events not yet reported, or `None` if no client needs them.
-    pub(crate) fates: Option<Vec<(Fate, Box<[u8]>)>>,
+    pub(crate) fates: Option<Vec<(ImplicitKeyEvent, Box<[u8]>)>>,
     pub(crate) stats: SpaceStats,
     pub(crate) random: fastrand::Rng,
     /// The current time in milliseconds since the Unix epoch.
@@ -105,15 +105,15 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Creates an empty table. With `Keeps::Everything`, the table must be [loaded](load) first.
-    pub(crate) fn new(keeps: Keeps, now: Timestamp, seed: u64) -> Self {
+    /// Creates an empty table. With `JournalMode::Everything`, the table must be [loaded](load) first.
+    pub(crate) fn new(keeps: JournalMode, now: Timestamp, seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let first = milliseconds(now).saturating_sub(YEAR_2026_MS) * VERSIONS_PER_MS + 1;
         let mut table = Self {
             store: Store::new(random.u64(..)),
             journal: Journal::new(keeps, first, random.u64(1..)),
-            room: room::Room::default(),
-            loading: (keeps == Keeps::Everything).then(|| load::Loading::new(first)),
+            room: room::ReclamationState::default(),
+            loading: (keeps == JournalMode::Everything).then(|| load::Loading::new(first)),
             undo: None,
             budget: usize::MAX,
             evict: Eviction::Refuse,
@@ -160,32 +160,32 @@ impl Table {
     }
 
     /// Prefetches keys that are about to be used into the CPU cache.
-    pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        self.store.warm(keys);
+    pub(crate) fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.store.prefetch_cells(keys);
     }
 
-    fn is_expired(&self, head: Head) -> bool {
+    fn is_expired(&self, head: CellHeader) -> bool {
         head.expiry > 0 && head.expiry < self.now
     }
 
-    fn note(&mut self, fate: Fate, key: &[u8]) {
+    fn note(&mut self, fate: ImplicitKeyEvent, key: &[u8]) {
         if let Some(fates) = &mut self.fates {
             fates.push((fate, key.into()));
         }
     }
 
     /// Returns the cell of a key, and marks the key as used. An expired key is removed instead.
-    fn find(&mut self, key: &[u8]) -> Option<(Place, Head)> {
+    fn find(&mut self, key: &[u8]) -> Option<(CellAddress, CellHeader)> {
         if let Some(place) = self.store.find(key) {
             let head = self.store.cells.head(place);
             if !self.is_expired(head) {
-                let head = self.used(head);
+                let head = self.record_access(head);
                 self.store.cells.set_head(place, head);
                 self.seen = self.seen.max(head.version);
                 return Some((place, head));
             }
             if !self.is_frozen {
-                self.let_go(place, Fate::Expired);
+                self.expire_or_evict(place, ImplicitKeyEvent::Expired);
             }
         }
         self.seen = self.seen.max(self.last_removal);
@@ -193,19 +193,19 @@ impl Table {
     }
 
     /// Looks up a key like `find`, and counts the read as a hit or a miss.
-    fn look_up(&mut self, key: &[u8]) -> Option<Place> {
+    fn look_up(&mut self, key: &[u8]) -> Option<CellAddress> {
         let found = self.find(key);
         *if found.is_some() { &mut self.stats.hits } else { &mut self.stats.misses } += 1;
         found.map(|(place, _)| place)
     }
 
-    pub(crate) fn about(&mut self, key: &[u8]) -> Option<About> {
+    pub(crate) fn key_metadata(&mut self, key: &[u8]) -> Option<KeyMetadata> {
         let (place, head) = self.find(key)?;
         let object = match self.store.cells.content(place) {
             cells::Content::Object(number) => Some(self.store.object(number)),
             cells::Content::Text { .. } => None,
         };
-        Some(About {
+        Some(KeyMetadata {
             kind: object.map_or("string", |object| object.value.name()),
             version: head.version,
             expiry: Some(head.expiry).filter(|expiry| *expiry > 0),
@@ -228,29 +228,35 @@ impl Table {
         let expiry = match (expiry, old) {
             (Expiry::At(time), _) => time,
             (Expiry::Kept, Some((_, head))) => head.expiry,
-            _ => self.usual_expiry(),
+            _ => self.default_expiry(),
         };
-        self.put(old, key, New::Text(value), expiry);
+        self.put(old, key, NewValue::Text(value), expiry);
     }
 
-    fn usual_expiry(&self) -> u64 {
+    fn default_expiry(&self) -> u64 {
         if self.ttl_ms == 0 { 0 } else { self.now + self.ttl_ms }
     }
 
-    fn put(&mut self, old: Option<(Place, Head)>, key: &[u8], new: New<'_>, expiry: u64) {
+    fn put(
+        &mut self,
+        old: Option<(CellAddress, CellHeader)>,
+        key: &[u8],
+        new: NewValue<'_>,
+        expiry: u64,
+    ) {
         self.save(key);
         self.seen = match &new {
-            New::Text(text) => self.journal.key(key, Some((text, None)), expiry),
-            New::Collection(id, value) => {
+            NewValue::Text(text) => self.journal.key(key, Some((text, None)), expiry),
+            NewValue::Collection(id, value) => {
                 write_collection(&mut self.journal, key, (*id, value), expiry)
             }
         };
-        let head = old.map_or_else(|| self.used(Head::default()), |(_, head)| head);
-        let head = Head { version: self.seen, expiry, ..head };
+        let head = old.map_or_else(|| self.record_access(CellHeader::default()), |(_, head)| head);
+        let head = CellHeader { version: self.seen, expiry, ..head };
         let replaced = self.store.put(old.map(|(place, _)| place), key, new, head);
         self.discard(replaced);
         if old.is_none() {
-            self.note(Fate::New, key);
+            self.note(ImplicitKeyEvent::New, key);
         }
     }
 
@@ -265,7 +271,7 @@ impl Table {
                 write_collection(&mut self.journal, key, (*id, value), expiry)
             }
         };
-        self.store.set_head(place, Head { version: self.seen, expiry, ..head });
+        self.store.set_head(place, CellHeader { version: self.seen, expiry, ..head });
         true
     }
 
@@ -292,7 +298,7 @@ impl Table {
         self.discard(old);
     }
 
-    fn take(&mut self, place: Place) -> Option<Box<Object>> {
+    fn take(&mut self, place: CellAddress) -> Option<Box<Object>> {
         if self.is_in_transaction() {
             let key = self.store.key(place).to_vec();
             self.save(&key);
@@ -304,17 +310,17 @@ impl Table {
 
     /// Copies or moves the value and expiry of `from` to `to`. Returns `false` if `from` does not exist.
     pub(crate) fn copy(&mut self, from: &[u8], to: &[u8], is_moved: bool) -> bool {
-        let Some((place, Head { expiry, .. })) = self.find(from) else { return false };
+        let Some((place, CellHeader { expiry, .. })) = self.find(from) else { return false };
         let text = self.store.value(place).map(<[u8]>::to_vec);
         let moved = is_moved.then(|| self.take(place)).flatten();
         let new = match (&text, moved) {
-            (Ok(text), _) => New::Text(text),
-            (Err(_), Some(object)) => New::Collection(object.id, object.value),
+            (Ok(text), _) => NewValue::Text(text),
+            (Err(_), Some(object)) => NewValue::Collection(object.id, object.value),
             (Err(number), None) => {
                 let (id, value) = (self.random.u64(..), self.store.object(*number).value.clone());
                 let (mut spare, mut log) = (value.clone(), self.journal.elements(to, id));
                 while spare.shed(&mut |name, value| log.set(name, Some(value))) {}
-                New::Collection(id, value)
+                NewValue::Collection(id, value)
             }
         };
         let old = self.find(to);
@@ -322,29 +328,35 @@ impl Table {
         true
     }
 
-    pub(crate) fn handle<T: Type>(&mut self, key: &[u8]) -> Result<Option<Handle<T>>, WrongType> {
+    pub(crate) fn handle<T: CollectionType>(
+        &mut self,
+        key: &[u8],
+    ) -> Result<Option<Handle<T>>, WrongType> {
         let Some(place) = self.look_up(key) else { return Ok(None) };
         let number = self.store.value(place).err().ok_or(WrongType)?;
         T::of(&self.store.object(number).value).ok_or(WrongType)?;
         Ok(Some(Handle(number, PhantomData)))
     }
 
-    pub(crate) fn at<T: Type>(&self, handle: &Handle<T>) -> &T::Of {
+    pub(crate) fn at<T: CollectionType>(&self, handle: &Handle<T>) -> &T::Of {
         T::of(&self.store.object(handle.0).value)
             .expect("the handle refers to a collection of this type")
     }
 
-    pub(crate) fn view<T: Type>(&mut self, key: &[u8]) -> Result<Option<&T::Of>, WrongType> {
+    pub(crate) fn view<T: CollectionType>(
+        &mut self,
+        key: &[u8],
+    ) -> Result<Option<&T::Of>, WrongType> {
         let handle = self.handle::<T>(key)?;
         Ok(handle.map(|handle| self.at(&handle)))
     }
 
     /// Calls `change` on the collection at `key`. If the key does not exist, `change` gets an empty collection, which
     /// is stored only if it is modified.
-    pub(crate) fn change<T: Type, R>(
+    pub(crate) fn change<T: CollectionType, R>(
         &mut self,
         key: &[u8],
-        change: impl FnOnce(&mut T::Of, &mut Elements<'_>) -> R,
+        change: impl FnOnce(&mut T::Of, &mut ElementJournal<'_>) -> R,
     ) -> Result<R, WrongType> {
         let Some((place, head)) = self.find(key) else {
             let (mut collection, id) = (T::Of::default(), self.random.u64(..));
@@ -352,7 +364,7 @@ impl Table {
             let result = change(&mut collection, &mut log);
             let value = T::wrap(collection);
             if log.has_changed && !value.is_gone() {
-                self.put(None, key, New::Collection(id, value), self.usual_expiry());
+                self.put(None, key, NewValue::Collection(id, value), self.default_expiry());
             }
             return Ok(result);
         };
@@ -367,11 +379,11 @@ impl Table {
         if self.store.object(number).value.is_gone() {
             let emptied = self.take(place);
             self.discard(emptied);
-            self.note(Fate::Emptied, key);
+            self.note(ImplicitKeyEvent::Emptied, key);
         } else if has_changed {
             self.journal.version += 1;
             self.seen = self.journal.version;
-            self.store.cells.set_head(place, Head { version: self.seen, ..head });
+            self.store.cells.set_head(place, CellHeader { version: self.seen, ..head });
         }
         Ok(result)
     }
@@ -411,7 +423,8 @@ fn write_collection(
     (id, value): (u64, &value::Value),
     expiry: u64,
 ) -> u64 {
-    let id = if journal.keeps == Keeps::Everything { format!("{id:016x}") } else { String::new() };
+    let id =
+        if journal.keeps == JournalMode::Everything { format!("{id:016x}") } else { String::new() };
     journal.key(key, Some((id.as_bytes(), Some(value.name()))), expiry)
 }
 

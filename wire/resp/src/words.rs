@@ -13,9 +13,9 @@ pub(crate) type Words<'w> = &'w [&'w [u8]];
 
 /// The error reply to a command: an error code followed by a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal(pub(crate) Cow<'static, str>, pub(crate) Cause);
+pub(crate) struct CommandError(pub(crate) Cow<'static, str>, pub(crate) Cause);
 
-/// The kind of a [`Refusal`], which decides what happens to the enclosing transaction or script.
+/// The kind of a [`CommandError`], which decides what happens to the enclosing transaction or script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// An error that Redis also reports. The other commands keep their effects.
@@ -25,13 +25,14 @@ pub(crate) enum Cause {
     Limit,
 }
 
-pub(crate) const SYNTAX: Refusal = Refusal::of("ERR syntax error");
-pub(crate) const NO_INTEGER: Refusal = Refusal::of("ERR value is not an integer or out of range");
-pub(crate) const NO_FLOAT: Refusal = Refusal::of("ERR value is not a valid float");
-pub(crate) const NO_KEY: Refusal = Refusal::of("ERR no such key");
+pub(crate) const SYNTAX: CommandError = CommandError::of("ERR syntax error");
+pub(crate) const NOT_AN_INTEGER: CommandError =
+    CommandError::of("ERR value is not an integer or out of range");
+pub(crate) const NOT_A_FLOAT: CommandError = CommandError::of("ERR value is not a valid float");
+pub(crate) const NO_KEY: CommandError = CommandError::of("ERR no such key");
 pub(crate) const NEGATIVE: &str = "value is out of range, must be positive";
 
-impl Refusal {
+impl CommandError {
     pub(crate) const fn of(text: &'static str) -> Self {
         Self(Cow::Borrowed(text), Cause::Command)
     }
@@ -55,42 +56,43 @@ impl Refusal {
     }
 
     /// Creates an error with the generic `ERR` code.
-    pub(crate) fn because(text: impl std::fmt::Display) -> Self {
+    pub(crate) fn with_err_code(text: impl std::fmt::Display) -> Self {
         Self::coded(format!("ERR {text}"))
     }
 
     pub(crate) fn arity(name: &str) -> Self {
-        Self::because(format_args!("wrong number of arguments for '{name}' command"))
+        Self::with_err_code(format_args!("wrong number of arguments for '{name}' command"))
     }
 
     /// Creates the error for an unsupported subcommand, or for one with the wrong number of arguments.
     pub(crate) fn subcommand(words: Words<'_>) -> Self {
-        let (name, sub) = (shown(words[0]).to_uppercase(), shown(words[1]));
-        Self::because(format_args!(
+        let (name, sub) =
+            (printable_argument(words[0]).to_uppercase(), printable_argument(words[1]));
+        Self::with_err_code(format_args!(
             "unknown subcommand or wrong number of arguments for '{sub}'. docs/clients/redis.md \
              lists the {name} subcommands that Pyralog supports"
         ))
     }
 }
 
-impl From<WrongType> for Refusal {
+impl From<WrongType> for CommandError {
     fn from(_: WrongType) -> Self {
         Self::of("WRONGTYPE Operation against a key holding the wrong kind of value")
     }
 }
 
 /// Returns an error with the generic `ERR` code.
-pub(crate) fn refuse<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
-    Err(Refusal::because(text))
+pub(crate) fn refuse<T>(text: impl std::fmt::Display) -> Result<T, CommandError> {
+    Err(CommandError::with_err_code(text))
 }
 
 /// Returns an `ERR` error for an exceeded [limit](Cause::Limit).
-pub(crate) fn exceed<T>(text: impl std::fmt::Display) -> Result<T, Refusal> {
-    Err(Refusal::exceeded(text))
+pub(crate) fn exceed<T>(text: impl std::fmt::Display) -> Result<T, CommandError> {
+    Err(CommandError::exceeded(text))
 }
 
 /// Checks the length of an argument that is used as a [glob pattern](matches).
-pub(crate) fn pattern(word: &[u8]) -> Result<&[u8], Refusal> {
+pub(crate) fn pattern(word: &[u8]) -> Result<&[u8], CommandError> {
     if word.len() > PATTERN_BYTES_MAX {
         return exceed(format_args!("a pattern must not exceed {PATTERN_BYTES_MAX} bytes"));
     }
@@ -98,14 +100,14 @@ pub(crate) fn pattern(word: &[u8]) -> Result<&[u8], Refusal> {
 }
 
 /// Returns up to 128 bytes of a client's argument as text, for use in an error message.
-pub(crate) fn shown(word: &[u8]) -> Cow<'_, str> {
+pub(crate) fn printable_argument(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(128)])
 }
 
 /// A word converted to lowercase. A word longer than 24 bytes becomes empty.
-pub(crate) struct Lower([u8; 24], usize);
+pub(crate) struct LowercaseWord([u8; 24], usize);
 
-impl Deref for Lower {
+impl Deref for LowercaseWord {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -113,8 +115,8 @@ impl Deref for Lower {
     }
 }
 
-pub(crate) fn lower(word: &[u8]) -> Lower {
-    let mut lower = Lower([0; 24], if word.len() <= 24 { word.len() } else { 0 });
+pub(crate) fn lower(word: &[u8]) -> LowercaseWord {
+    let mut lower = LowercaseWord([0; 24], if word.len() <= 24 { word.len() } else { 0 });
     lower.0.iter_mut().zip(word).for_each(|(to, from)| *to = from.to_ascii_lowercase());
     lower
 }
@@ -124,12 +126,12 @@ pub(crate) struct Options<'w>(pub(crate) Words<'w>);
 
 impl<'w> Options<'w> {
     /// Consumes the next argument as an option name, and returns it in lowercase.
-    pub(crate) fn name(&mut self) -> Option<Lower> {
+    pub(crate) fn name(&mut self) -> Option<LowercaseWord> {
         self.0.split_off_first().map(|word| lower(word))
     }
 
     /// Consumes the next argument as the value of an option.
-    pub(crate) fn value(&mut self) -> Result<&'w [u8], Refusal> {
+    pub(crate) fn value(&mut self) -> Result<&'w [u8], CommandError> {
         self.0.split_off_first().copied().ok_or(SYNTAX)
     }
 
@@ -140,23 +142,23 @@ impl<'w> Options<'w> {
         is_it
     }
 
-    pub(crate) fn end(&self) -> Result<(), Refusal> {
+    pub(crate) fn end(&self) -> Result<(), CommandError> {
         if self.0.is_empty() { Ok(()) } else { Err(SYNTAX) }
     }
 }
 
-pub(crate) fn integer(word: &[u8]) -> Result<i64, Refusal> {
-    resp::integer(word).ok_or(NO_INTEGER)
+pub(crate) fn integer(word: &[u8]) -> Result<i64, CommandError> {
+    resp::integer(word).ok_or(NOT_AN_INTEGER)
 }
 
 /// Parses an integer that is at least `least`. Anything else is rejected with the message `problem`.
-pub(crate) fn at_least(word: &[u8], least: usize, problem: &str) -> Result<usize, Refusal> {
+pub(crate) fn at_least(word: &[u8], least: usize, problem: &str) -> Result<usize, CommandError> {
     let number = resp::integer(word).and_then(|number| usize::try_from(number).ok());
-    number.filter(|number| *number >= least).ok_or_else(|| Refusal::because(problem))
+    number.filter(|number| *number >= least).ok_or_else(|| CommandError::with_err_code(problem))
 }
 
 /// Returns the absolute value of `number`.
-pub(crate) fn size(number: i64) -> usize {
+pub(crate) fn magnitude(number: i64) -> usize {
     usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX)
 }
 
@@ -168,7 +170,7 @@ pub(crate) fn float(word: &[u8]) -> Option<f64> {
 }
 
 /// Returns the sum of two numbers, rounded to no more decimal places than they have, so that 0.1 + 0.2 is 0.3.
-pub(crate) fn decimal_sum(first: f64, second: f64) -> Result<String, Refusal> {
+pub(crate) fn decimal_sum(first: f64, second: f64) -> Result<String, CommandError> {
     if !(first + second).is_finite() {
         return refuse("increment would produce NaN or Infinity");
     }
@@ -181,16 +183,19 @@ pub(crate) fn decimal_sum(first: f64, second: f64) -> Result<String, Refusal> {
 /// Converts the inclusive indexes `first` and `last` to a range within `len` elements. Negative indexes count from the
 /// end.
 pub(crate) fn span(first: i64, last: i64, len: usize) -> Range<usize> {
-    let start = if first < 0 { len.saturating_sub(size(first)) } else { size(first) };
-    let end =
-        if last < 0 { (len + 1).saturating_sub(size(last)) } else { size(last).saturating_add(1) };
+    let start = if first < 0 { len.saturating_sub(magnitude(first)) } else { magnitude(first) };
+    let end = if last < 0 {
+        (len + 1).saturating_sub(magnitude(last))
+    } else {
+        magnitude(last).saturating_add(1)
+    };
     if start < end.min(len) { start..end.min(len) } else { 0..0 }
 }
 
 /// Rejects keys, fields and members that are too long.
 pub(crate) fn check_names<'s, 'w: 's>(
     names: impl IntoIterator<Item = &'s &'w [u8]>,
-) -> Result<(), Refusal> {
+) -> Result<(), CommandError> {
     match names.into_iter().find(|name| name.len() > KEY_BYTES_MAX) {
         Some(name) => exceed(format_args!(
             "a key, field or member is {} bytes long, but the limit is {KEY_BYTES_MAX}",
@@ -201,7 +206,7 @@ pub(crate) fn check_names<'s, 'w: 's>(
 }
 
 /// Rejects a value of `len` bytes if it is too long.
-pub(crate) fn check_value(len: usize) -> Result<(), Refusal> {
+pub(crate) fn check_value(len: usize) -> Result<(), CommandError> {
     if len > VALUE_BYTES_MAX {
         return exceed(format_args!(
             "string exceeds maximum allowed size ({VALUE_BYTES_MAX} bytes): store it in parts"
@@ -220,7 +225,7 @@ pub(crate) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
             continue;
         }
         let Some((byte, rest)) = text.split_first() else { return pattern.is_empty() };
-        match (after(pattern, *byte), star) {
+        match (match_first_element(pattern, *byte), star) {
             (Some(after), _) => (pattern, text) = (after, rest),
             (None, Some((again, [_, rest @ ..]))) => {
                 (pattern, text, star) = (again, rest, Some((again, rest)));
@@ -231,7 +236,7 @@ pub(crate) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
 }
 
 /// Returns the rest of `pattern` if its first element matches `byte`.
-fn after(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn match_first_element(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (mut class, is_negated) = match pattern {
         [] => return None,
         [b'?', rest @ ..] => return Some(rest),

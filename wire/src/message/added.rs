@@ -18,12 +18,12 @@ const LEVEL_BYTES: usize = 9;
 
 /// The encoded version 2 field. It is empty in version 1.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Added {
+pub(crate) struct Version2Field {
     bytes: [u8; LEVEL_BYTES],
     len: u8,
 }
 
-impl Added {
+impl Version2Field {
     pub(crate) const NONE: Self = Self { bytes: [0; LEVEL_BYTES], len: 0 };
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -36,7 +36,7 @@ impl Added {
     }
 }
 
-impl From<Acks> for Added {
+impl From<Acks> for Version2Field {
     fn from(acks: Acks) -> Self {
         let mut added = Self { len: 1, ..Self::NONE };
         added.bytes[0] = acks.code();
@@ -44,7 +44,7 @@ impl From<Acks> for Added {
     }
 }
 
-impl From<ReadLevel> for Added {
+impl From<ReadLevel> for Version2Field {
     fn from(level: ReadLevel) -> Self {
         let (code, after) = match level {
             ReadLevel::Committed => (0, Offset::ZERO),
@@ -61,27 +61,29 @@ impl From<ReadLevel> for Added {
 
 /// The error for a version 2 field that is missing or holds an undefined code.
 #[derive(Debug)]
-struct BadField(&'static str);
+struct InvalidVersion2Field(&'static str);
 
-impl fmt::Display for BadField {
+impl fmt::Display for InvalidVersion2Field {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "a version 2 request must end with {}", self.0)
     }
 }
 
-impl core::error::Error for BadField {}
+impl core::error::Error for InvalidVersion2Field {}
 
-fn acks(bytes: [u8; 1]) -> Result<Acks, BadField> {
-    Acks::from_code(bytes[0]).ok_or(BadField("its acks: 0 leader, 1 quorum, 2 all"))
+fn acks(bytes: [u8; 1]) -> Result<Acks, InvalidVersion2Field> {
+    Acks::from_code(bytes[0]).ok_or(InvalidVersion2Field("its acks: 0 leader, 1 quorum, 2 all"))
 }
 
-fn level([code, after @ ..]: [u8; LEVEL_BYTES]) -> Result<ReadLevel, BadField> {
+fn level([code, after @ ..]: [u8; LEVEL_BYTES]) -> Result<ReadLevel, InvalidVersion2Field> {
     match code {
         0 => Ok(ReadLevel::Committed),
         1 => Ok(ReadLevel::Linearizable),
         2 => Ok(ReadLevel::Session { after: Offset::new(u64::from_le_bytes(after)) }),
         3 => Ok(ReadLevel::Eventual),
-        _ => Err(BadField("its read level: 0 committed, 1 linearizable, 2 session, 3 eventual")),
+        _ => Err(InvalidVersion2Field(
+            "its read level: 0 committed, 1 linearizable, 2 session, 3 eventual",
+        )),
     }
 }
 
@@ -103,10 +105,10 @@ impl Request {
         self.added().version()
     }
 
-    pub(crate) fn added(&self) -> Added {
+    pub(crate) fn added(&self) -> Version2Field {
         match (self, self.level()) {
             (Self::Append(Append { acks, .. }), _) if *acks != Acks::default() => (*acks).into(),
-            (_, ReadLevel::Committed) => Added::NONE,
+            (_, ReadLevel::Committed) => Version2Field::NONE,
             (_, level) => level.into(),
         }
     }
@@ -144,7 +146,8 @@ impl Request {
 }
 
 /// Splits a body into its version 1 part and the added field.
-fn split<const N: usize>(body: &[u8]) -> Result<(&[u8], [u8; N]), BadField> {
-    let (body, added) = body.split_last_chunk().ok_or(BadField("an additional field"))?;
+fn split<const N: usize>(body: &[u8]) -> Result<(&[u8], [u8; N]), InvalidVersion2Field> {
+    let (body, added) =
+        body.split_last_chunk().ok_or(InvalidVersion2Field("an additional field"))?;
     Ok((body, *added))
 }

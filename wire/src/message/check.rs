@@ -102,7 +102,7 @@ impl Request {
             Self::ChangeAccount(change) => change.check(),
             Self::Fetch(fetch) => fetch.check(),
             Self::GroupHeartbeat(heartbeat) => heartbeat.check(),
-            Self::Metadata(metadata) => names(&metadata.names),
+            Self::Metadata(metadata) => check_log_names(&metadata.names),
             Self::CreateLog(create) => {
                 name::check_new(&create.name)?;
                 Ok(create.config.check()?)
@@ -110,25 +110,27 @@ impl Request {
             Self::CreateLogWith(create) => Ok(name::check_new(&create.name)?),
             Self::CreateEncryptedLog(create) => {
                 name::check_new(&create.name)?;
-                master_name(&create.master)
+                check_master_key_name(&create.master)
             }
             Self::CreateSpace(create) => {
                 name::check(&create.name)?;
-                create.master.as_deref().map_or(Ok(()), master_name)
+                create.master.as_deref().map_or(Ok(()), check_master_key_name)
             }
             Self::AlterSpace(alter) => Ok(name::check_changeable(&alter.name)?),
             Self::RewrapKey(rewrap) => {
                 name::check_existing(&rewrap.name)?;
-                master_name(&rewrap.master)
+                check_master_key_name(&rewrap.master)
             }
             Self::DescribeKey(describe) => Ok(name::check_existing(&describe.name)?),
             Self::FetchBatch(_) => Ok(()),
             Self::FetchEncrypted(fetch) => {
                 in_range("bytes_max", fetch.bytes_max.into(), 1, FETCH_BYTES_MAX.into())
             }
-            Self::MeasureLogs(measure) => names(&measure.names),
+            Self::MeasureLogs(measure) => check_log_names(&measure.names),
             Self::DescribeLog(describe) => Ok(name::check_existing(&describe.name)?),
-            Self::ListLogs(list) => page(&list.prefix, &list.after, list.limit, LIST_PAGE_LOGS_MAX),
+            Self::ListLogs(list) => {
+                check_page(&list.prefix, &list.after, list.limit, LIST_PAGE_LOGS_MAX)
+            }
             Self::AlterLog(alter) => Ok(name::check_changeable(&alter.name)?),
             Self::AddPartitions(add) => Ok(name::check_changeable(&add.name)?),
             Self::DeleteLog(delete) => Ok(name::check_changeable(&delete.name)?),
@@ -139,20 +141,20 @@ impl Request {
                 in_range("count", deal.count.into(), 1, IDS_PER_REQUEST_MAX.into())
             }
             Self::CreateCounter(create) => {
-                counter_name(&create.name)?;
+                check_counter_name(&create.name)?;
                 Ok(create.config.check()?)
             }
             Self::TakeNumbers(take) => {
-                counter_name(&take.name)?;
+                check_counter_name(&take.name)?;
                 in_range("count", take.count.into(), 1, NUMBERS_PER_REQUEST_MAX.into())
             }
-            Self::DescribeCounter(describe) => counter_name(&describe.name),
-            Self::RaiseCounter(raise) => counter_name(&raise.name),
+            Self::DescribeCounter(describe) => check_counter_name(&describe.name),
+            Self::RaiseCounter(raise) => check_counter_name(&raise.name),
             Self::ListCounters(list) => {
-                page(&list.prefix, &list.after, list.limit, LIST_PAGE_COUNTERS_MAX)
+                check_page(&list.prefix, &list.after, list.limit, LIST_PAGE_COUNTERS_MAX)
             }
-            Self::SealPartitions(seal) => partitions(seal.partitions.len()),
-            Self::ReportEpochs(report) => partitions(report.partitions.len()),
+            Self::SealPartitions(seal) => check_partition_count(seal.partitions.len()),
+            Self::ReportEpochs(report) => check_partition_count(report.partitions.len()),
             Self::FollowLeader(follow) => follow.check(),
             Self::ListReplicas(list) => Ok(name::check_existing(&list.name)?),
             Self::DescribePartition(describe) => Ok(name::check_existing(&describe.name)?),
@@ -219,11 +221,11 @@ impl FollowLeader {
 impl ClusterNode {
     fn check(&self) -> Result<(), ErrorReply> {
         in_range("node", self.node, 1, u64::MAX)?;
-        text("name", &self.name)?;
-        text("rack", &self.rack)?;
-        text("address", &self.address)?;
+        check_node_text("name", &self.name)?;
+        check_node_text("rack", &self.rack)?;
+        check_node_text("address", &self.address)?;
         in_range("number of shards", self.shards.len() as u64, 0, NODE_SHARDS_MAX as u64)?;
-        self.shards.iter().try_for_each(|shard| text("host", &shard.host))
+        self.shards.iter().try_for_each(|shard| check_node_text("host", &shard.host))
     }
 }
 
@@ -246,35 +248,35 @@ impl Fetch {
 }
 
 /// Validates the list of log names in a request.
-fn names(names: &[String]) -> Result<(), ErrorReply> {
+fn check_log_names(names: &[String]) -> Result<(), ErrorReply> {
     in_range("number of names", names.len() as u64, 0, NAMES_PER_REQUEST_MAX as u64)?;
     names.iter().try_for_each(|name| Ok(name::check_existing(name)?))
 }
 
 /// Validates the paging parameters of a listing request.
-fn page(prefix: &str, after: &str, limit: u32, most: u32) -> Result<(), ErrorReply> {
+fn check_page(prefix: &str, after: &str, limit: u32, most: u32) -> Result<(), ErrorReply> {
     name::check_part(prefix)?;
     name::check_part(after)?;
     in_range("limit", limit.into(), 1, most.into())
 }
 
 /// Validates a counter name. It follows the rules for log names, with a lower length limit.
-fn counter_name(name: &str) -> Result<(), ErrorReply> {
+fn check_counter_name(name: &str) -> Result<(), ErrorReply> {
     name::check(name)?;
     in_range("bytes of name", name.len() as u64, 1, COUNTER_NAME_BYTES_MAX as u64)
 }
 
 /// Validates the name of a master key, which is used as a file name or a program argument.
-fn master_name(master: &str) -> Result<(), ErrorReply> {
+fn check_master_key_name(master: &str) -> Result<(), ErrorReply> {
     name::check_master(master).map_err(|text| ErrorReply::new(ErrorCode::InvalidName, text))
 }
 
 /// Validates the number of partitions in a request between nodes.
-fn partitions(count: usize) -> Result<(), ErrorReply> {
+fn check_partition_count(count: usize) -> Result<(), ErrorReply> {
     in_range("number of partitions", count as u64, 1, PARTITIONS_PER_REQUEST_MAX as u64)
 }
 
-fn text(field: &str, text: &str) -> Result<(), ErrorReply> {
+fn check_node_text(field: &str, text: &str) -> Result<(), ErrorReply> {
     in_range(&format!("bytes of {field}"), text.len() as u64, 0, NODE_TEXT_BYTES_MAX as u64)
 }
 

@@ -11,7 +11,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::error::ErrorBody;
 use crate::limits::{BATCH_BYTES_MAX, PARTITIONS_MAX};
 use crate::message::ShardAddress;
-use crate::raw::Level;
+use crate::raw::DurabilityAsNumber;
 
 /// Delivers the Raft message in the payload to a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -123,7 +123,7 @@ pub struct Replicate {
     /// The commit point. Every record below this offset is committed.
     pub committed: Offset,
     /// The durability that the response must guarantee.
-    #[rkyv(with = Level)]
+    #[rkyv(with = DurabilityAsNumber)]
     pub level: Durability,
 }
 

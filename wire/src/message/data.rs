@@ -5,7 +5,7 @@ use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::raw::OptionalLevel;
+use crate::raw::OptionalDurabilityAsNumber;
 
 /// Appends the batches in the payload to one partition atomically.
 ///
@@ -17,7 +17,7 @@ pub struct Append {
     /// The partition within the log.
     pub partition: PartitionId,
     /// The durability that the acknowledgement must guarantee. `None` uses the log's durability.
-    #[rkyv(with = OptionalLevel)]
+    #[rkyv(with = OptionalDurabilityAsNumber)]
     pub durability: Option<Durability>,
     /// The replicas that must have the batches before the acknowledgement. Added in protocol version 2.
     #[rkyv(with = Skip)]

@@ -8,22 +8,24 @@ use blake3::{Hash, Hasher, derive_key};
 
 use super::{ClusterJoined, ClusterNode, JoinCluster, NodeAbilities};
 
-const ASKS: &str = "pyralog cluster, version 1: a node asks to join";
-const ANSWERS: &str = "pyralog cluster, version 1: the members that a new node gets to know";
+const JOIN_REQUEST_CONTEXT: &str = "pyralog cluster, version 1: a node asks to join";
+const JOIN_RESPONSE_CONTEXT: &str =
+    "pyralog cluster, version 1: the members that a new node gets to know";
 
 impl JoinCluster {
     /// Creates the join request of a new node. It has default capabilities, because the actual ones are known only
     /// after the node has started.
     #[must_use]
     pub fn with_token(token: &str, node: ClusterNode) -> Self {
-        let proof = hash(ASKS, token, [0; 3], [&node]).into();
+        let proof = hash(JOIN_REQUEST_CONTEXT, token, [0; 3], [&node]).into();
         Self { proof, node, abilities: NodeAbilities::default() }
     }
 
     /// Returns whether the request proves that the node has `token`. A cluster without a token accepts no node.
     #[must_use]
     pub fn knows(&self, token: &str) -> bool {
-        !token.is_empty() && Hash::from(self.proof) == hash(ASKS, token, [0; 3], [&self.node])
+        !token.is_empty()
+            && Hash::from(self.proof) == hash(JOIN_REQUEST_CONTEXT, token, [0; 3], [&self.node])
     }
 }
 
@@ -31,7 +33,10 @@ impl ClusterJoined {
     /// Returns this response with a proof that the responding member has `token`.
     #[must_use]
     pub fn with_token(self, token: &str) -> Self {
-        Self { proof: hash(ANSWERS, token, self.numbers(), &self.members).into(), ..self }
+        Self {
+            proof: hash(JOIN_RESPONSE_CONTEXT, token, self.numbers(), &self.members).into(),
+            ..self
+        }
     }
 
     fn numbers(&self) -> [u64; 3] {
@@ -43,7 +48,8 @@ impl ClusterJoined {
     pub fn knows(&self, token: &str, node: u64) -> bool {
         // A response to another node also has a valid proof, so check that `node` is listed.
         self.members.iter().any(|member| member.node == node)
-            && Hash::from(self.proof) == hash(ANSWERS, token, self.numbers(), &self.members)
+            && Hash::from(self.proof)
+                == hash(JOIN_RESPONSE_CONTEXT, token, self.numbers(), &self.members)
     }
 }
 

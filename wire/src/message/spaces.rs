@@ -8,7 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::config::{ConfigError, range};
 use crate::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, TTL_MS_MAX};
-use crate::raw::Level;
+use crate::raw::DurabilityAsNumber;
 use crate::resp::Reply;
 
 /// The policy that selects the keys to evict when a key-value space is full.
@@ -82,7 +82,7 @@ pub struct CreateSpace {
     /// The number of partitions. 0 creates one per core.
     pub partitions: u32,
     /// The durability that an acknowledgement guarantees. With `memory` durability, the space has no files.
-    #[rkyv(with = Level)]
+    #[rkyv(with = DurabilityAsNumber)]
     pub durability: Durability,
     /// The name of the master key for encrypting the space's files, if it differs from the server's default.
     pub master: Option<String>,
@@ -129,7 +129,7 @@ pub struct SpaceInfo {
     /// The number of partitions.
     pub partitions: u32,
     /// The durability that an acknowledgement guarantees.
-    #[rkyv(with = Level)]
+    #[rkyv(with = DurabilityAsNumber)]
     pub durability: Durability,
     /// The settings that can be changed later.
     pub config: SpaceConfig,

@@ -113,7 +113,7 @@ fn response(request: &Request) -> Response {
 
 /// A server connection with a simulated I/O layer: unread input, requests in progress, and an outbox that keeps only
 /// the frames.
-struct Shell {
+struct ServerHarness {
     server: ServerConnection,
     config: ServerConfig,
     input: VecDeque<u8>,
@@ -123,7 +123,7 @@ struct Shell {
     outbox_bytes: u64,
 }
 
-impl Shell {
+impl ServerHarness {
     fn new(server: ServerConnection, config: ServerConfig) -> Self {
         let (input, work, sent) = (VecDeque::new(), Vec::new(), Vec::new());
         Self { server, config, input, work, sent, pauses: 0, outbox_bytes: 0 }
@@ -209,7 +209,7 @@ fn a_polite_client_never_exceeds_its_credit_and_is_never_paused_for_it() {
     fn property(steps: Vec<Step>, credit_requests: u8, credit_bytes: u16) -> bool {
         let config = config(u32::from(credit_requests % 8) + 1, u64::from(credit_bytes) + 4096);
         let (mut client, server) = open(config);
-        let mut shell = Shell::new(server, config);
+        let mut shell = ServerHarness::new(server, config);
         for step in steps {
             match (step, step.request()) {
                 (Step::Fetch { .. } | Step::Metadata, _) => continue, // The outbox property test covers these steps.
@@ -251,7 +251,7 @@ fn a_rude_client_and_slow_reader_is_bounded_and_everything_comes_to_an_end() {
     fn property(steps: Vec<Step>, credit_requests: u8) -> bool {
         let config = config(u32::from(credit_requests % 8) + 1, 8192);
         let (_, server) = open(config);
-        let mut shell = Shell::new(server, config);
+        let mut shell = ServerHarness::new(server, config);
         for step in steps {
             match (step, step.request()) {
                 (Step::Answer { pick }, _) => shell.answer(pick),
@@ -278,7 +278,7 @@ fn a_rude_client_and_slow_reader_is_bounded_and_everything_comes_to_an_end() {
 fn waiting_fetches_do_not_stop_other_requests() {
     let config = ServerConfig::default();
     let (mut client, server) = open(config);
-    let mut shell = Shell::new(server, config);
+    let mut shell = ServerHarness::new(server, config);
     for _ in 0..200 {
         let fetch = Step::Fetch { bytes_max: 16 << 20 }.request().unwrap().0;
         let mut frame = Vec::new();
@@ -297,7 +297,7 @@ fn waiting_fetches_do_not_stop_other_requests() {
 fn one_frame_larger_than_the_credit_passes_alone() {
     let config = config(8, 4096);
     let (mut client, server) = open(config);
-    let mut shell = Shell::new(server, config);
+    let mut shell = ServerHarness::new(server, config);
     let (append, payload_len) = Step::Append { payload_len: 1 << 20 }.request().unwrap();
     let mut frame = Vec::new();
     client.send(&append, payload_len, &mut frame).unwrap();

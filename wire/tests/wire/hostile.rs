@@ -84,7 +84,7 @@ fn seal(head: &mut [u8]) {
 }
 
 /// Feeds bytes to the decoder, the server and the client, in every state that an untrusted peer can reach.
-fn feed_everybody(bytes: &[u8]) -> bool {
+fn feed_all_decoders(bytes: &[u8]) -> bool {
     for decoded in [DECODER.next_head(bytes).len(), DECODER.next(bytes).len()] {
         assert!(decoded <= bytes.len());
     }
@@ -151,7 +151,7 @@ fn feed_client(client: &mut ClientConnection, bytes: &[u8]) {
 fn random_bytes_harm_nobody() {
     fn property(bytes: Vec<u8>, magic: bool) -> bool {
         let bytes = if magic { [&b"PYRW\x01\0"[..], &bytes].concat() } else { bytes };
-        feed_everybody(&bytes)
+        feed_all_decoders(&bytes)
     }
     QuickCheck::new().tests(5000).quickcheck(property as fn(Vec<u8>, bool) -> bool);
 }
@@ -159,7 +159,7 @@ fn random_bytes_harm_nobody() {
 #[test]
 fn forged_frames_with_right_checksums_harm_nobody() {
     fn property(forged: Forged) -> bool {
-        feed_everybody(&forged.0)
+        feed_all_decoders(&forged.0)
     }
     QuickCheck::new().tests(5000).quickcheck(property as fn(Forged) -> bool);
 }
@@ -174,7 +174,7 @@ fn frames_damaged_on_the_way_harm_nobody() {
             let at = usize::from(at) % bytes.len();
             bytes[at] = byte;
         }
-        feed_everybody(&bytes)
+        feed_all_decoders(&bytes)
     }
     let property = property as fn(AnyRequest, AnyResponse, Vec<(u16, u8)>) -> bool;
     QuickCheck::new().tests(3000).quickcheck(property);

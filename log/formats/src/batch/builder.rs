@@ -214,7 +214,7 @@ impl RowsBuilder {
         let payload = check_record(record)?;
         let grown = self.bytes + self.growth(record, payload);
         let full = grown > self.config.batch_bytes_max || self.len == self.config.records_max;
-        if !self.is_empty() && (full || !self.create_times.takes(record.create_time)) {
+        if !self.is_empty() && (full || !self.create_times.fits_in_span(record.create_time)) {
             return Err(PushError::Full);
         }
         debug_assert!(grown <= BATCH_BYTES_MAX, "a batch of {grown} bytes exceeds the limit");
@@ -261,7 +261,7 @@ impl RowsBuilder {
         out: &mut Vec<u8>,
         session: Option<Session>,
     ) -> Result<(), BatchError> {
-        let header = self.describe(session);
+        let header = self.build_header(session);
         header.check_producer()?;
         let extents = self.assemble();
         let plain = &mut self.values.bytes;
@@ -278,7 +278,7 @@ impl RowsBuilder {
     }
 
     /// Starts a batch that spans at least `offset_count` offsets, some of which have no record. The caller must call
-    /// [`Self::note_delta`] after each record that it pushes. This mode applies only to the current batch.
+    /// [`Self::push_offset_delta`] after each record that it pushes. This mode applies only to the current batch.
     pub(super) fn thin(&mut self, config: BuilderConfig, offset_count: u32) {
         self.clear();
         self.config = config;
@@ -287,7 +287,7 @@ impl RowsBuilder {
     }
 
     /// Records the offset of the most recently pushed record, relative to the base offset of the batch.
-    pub(super) fn note_delta(&mut self, delta: u32) {
+    pub(super) fn push_offset_delta(&mut self, delta: u32) {
         let (deltas, offset_count) =
             self.thinned.as_mut().expect("`thin` was called for this batch");
         deltas.extend_from_slice(&delta.to_le_bytes());
@@ -330,7 +330,7 @@ impl RowsBuilder {
     }
 
     /// Returns the batch header, without the lengths and checksum.
-    fn describe(&self, session: Option<Session>) -> BatchHeader {
+    fn build_header(&self, session: Option<Session>) -> BatchHeader {
         let span = self.create_times.span.unwrap_or_default();
         let record_count =
             u32::try_from(self.len).expect("the record count is at most RECORDS_PER_BATCH_MAX");
@@ -365,7 +365,7 @@ impl RowsBuilder {
             append(ColumnKind::ValueValidity, bits);
         }
         if self.keyed {
-            self.keys.each(KEYS, &mut append);
+            self.keys.for_each_buffer(KEYS, &mut append);
         }
         if let Some(deltas) = self.create_times.deltas() {
             append(ColumnKind::CreateTimes, deltas);
@@ -374,7 +374,7 @@ impl RowsBuilder {
             append(ColumnKind::HeaderOffsets, &self.headers.offsets);
             append(ColumnKind::HeaderKeyBytes, &self.headers.keys.bytes);
             append(ColumnKind::HeaderKeyOffsets, &self.headers.keys.offsets);
-            self.headers.values.each(HEADER_VALUES, &mut append);
+            self.headers.values.for_each_buffer(HEADER_VALUES, &mut append);
         }
         if let Some((deltas, offset_count)) = &self.thinned
             && self.len < *offset_count as usize
@@ -398,7 +398,7 @@ fn append(extents: &mut Extents, body: &mut Vec<u8>, kind: ColumnKind, column: &
 /// that other records have keys and headers.
 #[cfg(feature = "kafka")]
 #[inline]
-pub(super) fn most_growth(record: &Record<'_>) -> Result<usize, PushError> {
+pub(super) fn max_size_increase(record: &Record<'_>) -> Result<usize, PushError> {
     Ok(check_record(record)? + 4 + 4 + 1 + 4 + 4 + record.headers.len() * 9)
 }
 
@@ -440,7 +440,7 @@ fn complete(
     }
     header.body_len = body_len(out);
     header.write(out.first_chunk_mut().expect("space for the header was reserved"));
-    header::sign(out);
+    header::write_body_crc(out);
     pad(out);
 }
 

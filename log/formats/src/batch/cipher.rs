@@ -14,7 +14,7 @@ use core::fmt;
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
-use super::header::{BODY_BYTES_MAX, line_of, sign};
+use super::header::{BODY_BYTES_MAX, header_bytes_mut, write_body_crc};
 use super::{Batch, BatchError, BatchHeader, BodyKind, Codec, HEADER_BYTES, seal_behind_gap};
 
 /// Random bytes that are generated for a single encryption.
@@ -87,7 +87,7 @@ impl SecretKey {
         out.extend_from_slice(&batch.bytes()[..HEADER_BYTES + found]);
         out.extend([plain.codec.code(), plain.body_kind.code()]);
         out.extend(plain.uncompressed_len.to_le_bytes());
-        self.seal(out, start + HEADER_BYTES, &bound_to(plain), salt);
+        self.seal(out, start + HEADER_BYTES, &associated_data(plain), salt);
         let len = plain.body_len + u32::try_from(ENCRYPTION_BYTES).unwrap_or_default();
         let (codec, body_kind) = (Codec::None, BodyKind::Encrypted);
         let header =
@@ -105,7 +105,7 @@ impl SecretKey {
             return Ok(out);
         }
         let body = &mut out[HEADER_BYTES..][..stored.body_len as usize];
-        let header = self.open(body, &bound_to(stored)).and_then(|opened| {
+        let header = self.open(body, &associated_data(stored)).and_then(|opened| {
             let (body, [codec, kind, len @ ..]) = opened.split_last_chunk::<TRAILER_BYTES>()?;
             Some(BatchHeader {
                 codec: Codec::from_code(*codec)?,
@@ -152,7 +152,7 @@ impl fmt::Debug for SecretKey {
 
 /// Returns the associated data that the tag authenticates: the header fields that are needed to read the body and that
 /// the log never changes.
-fn bound_to(header: &BatchHeader) -> [u8; 16] {
+fn associated_data(header: &BatchHeader) -> [u8; 16] {
     let counts = u64::from(header.record_count) << 32 | u64::from(header.removed);
     (u128::from(counts) << 64 | u128::from(header.base_create_time.get().cast_unsigned()))
         .to_le_bytes()
@@ -163,8 +163,8 @@ fn bound_to(header: &BatchHeader) -> [u8; 16] {
 fn complete(header: &BatchHeader, out: &mut Vec<u8>, start: usize) -> Result<(), BatchError> {
     header.check_producer()?;
     let batch = &mut out[start..];
-    header.write(line_of(batch));
-    sign(batch);
+    header.write(header_bytes_mut(batch));
+    write_body_crc(batch);
     if header.is_sealed() {
         seal_behind_gap(batch, header.owner, header.gap_before);
     }

@@ -93,7 +93,11 @@ impl BinaryColumn {
     }
 
     /// Calls `append` with the bytes, the offsets and, if any entry is null, the validity bitmap.
-    pub(super) fn each(&self, kinds: BinaryKinds, append: &mut impl FnMut(ColumnKind, &[u8])) {
+    pub(super) fn for_each_buffer(
+        &self,
+        kinds: BinaryKinds,
+        append: &mut impl FnMut(ColumnKind, &[u8]),
+    ) {
         append(kinds.bytes, &self.bytes);
         append(kinds.offsets, &self.offsets);
         if let Some(bits) = self.validity.bits() {
@@ -140,12 +144,12 @@ impl HeaderColumns {
 
 /// The smallest and largest create time in a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct CreateTimeSpan {
     pub(super) min: Timestamp,
     pub(super) max: Timestamp,
 }
 
-impl Span {
+impl CreateTimeSpan {
     /// Returns this span, widened to contain `time`.
     fn with(self, time: Timestamp) -> Self {
         Self { min: self.min.min(time), max: self.max.max(time) }
@@ -162,23 +166,24 @@ pub(super) struct CreateTimes {
     /// One little-endian `u32` per record.
     deltas: Vec<u8>,
     first: Timestamp,
-    pub(super) span: Option<Span>,
+    pub(super) span: Option<CreateTimeSpan>,
 }
 
 impl CreateTimes {
     /// Returns whether the span stays below 2^32 us when `time` is added.
-    pub(super) fn takes(&self, time: Timestamp) -> bool {
-        let with = self.span.map_or(Span { min: time, max: time }, |span| span.with(time));
+    pub(super) fn fits_in_span(&self, time: Timestamp) -> bool {
+        let with =
+            self.span.map_or(CreateTimeSpan { min: time, max: time }, |span| span.with(time));
         u32::try_from(with.max.since_us(with.min)).is_ok()
     }
 
     /// Adds a create time.
     pub(super) fn push(&mut self, time: Timestamp) {
-        debug_assert!(self.takes(time), "the caller must check that the time fits the span");
+        debug_assert!(self.fits_in_span(time), "the caller must check that the time fits the span");
         if self.span.is_none() {
             self.first = time;
         }
-        let span = self.span.unwrap_or(Span { min: time, max: time });
+        let span = self.span.unwrap_or(CreateTimeSpan { min: time, max: time });
         self.span = Some(span.with(time));
         self.deltas.extend_from_slice(&modular(time, self.first).to_le_bytes());
     }

@@ -130,7 +130,7 @@ impl Extents {
     ///
     /// # Errors
     /// Returns [`ColumnFault::Presence`] if the column is absent.
-    pub(super) fn need(&self, kind: ColumnKind) -> Result<Range<usize>, BatchError> {
+    pub(super) fn required_range(&self, kind: ColumnKind) -> Result<Range<usize>, BatchError> {
         self.get(kind).ok_or(kind.fault(ColumnFault::Presence))
     }
 
@@ -184,11 +184,11 @@ impl Extents {
     pub(super) fn read_archive(archive: &[u8], body_len: usize) -> Result<Self, BatchError> {
         let directory = rkyv::access::<ArchivedDirectory, Failure>(archive);
         let directory = directory.map_err(|_| BatchError::Directory)?;
-        Self::place(directory, LENGTH_BYTES + archive.len(), body_len)
+        Self::validate_extents(directory, LENGTH_BYTES + archive.len(), body_len)
     }
 
     /// Validates and copies the column extents, which must lie between `cursor` and `end`.
-    fn place(
+    fn validate_extents(
         directory: &ArchivedDirectory,
         mut cursor: usize,
         end: usize,

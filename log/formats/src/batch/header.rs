@@ -159,7 +159,7 @@ impl BatchHeader {
         if line[VERSION] != BATCH_VERSION {
             return Err(BatchError::Version { expected: BATCH_VERSION, found: line[VERSION] });
         }
-        zero(line, OWNER_RESERVED, BODY_CRC)?;
+        check_all_zero(line, OWNER_RESERVED, BODY_CRC)?;
         let (codec, kind, flags) = (line[CODEC], line[BODY_KIND], line[FLAGS]);
         Ok(Self {
             header_crc: u32_at(line, HEADER_CRC),
@@ -318,7 +318,7 @@ pub fn seal_behind_gap(batch: &mut [u8], owner: Owner, gap_before: u64) {
 
 /// Writes the producer's checksum (`body_crc`) into a batch that is otherwise complete. `batch` must end at the end of
 /// the stored body.
-pub(super) fn sign(batch: &mut [u8]) {
+pub(super) fn write_body_crc(batch: &mut [u8]) {
     let crc = crc32c::crc32c(&batch[VERSION..]);
     batch[BODY_CRC..VERSION].copy_from_slice(&crc.to_le_bytes());
 }
@@ -326,13 +326,13 @@ pub(super) fn sign(batch: &mut [u8]) {
 /// Writes the producer's checksum into a header whose body is stored separately. `sum` receives the checksum of the
 /// header fields and must extend it over the body.
 #[cfg(feature = "kafka")]
-pub(super) fn sign_with(line: &mut [u8; HEADER_BYTES], sum: impl FnOnce(u32) -> u32) {
+pub(super) fn write_body_crc_with(line: &mut [u8; HEADER_BYTES], sum: impl FnOnce(u32) -> u32) {
     let crc = sum(crc32c::crc32c(&line[VERSION..]));
     put(line, BODY_CRC, crc.to_le_bytes());
 }
 
 /// Returns the mutable header bytes of a batch that has already been parsed.
-pub(super) fn line_of(batch: &mut [u8]) -> &mut [u8; HEADER_BYTES] {
+pub(super) fn header_bytes_mut(batch: &mut [u8]) -> &mut [u8; HEADER_BYTES] {
     batch.first_chunk_mut().expect("a parsed batch has a header")
 }
 
@@ -392,8 +392,8 @@ impl<'a> Batch<'a> {
     /// # Errors
     /// Returns the errors of [`Self::verify_unsealed`].
     pub fn check_unsealed(&self) -> Result<(), BatchError> {
-        zero(self.line, HEADER_CRC, BODY_CRC)?;
-        zero(self.line, REMOVED, HEADER_BYTES)?;
+        check_all_zero(self.line, HEADER_CRC, BODY_CRC)?;
+        check_all_zero(self.line, REMOVED, HEADER_BYTES)?;
         self.verify_body()
     }
 
@@ -417,7 +417,7 @@ impl<'a> Batch<'a> {
         if found != expected {
             return Err(BatchError::BodyChecksum { expected, found });
         }
-        zero(self.bytes, end, self.bytes.len())
+        check_all_zero(self.bytes, end, self.bytes.len())
     }
 
     /// Returns the parsed header.
@@ -485,7 +485,7 @@ fn at_most(what: &'static str, found: u32, max: usize) -> Result<(), BatchError>
 }
 
 /// Fails if any byte in `start..end` is not zero.
-fn zero(bytes: &[u8], start: usize, end: usize) -> Result<(), BatchError> {
+fn check_all_zero(bytes: &[u8], start: usize, end: usize) -> Result<(), BatchError> {
     match bytes[start..end].iter().position(|byte| *byte != 0) {
         None => Ok(()),
         Some(index) => Err(BatchError::NotZero { position: start + index }),

@@ -150,7 +150,8 @@ impl<'a> KafkaBatch<'a> {
     /// Returns the Pyralog codec that is closest to this batch's codec in speed and compression ratio.
     #[must_use]
     pub fn codec(&self) -> Codec {
-        Compression::of(self.attributes() & CODEC).map_or(Codec::None, Compression::ours)
+        Compression::of(self.attributes() & CODEC)
+            .map_or(Codec::None, Compression::closest_native_codec)
     }
 
     /// Calls `take` with the offset delta of each record, and either the record or the reason that Pyralog cannot store
@@ -165,12 +166,13 @@ impl<'a> KafkaBatch<'a> {
     ) -> Result<(), E> {
         let compression = Compression::of(self.attributes() & CODEC);
         let records = compression.ok_or(BadRecords::Compression)?;
-        let records = records.open(&self.0[HEADER_BYTES..], bytes_max).map_err(not_opened)?;
+        let records =
+            records.open(&self.0[HEADER_BYTES..], bytes_max).map_err(decompression_error)?;
         let (first_time, greatest) = (self.field(27), self.field(35));
         let first_time = i64::from_be_bytes(first_time);
         let is_stamped = self.attributes() & APPEND_TIME != 0;
         let stamp = is_stamped.then_some(i64::from_be_bytes(greatest));
-        let (mut rest, mut headers) = (Fields(&records), Vec::new());
+        let (mut rest, mut headers) = (KafkaRecordReader(&records), Vec::new());
         for _ in 0..i32::from_be_bytes(self.field(57)) {
             let found = rest.record(&mut headers);
             let found = found.ok_or_else(|| corrupt("a record does not match its length field"))?;
@@ -201,7 +203,7 @@ fn corrupt(problem: &str) -> BadRecords {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn not_opened(error: io::Error) -> BadRecords {
+fn decompression_error(error: io::Error) -> BadRecords {
     match error.kind() {
         io::ErrorKind::FileTooLarge => BadRecords::TooLarge(error.to_string()),
         _ => BadRecords::Corrupt(error.to_string()),
@@ -209,56 +211,64 @@ fn not_opened(error: io::Error) -> BadRecords {
 }
 
 /// A decoded record without its headers. The time and offset are relative to the base values of the batch.
-struct Found<'a> {
+struct DecodedKafkaRecord<'a> {
     time: i64,
     delta: i64,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
-    unfit: Option<Unfit>,
+    unfit: Option<UnsupportedHeaders>,
 }
 
 /// A property of record headers that Kafka allows but Pyralog does not.
 #[derive(Clone, Copy)]
-enum Unfit {
+enum UnsupportedHeaders {
     Count(usize),
     Name,
 }
 
-impl From<Unfit> for BadRecords {
-    fn from(unfit: Unfit) -> Self {
+impl From<UnsupportedHeaders> for BadRecords {
+    fn from(unfit: UnsupportedHeaders) -> Self {
         match unfit {
-            Unfit::Count(count) => Self::TooLarge(format!(
+            UnsupportedHeaders::Count(count) => Self::TooLarge(format!(
                 "a record has {count} headers, at most {HEADERS_PER_RECORD_MAX} are allowed"
             )),
-            Unfit::Name => Self::Invalid("the name of a header is not UTF-8".to_owned()),
+            UnsupportedHeaders::Name => {
+                Self::Invalid("the name of a header is not UTF-8".to_owned())
+            }
         }
     }
 }
 
 /// A cursor over the remaining bytes of encoded records. Methods return `None` for malformed input. Parsing is as
 /// strict as the strictest client, because clients receive exactly these bytes.
-struct Fields<'a>(&'a [u8]);
+struct KafkaRecordReader<'a>(&'a [u8]);
 
 #[expect(
     clippy::inline_always,
     reason = "without inlining, each record takes three times as long to parse"
 )]
-impl<'a> Fields<'a> {
+impl<'a> KafkaRecordReader<'a> {
     /// Reads the next record and stores its headers in `headers`.
     #[inline(always)]
-    fn record(&mut self, headers: &mut Vec<(&'a str, Option<&'a [u8]>)>) -> Option<Found<'a>> {
+    fn record(
+        &mut self,
+        headers: &mut Vec<(&'a str, Option<&'a [u8]>)>,
+    ) -> Option<DecodedKafkaRecord<'a>> {
         let mut fields = Self(self.bytes()??.get(1..)?); // Skips the attributes, which are unused.
         let (time, delta) = (fields.number::<64>()?, fields.number::<32>()?);
         let (key, value) = (fields.bytes()?, fields.bytes()?);
         let count = usize::try_from(fields.number::<32>()?).ok()?;
-        let found = Found { time, delta, key, value, unfit: None };
+        let found = DecodedKafkaRecord { time, delta, key, value, unfit: None };
         headers.clear();
         if count > HEADERS_PER_RECORD_MAX {
-            return Some(Found { unfit: Some(Unfit::Count(count)), ..found });
+            return Some(DecodedKafkaRecord {
+                unfit: Some(UnsupportedHeaders::Count(count)),
+                ..found
+            });
         }
         for _ in 0..count {
             let Ok(name) = str::from_utf8(fields.bytes()??) else {
-                return Some(Found { unfit: Some(Unfit::Name), ..found });
+                return Some(DecodedKafkaRecord { unfit: Some(UnsupportedHeaders::Name), ..found });
             };
             headers.push((name, fields.bytes()?));
         }

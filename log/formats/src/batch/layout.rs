@@ -107,8 +107,8 @@ impl<'a> Columns<'a> {
     }
 
     /// Returns the bytes of a required column.
-    fn need(&self, kind: ColumnKind) -> Result<&'a [u8], BatchError> {
-        Ok(&self.body[self.extents.need(kind)?])
+    fn required_column(&self, kind: ColumnKind) -> Result<&'a [u8], BatchError> {
+        Ok(&self.body[self.extents.required_range(kind)?])
     }
 
     /// Checks `entries` binary entries of at most `max` bytes each.
@@ -118,7 +118,7 @@ impl<'a> Columns<'a> {
         entries: usize,
         max: usize,
     ) -> Result<(), BatchError> {
-        let bytes = self.need(kinds.bytes)?;
+        let bytes = self.required_column(kinds.bytes)?;
         let offsets = self.check_offsets(kinds.offsets, entries, bytes.len(), max)?;
         let Some(validity) = self.extents.get(kinds.validity) else {
             return Ok(());
@@ -142,7 +142,7 @@ impl<'a> Columns<'a> {
         end: usize,
         max: usize,
     ) -> Result<&'a [u8], BatchError> {
-        let offsets = self.need(kind)?;
+        let offsets = self.required_column(kind)?;
         expect_len(kind, (entries + 1) * 4, offsets.len())?;
         let mut previous = 0;
         for index in 0..=entries {
@@ -165,7 +165,7 @@ impl<'a> Columns<'a> {
     /// Checks the headers of `records` records.
     fn check_headers(&self, records: usize) -> Result<(), BatchError> {
         let kind = ColumnKind::HeaderKeyOffsets;
-        let key_offsets = self.need(kind)?;
+        let key_offsets = self.required_column(kind)?;
         let entries = key_offsets.len() / 4;
         let entries = entries
             .checked_sub(1)
@@ -174,7 +174,7 @@ impl<'a> Columns<'a> {
         let offsets = self.check_offsets(kind, records, entries, HEADERS_PER_RECORD_MAX)?;
         self.check_header_keys(entries)?;
         self.check_binary(HEADER_VALUES, entries, HEADER_BYTES_PER_RECORD_MAX)?;
-        let value_offsets = self.need(HEADER_VALUES.offsets)?;
+        let value_offsets = self.required_column(HEADER_VALUES.offsets)?;
         for index in 0..records {
             let Range { start, end } = range_at(offsets, index);
             let bytes = |offsets| span_at(offsets, start, end).len();
@@ -189,7 +189,8 @@ impl<'a> Columns<'a> {
 
     /// Checks that the header keys are valid UTF-8 as a whole, and that every key starts on a character boundary.
     fn check_header_keys(&self, entries: usize) -> Result<(), BatchError> {
-        let (bytes, kind) = (self.need(ColumnKind::HeaderKeyBytes)?, ColumnKind::HeaderKeyOffsets);
+        let (bytes, kind) =
+            (self.required_column(ColumnKind::HeaderKeyBytes)?, ColumnKind::HeaderKeyOffsets);
         let max = HEADER_BYTES_PER_RECORD_MAX;
         let offsets = self.check_offsets(kind, entries, bytes.len(), max)?;
         let text = std::str::from_utf8(bytes).map_err(|error| {
@@ -234,7 +235,7 @@ impl Columns<'_> {
             let place = self.extents.get(kind);
             return if place.is_none() { Ok(()) } else { Err(kind.fault(ColumnFault::Presence)) };
         }
-        let deltas = self.need(kind)?;
+        let deltas = self.required_column(kind)?;
         expect_len(kind, len * 4, deltas.len())?;
         let mut least = 0;
         for index in 0..len {

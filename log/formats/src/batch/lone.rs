@@ -20,33 +20,33 @@ use crate::limits::{
 pub(crate) type Reader<'r, 'a> = &'r mut dyn FnMut(Range<usize>) -> Option<&'a [u8]>;
 
 /// The keys and values of a record's headers.
-type LoneHeaders<'a> = Vec<(&'a str, Option<&'a [u8]>)>;
+type SingleRecordHeaders<'a> = Vec<(&'a str, Option<&'a [u8]>)>;
 
 /// A single record, read without the rest of its batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LoneRecord<'a> {
+pub(crate) struct SingleRecord<'a> {
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) value: Option<&'a [u8]>,
     pub(crate) create_time: Timestamp,
-    pub(crate) headers: LoneHeaders<'a>,
+    pub(crate) headers: SingleRecordHeaders<'a>,
 }
 
 /// The reason that a single record cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LoneError {
+pub(crate) enum SingleRecordError {
     /// The available parts of the body are invalid.
     Batch(BatchError),
     /// A required part of the body is not available.
     Hidden,
 }
 
-impl From<BatchError> for LoneError {
+impl From<BatchError> for SingleRecordError {
     fn from(error: BatchError) -> Self {
         Self::Batch(error)
     }
 }
 
-impl fmt::Display for LoneError {
+impl fmt::Display for SingleRecordError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Batch(error) => error.fmt(formatter),
@@ -66,7 +66,7 @@ pub(crate) fn read<'a>(
     header: &BatchHeader,
     index: usize,
     body: Reader<'_, 'a>,
-) -> Result<LoneRecord<'a>, LoneError> {
+) -> Result<SingleRecord<'a>, SingleRecordError> {
     assert!(
         index < header.record_count as usize && header.codec == Codec::None,
         "cannot read record {index} of {header:?}"
@@ -75,7 +75,7 @@ pub(crate) fn read<'a>(
         return Err(BatchError::BodyKind { found: header.body_kind.code() }.into());
     }
     let extents = directory(header, body)?;
-    let mut parts = Parts { extents, records: header.record_count as usize, body };
+    let mut parts = PartialBody { extents, records: header.record_count as usize, body };
     let entry = Entry { index, count: parts.records };
     let value = parts.binary(VALUES, entry, VALUE_BYTES_MAX)?;
     let mut key = None;
@@ -91,7 +91,7 @@ pub(crate) fn read<'a>(
         return Err(ColumnKind::CreateTimes.fault(fault).into());
     }
     let create_time = header.base_create_time.checked_add_us(delta.into());
-    Ok(LoneRecord {
+    Ok(SingleRecord {
         key,
         value,
         create_time: create_time.expect("the create time is at most the header's maximum"),
@@ -100,17 +100,17 @@ pub(crate) fn read<'a>(
 }
 
 /// Reads the directory of the body.
-fn directory(header: &BatchHeader, body: Reader<'_, '_>) -> Result<Extents, LoneError> {
+fn directory(header: &BatchHeader, body: Reader<'_, '_>) -> Result<Extents, SingleRecordError> {
     let end = header.uncompressed_len as usize;
     let truncated = |expected| BatchError::Truncated { expected, found: end };
     if end < LENGTH_BYTES {
         return Err(truncated(LENGTH_BYTES).into());
     }
-    let len = u32_at(body(0..LENGTH_BYTES).ok_or(LoneError::Hidden)?, 0) as usize;
+    let len = u32_at(body(0..LENGTH_BYTES).ok_or(SingleRecordError::Hidden)?, 0) as usize;
     if len > DIRECTORY_BYTES_MAX || LENGTH_BYTES + len > end {
         return Err(truncated(LENGTH_BYTES + len).into());
     }
-    let archive = body(LENGTH_BYTES..LENGTH_BYTES + len).ok_or(LoneError::Hidden)?;
+    let archive = body(LENGTH_BYTES..LENGTH_BYTES + len).ok_or(SingleRecordError::Hidden)?;
     Ok(Extents::read_archive(archive, end)?)
 }
 
@@ -122,13 +122,13 @@ struct Entry {
 }
 
 /// A body whose byte ranges are read on demand.
-struct Parts<'r, 'a> {
+struct PartialBody<'r, 'a> {
     extents: Extents,
     records: usize,
     body: Reader<'r, 'a>,
 }
 
-impl<'a> Parts<'_, 'a> {
+impl<'a> PartialBody<'_, 'a> {
     /// Returns whether any of the columns is present.
     fn any(&self, kinds: &[ColumnKind]) -> bool {
         kinds.iter().any(|kind| self.extents.get(*kind).is_some())
@@ -140,8 +140,8 @@ impl<'a> Parts<'_, 'a> {
         kind: ColumnKind,
         len: usize,
         range: Range<usize>,
-    ) -> Result<&'a [u8], LoneError> {
-        let place = self.extents.need(kind)?;
+    ) -> Result<&'a [u8], SingleRecordError> {
+        let place = self.extents.required_range(kind)?;
         if place.len() != len {
             let (expected, found) = (len, place.len());
             return Err(kind.fault(ColumnFault::Length { expected, found }).into());
@@ -150,11 +150,16 @@ impl<'a> Parts<'_, 'a> {
     }
 
     /// Reads `range` from the column at `place`. The range must be within the column.
-    fn within(&mut self, place: &Range<usize>, range: Range<usize>) -> Result<&'a [u8], LoneError> {
+    fn within(
+        &mut self,
+        place: &Range<usize>,
+        range: Range<usize>,
+    ) -> Result<&'a [u8], SingleRecordError> {
         if range.is_empty() {
             return Ok(&[]);
         }
-        (self.body)(place.start + range.start..place.start + range.end).ok_or(LoneError::Hidden)
+        (self.body)(place.start + range.start..place.start + range.end)
+            .ok_or(SingleRecordError::Hidden)
     }
 
     /// Reads an entry of an offsets column. Returns a range that is at most `max` long and ends at or before `end`.
@@ -164,7 +169,7 @@ impl<'a> Parts<'_, 'a> {
         Entry { index, count }: Entry,
         end: usize,
         max: usize,
-    ) -> Result<Range<usize>, LoneError> {
+    ) -> Result<Range<usize>, SingleRecordError> {
         let pair = self.part(kind, (count + 1) * 4, index * 4..index * 4 + 8)?;
         let at = |at| usize::try_from(u32_at(pair, at)).unwrap_or(usize::MAX);
         let (start, stop) = (at(0), at(4));
@@ -189,8 +194,8 @@ impl<'a> Parts<'_, 'a> {
         kinds: BinaryKinds,
         entry: Entry,
         max: usize,
-    ) -> Result<Option<&'a [u8]>, LoneError> {
-        let bytes = self.extents.need(kinds.bytes)?;
+    ) -> Result<Option<&'a [u8]>, SingleRecordError> {
+        let bytes = self.extents.required_range(kinds.bytes)?;
         let Entry { index, count } = entry;
         let span = self.span(kinds.offsets, entry, bytes.len(), max)?;
         if self.extents.get(kinds.validity).is_some() {
@@ -204,9 +209,9 @@ impl<'a> Parts<'_, 'a> {
     }
 
     /// Reads the headers of a record.
-    fn headers(&mut self, record: Entry) -> Result<LoneHeaders<'a>, LoneError> {
+    fn headers(&mut self, record: Entry) -> Result<SingleRecordHeaders<'a>, SingleRecordError> {
         let kind = ColumnKind::HeaderKeyOffsets;
-        let found = self.extents.need(kind)?.len();
+        let found = self.extents.required_range(kind)?.len();
         let count = (found / 4).checked_sub(1);
         let count = count.ok_or(kind.fault(ColumnFault::Length { expected: 4, found }))?;
         let range = self.span(ColumnKind::HeaderOffsets, record, count, HEADERS_PER_RECORD_MAX)?;
@@ -220,9 +225,9 @@ impl<'a> Parts<'_, 'a> {
     }
 
     /// Reads one header key.
-    fn header_key(&mut self, entry: Entry) -> Result<&'a str, LoneError> {
+    fn header_key(&mut self, entry: Entry) -> Result<&'a str, SingleRecordError> {
         let kind = ColumnKind::HeaderKeyBytes;
-        let bytes = self.extents.need(kind)?;
+        let bytes = self.extents.required_range(kind)?;
         let (offsets, end) = (ColumnKind::HeaderKeyOffsets, bytes.len());
         let span = self.span(offsets, entry, end, HEADER_BYTES_PER_RECORD_MAX)?;
         let position = span.start;
@@ -231,7 +236,7 @@ impl<'a> Parts<'_, 'a> {
     }
 
     /// Returns the create time of record `index`, in microseconds after the batch's smallest create time.
-    fn create_time(&mut self, index: usize) -> Result<u32, LoneError> {
+    fn create_time(&mut self, index: usize) -> Result<u32, SingleRecordError> {
         let kind = ColumnKind::CreateTimes;
         if self.extents.get(kind).is_none() {
             return Ok(0);

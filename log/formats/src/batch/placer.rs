@@ -66,7 +66,7 @@ impl Placer {
         if !self.builder.is_empty() && offset.since(self.base) < RECORDS_PER_BATCH_MAX as u64 {
             match self.builder.push(record) {
                 Ok(()) => {
-                    self.note(offset);
+                    self.record_offset_delta(offset);
                     return Ok(());
                 }
                 Err(PushError::Full) => {}
@@ -77,14 +77,14 @@ impl Placer {
         self.builder.thin(BuilderConfig { codec, ..BuilderConfig::default() }, 0);
         self.builder.push(record)?;
         self.base = offset;
-        self.note(offset);
+        self.record_offset_delta(offset);
         Ok(())
     }
 
-    fn note(&mut self, offset: Offset) {
+    fn record_offset_delta(&mut self, offset: Offset) {
         let delta = u32::try_from(offset.since(self.base))
             .expect("the delta is below RECORDS_PER_BATCH_MAX");
-        self.builder.note_delta(delta);
+        self.builder.push_offset_delta(delta);
     }
 
     /// Finishes the last batch. If the log would end before `end`, adds a batch that marks the remaining offsets as

@@ -1,6 +1,6 @@
 //! Replaces the producer session of a finished batch.
 
-use super::header::{line_of, sign};
+use super::header::{header_bytes_mut, write_body_crc};
 use super::{Batch, BatchError, HEADER_BYTES, Session};
 
 /// Writes a new session into the unsealed batch in `batch`, and recomputes the checksum in one pass over the body.
@@ -30,7 +30,7 @@ pub fn restamp(batch: &mut [u8], session: Session) -> Result<(), BatchError> {
     header.session = Some(session);
     header.check_producer()?;
     let body_end = HEADER_BYTES + header.body_len as usize;
-    header.write(line_of(batch));
-    sign(&mut batch[..body_end]);
+    header.write(header_bytes_mut(batch));
+    write_body_crc(&mut batch[..body_end]);
     Ok(())
 }

@@ -69,7 +69,7 @@ impl Thinner {
             if self.builder.push(&record).is_err() {
                 return false;
             }
-            self.builder.note_delta(delta);
+            self.builder.push_offset_delta(delta);
         }
         let session: Option<Session> = header.session;
         self.builder.finish_into(out, session).is_ok()

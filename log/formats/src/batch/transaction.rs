@@ -6,7 +6,7 @@
 //! coordinator's epoch. This lets a partition reject a long-delayed marker, which could arrive after the producer has
 //! begun its next transaction.
 
-use super::header::{line_of, sign};
+use super::header::{header_bytes_mut, write_body_crc};
 use super::{
     Batch, BatchError, BatchHeader, BuilderConfig, Flags, HEADER_BYTES, Record, RowsBuilder,
     Session,
@@ -75,7 +75,7 @@ pub fn reflag(batch: &mut [u8], flags: Flags) -> Result<(), BatchError> {
     let mut header = *Batch::parse(batch)?.header();
     header.flags = flags;
     let body_end = HEADER_BYTES + header.body_len as usize;
-    header.write(line_of(batch));
-    sign(&mut batch[..body_end]);
+    header.write(header_bytes_mut(batch));
+    write_body_crc(&mut batch[..body_end]);
     Ok(())
 }

@@ -68,14 +68,14 @@ impl ConsistencyProof {
     fn rebuild(&self, first: &Root, second: &Root) -> Result<(Node, Node), ProofError> {
         let ranges = consistency_ranges(first.size, second.size);
         if ranges.len() != self.nodes.len() {
-            return Err(self.wrong_steps());
+            return Err(self.step_count_error());
         }
         let mut pairs = self.nodes.iter().copied().zip(ranges);
         // Start with the subtree that both trees share: the whole first tree, or its last subtree that is complete in
         // the second tree.
         let is_whole = first.size == second.size || first.size.is_power_of_two();
         let below = if is_whole { Some((first.node, 0..first.size)) } else { pairs.next() };
-        let (node, mut part) = below.ok_or_else(|| self.wrong_steps())?;
+        let (node, mut part) = below.ok_or_else(|| self.step_count_error())?;
         let (mut old, mut new) = (node, node);
         for (node, range) in pairs {
             if range.start == part.end {
@@ -91,7 +91,7 @@ impl ConsistencyProof {
         Ok((old, new))
     }
 
-    fn wrong_steps(&self) -> ProofError {
+    fn step_count_error(&self) -> ProofError {
         ProofError::Steps { found: self.nodes.len() }
     }
 

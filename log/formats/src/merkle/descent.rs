@@ -17,11 +17,11 @@ pub struct Descent {
     /// The offset of the first record in the subtrees of the wanted nodes.
     first: u64,
     steps: Vec<Step>,
-    found: Option<Found>,
+    found: Option<FoundLeaf>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct FoundLeaf {
     index: u64,
     leaf: Node,
 }
@@ -87,7 +87,7 @@ impl Descent {
 
     fn enter(&mut self, id: NodeId, node: Node) {
         if id.height == 0 {
-            self.found = Some(Found { index: id.index, leaf: node });
+            self.found = Some(FoundLeaf { index: id.index, leaf: node });
         } else {
             self.wanted.extend(id.children());
         }
@@ -96,7 +96,7 @@ impl Descent {
     /// Returns the batch that was found, or `None` if the search still needs nodes.
     #[must_use]
     pub fn finish(self) -> Option<Located> {
-        let Found { index, leaf } = self.found?;
+        let FoundLeaf { index, leaf } = self.found?;
         let offsets = Offset::new(self.first)..Offset::new(self.first + leaf.records);
         let proof = InclusionProof { steps: self.steps };
         Some(Located { place: Place { index, offsets }, leaf, proof })

@@ -37,7 +37,7 @@ pub struct Place {
 }
 
 /// The ranges of leaves and records in a subtree on the path.
-struct Part {
+struct SubtreeRange {
     leaves: Range<u64>,
     records: Range<u64>,
 }
@@ -58,9 +58,12 @@ impl InclusionProof {
         if offset.get() >= records {
             return Err(ProofError::Beyond { offset, end: Offset::new(records) });
         }
-        let whole = Part { leaves: 0..root.size, records: 0..records };
-        let (node, place) =
-            self.climb(&whole, &self.steps, (offset, &|records| leaf(batch, records)))?;
+        let whole = SubtreeRange { leaves: 0..root.size, records: 0..records };
+        let (node, place) = self.compute_subtree_root(
+            &whole,
+            &self.steps,
+            (offset, &|records| leaf(batch, records)),
+        )?;
         if node == root.node { Ok(place) } else { Err(ProofError::Root) }
     }
 
@@ -68,11 +71,11 @@ impl InclusionProof {
     /// available.
     #[must_use]
     pub fn leads(&self, root: &Root, offset: Offset, leaf: Node) -> bool {
-        let whole = Part { leaves: 0..root.size, records: 0..root.node.records };
+        let whole = SubtreeRange { leaves: 0..root.size, records: 0..root.node.records };
         if root.is_impossible() || offset.get() >= root.node.records {
             return false;
         }
-        let climbed = self.climb(&whole, &self.steps, (offset, &|_| leaf));
+        let climbed = self.compute_subtree_root(&whole, &self.steps, (offset, &|_| leaf));
         climbed.is_ok_and(|(node, _)| node == root.node)
     }
 
@@ -103,9 +106,9 @@ impl InclusionProof {
 
     /// Descends to the leaf by the record counts and hashes on the way back up. Returns the root node of `part` and the
     /// position of the leaf.
-    fn climb(
+    fn compute_subtree_root(
         &self,
-        part: &Part,
+        part: &SubtreeRange,
         steps: &[Step],
         wanted: (Offset, &dyn Fn(u64) -> Node),
     ) -> Result<(Node, Place), ProofError> {
@@ -130,19 +133,19 @@ impl InclusionProof {
         let leaf_split = part.leaves.start + left_size;
         let record_split = part.records.start + step.left_records;
         if wanted.0.get() < record_split {
-            let left = Part {
+            let left = SubtreeRange {
                 leaves: part.leaves.start..leaf_split,
                 records: part.records.start..record_split,
             };
-            let (node, place) = self.climb(&left, below, wanted)?;
+            let (node, place) = self.compute_subtree_root(&left, below, wanted)?;
             let right = Node { hash: step.sibling, records: right_records };
             Ok((join(node, right), place))
         } else {
-            let right = Part {
+            let right = SubtreeRange {
                 leaves: leaf_split..part.leaves.end,
                 records: record_split..part.records.end,
             };
-            let (node, place) = self.climb(&right, below, wanted)?;
+            let (node, place) = self.compute_subtree_root(&right, below, wanted)?;
             let left = Node { hash: step.sibling, records: step.left_records };
             Ok((join(left, node), place))
         }

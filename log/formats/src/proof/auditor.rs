@@ -90,7 +90,7 @@ pub struct Coverage {
 }
 
 /// A batch that was read: its offsets, and either its entry or the reason that it is invalid.
-type Seen = (Range<Offset>, Result<Entry, String>);
+type AuditedBatch = (Range<Offset>, Result<Entry, String>);
 
 /// The auditor for one partition. Invariant: the frontier matches the entries, and entries beyond the last accepted
 /// checkpoint are discarded at the end of each round.
@@ -156,12 +156,12 @@ impl Auditor {
             return Ok(());
         };
         if let Err(distrust) = self.trust.need(new) {
-            self.refuse(source, &new, distrust);
+            self.raise_checkpoint_alarm(source, &new, distrust);
             return Ok(());
         }
         let start = (self.entries.len(), self.frontier.clone());
         let read = self.read_to(source, &new);
-        let believed = matches!(read, Ok(true)) && self.believe(source, &new);
+        let believed = matches!(read, Ok(true)) && self.accept_if_root_matches(source, &new);
         if !believed {
             self.entries.truncate(start.0);
             self.frontier = start.1;
@@ -171,7 +171,11 @@ impl Auditor {
 
     /// Accepts a checkpoint if the batches that were read produce its root. Otherwise raises an alarm that locates the
     /// difference.
-    fn believe<S: Source>(&mut self, source: &mut S, new: &SignedCheckpoint) -> bool {
+    fn accept_if_root_matches<S: Source>(
+        &mut self,
+        source: &mut S,
+        new: &SignedCheckpoint,
+    ) -> bool {
         let root = self.frontier.root();
         if self.trust.advance_by_reading(*new, &root).is_ok() {
             return true;
@@ -182,7 +186,12 @@ impl Auditor {
     }
 
     /// Raises the alarm for a checkpoint that cannot be accepted, regardless of the batches.
-    fn refuse<S: Source>(&mut self, source: &mut S, new: &SignedCheckpoint, distrust: Distrust) {
+    fn raise_checkpoint_alarm<S: Source>(
+        &mut self,
+        source: &mut S,
+        new: &SignedCheckpoint,
+        distrust: Distrust,
+    ) {
         let what = distrust.to_string();
         let alarm = match distrust {
             Distrust::Rollback { known, found, evidence } => {
@@ -213,10 +222,10 @@ impl Auditor {
             let from = Offset::new(self.frontier.records());
             let before = (self.frontier.size(), low);
             let alarm = match source.read(from.max(low))? {
-                Read::Batches(bytes) => self.take(&bytes, from, size),
+                Read::Batches(bytes) => self.append_payload(&bytes, from, size),
                 Read::Removed { low: now } => {
                     low = low.max(now);
-                    self.take_removed(source, low, new)?
+                    self.append_removed_leaves(source, low, new)?
                 }
                 Read::Damaged { next } => {
                     let what = "the server reports that it cannot read these records";
@@ -241,13 +250,13 @@ impl Auditor {
 
     /// Appends the batches of a payload until the tree has `size` leaves. Returns an alarm for the first batch that is
     /// invalid or out of sequence.
-    fn take(&mut self, bytes: &[u8], from: Offset, size: u64) -> Option<Alarm> {
+    fn append_payload(&mut self, bytes: &[u8], from: Offset, size: u64) -> Option<Alarm> {
         let mut expected = from;
-        for (offsets, entry) in self.seen(bytes, from) {
+        for (offsets, entry) in self.verify_payload(bytes, from) {
             if self.frontier.size() == size {
                 break;
             }
-            match follows(expected, &offsets, &entry) {
+            match check_next_batch(expected, &offsets, &entry) {
                 Ok(entry) => self.append(entry),
                 Err(alarm) => return Some(alarm),
             }
@@ -263,7 +272,7 @@ impl Auditor {
 
     /// Appends the server's leaves for records that were removed before they were audited. The root comparison later
     /// verifies these leaves.
-    fn take_removed<S: Source>(
+    fn append_removed_leaves<S: Source>(
         &mut self,
         source: &mut S,
         low: Offset,
@@ -299,14 +308,14 @@ impl Auditor {
     }
 
     /// Parses and verifies the batches of a payload that end after `from`.
-    fn seen(&mut self, bytes: &[u8], from: Offset) -> Vec<Seen> {
+    fn verify_payload(&mut self, bytes: &[u8], from: Offset) -> Vec<AuditedBatch> {
         let mut seen = Vec::new();
         for item in Items::new(bytes) {
             let batch = match item {
                 Ok(Item::Batch(batch)) => batch,
                 Ok(Item::Mark(_)) => continue,
                 Err(error) => {
-                    let at = seen.last().map_or(from, |(offsets, _): &Seen| offsets.end);
+                    let at = seen.last().map_or(from, |(offsets, _): &AuditedBatch| offsets.end);
                     seen.push((at..at, Err(error.to_string())));
                     break;
                 }
@@ -326,7 +335,7 @@ impl Auditor {
 
     /// Fetches the server's leaves for the batches that the auditor has entries for. The result may be incomplete: the
     /// roots are already known to differ, so a server cannot suppress the alarm by withholding leaves.
-    fn claimed<S: Source>(&self, source: &mut S) -> Vec<Node> {
+    fn fetch_server_leaves<S: Source>(&self, source: &mut S) -> Vec<Node> {
         let size = self.entries.len() as u64;
         let mut leaves = Vec::new();
         while (leaves.len() as u64) < size {
@@ -342,7 +351,7 @@ impl Auditor {
     /// Returns an alarm for the point where the checkpoint's tree diverges from the batches that were read, as far as
     /// the server's leaves show it.
     fn locate<S: Source>(&self, source: &mut S, new: &SignedCheckpoint) -> Alarm {
-        let leaves = self.claimed(source);
+        let leaves = self.fetch_server_leaves(source);
         let audited = self.trust.last().map_or(0, |last| last.checkpoint().tree_size);
         let audited_end =
             self.trust.last().map_or(Offset::ZERO, |last| last.checkpoint().end_offset);
@@ -361,7 +370,7 @@ impl Auditor {
         if (same as u64) < audited {
             let what = "the served tree is not the tree that was audited: this batch is the first that differs";
             let alarm = Alarm::new(Kind::Forked, offsets, what);
-            return self.with_past(source, alarm, new, &leaves);
+            return self.with_fork_evidence(source, alarm, new, &leaves);
         }
         let claimed: Vec<Entry> = leaves[same..]
             .iter()
@@ -375,7 +384,7 @@ impl Auditor {
     }
 
     /// Adds evidence that the new tree does not extend the tree that was signed earlier.
-    fn with_past<S: Source>(
+    fn with_fork_evidence<S: Source>(
         &self,
         source: &mut S,
         alarm: Alarm,
@@ -410,7 +419,7 @@ impl Auditor {
             let start = at;
             match source.read(at)? {
                 Read::Batches(bytes) => {
-                    let seen = self.seen(&bytes, at);
+                    let seen = self.verify_payload(&bytes, at);
                     if let Some(offsets) = self.compare(source, &mut index, &mut at, seen)? {
                         at = offsets.end;
                         index = self.index_at(at);
@@ -454,7 +463,7 @@ impl Auditor {
         source: &mut S,
         index: &mut usize,
         at: &mut Offset,
-        mut seen: Vec<Seen>,
+        mut seen: Vec<AuditedBatch>,
     ) -> Result<Option<Range<Offset>>, S::Error> {
         let mut same = 0;
         for (offsets, entry) in &seen {
@@ -471,7 +480,7 @@ impl Auditor {
         }
         let mut rest = seen.split_off(same);
         let expected = *at;
-        if let Err(alarm) = follows(expected, &rest[0].0, &rest[0].1) {
+        if let Err(alarm) = check_next_batch(expected, &rest[0].0, &rest[0].1) {
             let offsets = alarm.offsets.clone();
             self.alarms.push(alarm);
             return Ok(Some(offsets));
@@ -480,7 +489,7 @@ impl Auditor {
         while rest.len() < COMPARED_MAX {
             let next = rest.last().map_or(expected, |(offsets, _)| offsets.end);
             let Read::Batches(bytes) = source.read(next)? else { break };
-            let more = self.seen(&bytes, next);
+            let more = self.verify_payload(&bytes, next);
             if more.is_empty() {
                 break;
             }
@@ -507,7 +516,7 @@ fn with_evidence(alarm: Alarm, evidence: Option<Box<Equivocation>>) -> Alarm {
 
 /// Returns the entry of a batch that should start at `expected`, or an alarm if the batch is invalid or starts
 /// elsewhere.
-fn follows(
+fn check_next_batch(
     expected: Offset,
     offsets: &Range<Offset>,
     entry: &Result<Entry, String>,

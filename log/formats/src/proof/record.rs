@@ -18,7 +18,7 @@ use std::ops::Range;
 
 use super::checkpoint::Checkpoint;
 use super::slice::{self, Slice, SliceError};
-use crate::batch::lone::{self, LoneError, LoneRecord};
+use crate::batch::lone::{self, SingleRecord, SingleRecordError};
 use crate::batch::{
     Batch, BatchError, BatchHeader, BodyKind, Codec, Decoder, HEADER_BYTES, total_len,
 };
@@ -92,11 +92,11 @@ impl From<BatchError> for RecordProofError {
     }
 }
 
-impl From<LoneError> for RecordProofError {
-    fn from(error: LoneError) -> Self {
+impl From<SingleRecordError> for RecordProofError {
+    fn from(error: SingleRecordError) -> Self {
         match error {
-            LoneError::Batch(error) => Self::Batch(error),
-            LoneError::Hidden => Self::Hidden,
+            SingleRecordError::Batch(error) => Self::Batch(error),
+            SingleRecordError::Hidden => Self::Hidden,
         }
     }
 }
@@ -256,7 +256,7 @@ impl RecordProof {
         let mut decoder = Decoder::new();
         let rows = decoder.rows(&batch)?;
         let row = rows.get(index).ok_or(RecordProofError::Format)?;
-        let record = LoneRecord {
+        let record = SingleRecord {
             key: row.key,
             value: row.value,
             create_time: row.create_time,
@@ -282,7 +282,7 @@ fn index_of(header: &BatchHeader, offset: Offset) -> Result<usize, RecordProofEr
 
 /// Combines a record with the metadata from its batch header.
 fn proven(
-    record: &LoneRecord<'_>,
+    record: &SingleRecord<'_>,
     header: &BatchHeader,
     index: usize,
     batch_hash: Hash,

@@ -99,7 +99,7 @@ pub fn disclose(content: &[u8], ranges: &[Range<usize>]) -> Vec<u8> {
         out.extend_from_slice(&number(run.start));
         out.extend_from_slice(&number(run.len()));
     }
-    walk_out(content, 0..content.len(), &runs, &mut out);
+    encode_subtree(content, 0..content.len(), &runs, &mut out);
     out
 }
 
@@ -127,20 +127,20 @@ fn runs_of(len: usize, ranges: &[Range<usize>]) -> Vec<Run> {
 
 /// The extent to which a subtree is disclosed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Shown {
+enum Disclosure {
     Nothing,
     Part,
     All,
 }
 
 /// Returns the extent to which `runs` disclose the subtree that covers the byte range `place`.
-fn shown(place: &Range<usize>, runs: &[Run]) -> Shown {
+fn disclosure_of(place: &Range<usize>, runs: &[Run]) -> Disclosure {
     let chunks = place.start / CHUNK_LEN..place.end.div_ceil(CHUNK_LEN);
     let touched = |run: &&Run| run.start < chunks.end && chunks.start < run.end;
     match runs.iter().find(touched) {
-        None => Shown::Nothing,
-        Some(run) if run.start <= chunks.start && chunks.end <= run.end => Shown::All,
-        Some(_) => Shown::Part,
+        None => Disclosure::Nothing,
+        Some(run) if run.start <= chunks.start && chunks.end <= run.end => Disclosure::All,
+        Some(_) => Disclosure::Part,
     }
 }
 
@@ -159,16 +159,16 @@ fn chaining_value(start: usize, bytes: &[u8]) -> ChainingValue {
 }
 
 /// Appends the encoding of the subtree at `place` to `out`, disclosing the chunks in `runs`.
-fn walk_out(content: &[u8], place: Range<usize>, runs: &[Run], out: &mut Vec<u8>) {
-    match shown(&place, runs) {
-        Shown::Nothing => out.extend_from_slice(&chaining_value(place.start, &content[place])),
-        Shown::All => out.extend_from_slice(&content[place]),
-        Shown::Part => {
+fn encode_subtree(content: &[u8], place: Range<usize>, runs: &[Run], out: &mut Vec<u8>) {
+    match disclosure_of(&place, runs) {
+        Disclosure::Nothing => out.extend_from_slice(&chaining_value(place.start, &content[place])),
+        Disclosure::All => out.extend_from_slice(&content[place]),
+        Disclosure::Part => {
             // A single chunk is never partly disclosed, so this subtree has two halves. The recursion depth is at most
             // 13, because 8 MiB is 2^13 chunks.
             let (left, right) = halves(&place);
-            walk_out(content, left, runs, out);
-            walk_out(content, right, runs, out);
+            encode_subtree(content, left, runs, out);
+            encode_subtree(content, right, runs, out);
         }
     }
 }
@@ -199,7 +199,7 @@ impl<'a> Slice<'a> {
         }
         let (table, rest) = rest.split_at_checked(count * RUN_BYTES).ok_or(SliceError::Length)?;
         let runs = read_runs(table, content_len)?;
-        let mut walk = Walk { rest, runs: &runs, parts: Vec::new() };
+        let mut walk = SliceDecoder { rest, runs: &runs, parts: Vec::new() };
         let hash = walk.root(0..content_len)?;
         if !walk.rest.is_empty() {
             return Err(SliceError::Length);
@@ -261,16 +261,16 @@ fn join(parts: Vec<(Range<usize>, &[u8])>) -> Vec<(Range<usize>, Cow<'_, [u8]>)>
 }
 
 /// The state of a traversal of a slice's tree.
-struct Walk<'a, 'r> {
+struct SliceDecoder<'a, 'r> {
     rest: &'a [u8],
     runs: &'r [Run],
     parts: Vec<(Range<usize>, &'a [u8])>,
 }
 
-impl<'a> Walk<'a, '_> {
+impl<'a> SliceDecoder<'a, '_> {
     /// Computes the hash of the content. `place` is the byte range of the whole content.
     fn root(&mut self, place: Range<usize>) -> Result<Hash, SliceError> {
-        if shown(&place, self.runs) == Shown::All {
+        if disclosure_of(&place, self.runs) == Disclosure::All {
             return Ok(blake3::hash(self.take_part(place)?));
         }
         let (left, right) = halves(&place);
@@ -280,17 +280,17 @@ impl<'a> Walk<'a, '_> {
 
     /// Computes the chaining value of a subtree.
     fn subtree(&mut self, place: Range<usize>) -> Result<ChainingValue, SliceError> {
-        match shown(&place, self.runs) {
-            Shown::Nothing => {
+        match disclosure_of(&place, self.runs) {
+            Disclosure::Nothing => {
                 let (value, rest) = self.rest.split_first_chunk().ok_or(SliceError::Length)?;
                 self.rest = rest;
                 Ok(*value)
             }
-            Shown::All => {
+            Disclosure::All => {
                 let start = place.start;
                 Ok(chaining_value(start, self.take_part(place)?))
             }
-            Shown::Part => {
+            Disclosure::Part => {
                 let (left, right) = halves(&place);
                 let (left, right) = (self.subtree(left)?, self.subtree(right)?);
                 Ok(merge_subtrees_non_root(&left, &right, Mode::Hash))

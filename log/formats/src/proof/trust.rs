@@ -165,7 +165,7 @@ impl Trust {
     pub fn resume(&mut self, last: impl Into<Stated>) -> Result<(), Distrust> {
         let last = last.into();
         self.check(&last)?;
-        self.take(last);
+        self.accept_checkpoint(last);
         Ok(())
     }
 
@@ -218,7 +218,7 @@ impl Trust {
             let continued = proof.verify(&last.checkpoint().tree(), &new.checkpoint().tree());
             continued.map_err(|source| Distrust::Inconsistent { known, found, source })?;
         }
-        self.take(new);
+        self.accept_checkpoint(new);
         Ok(())
     }
 
@@ -240,7 +240,7 @@ impl Trust {
             let found = new.checkpoint().end_offset;
             return Err(Distrust::Inconsistent { known, found, source: ProofError::Root });
         }
-        self.take(new);
+        self.accept_checkpoint(new);
         Ok(())
     }
 
@@ -258,7 +258,7 @@ impl Trust {
         }
     }
 
-    fn take(&mut self, new: Stated) {
+    fn accept_checkpoint(&mut self, new: Stated) {
         if let Some(signed) = new.signed()
             && self.keys.is_empty()
         {

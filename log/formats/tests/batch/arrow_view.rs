@@ -8,12 +8,12 @@ use pyralog_formats::batch::{
 };
 
 use crate::model::{
-    Input, Model, aligned, build, property_runner, read, read_arrow, sealed, value,
+    Input, ModelRecord, aligned, build, property_runner, read, read_arrow, sealed, value,
 };
 
 /// Returns records that use every column.
-fn full() -> Vec<Model> {
-    let record = |i: i64| Model {
+fn full() -> Vec<ModelRecord> {
+    let record = |i: i64| ModelRecord {
         key: (i % 3 != 0).then(|| vec![1; 5]),
         value: (i % 4 != 0).then(|| vec![2; 100]),
         create_time: i,
@@ -97,8 +97,10 @@ fn columns_that_a_batch_lacks_are_made_up() {
 
 #[test]
 fn offsets_and_create_times_are_computed() {
-    let records =
-        [Model { create_time: 9, ..value(b"v") }, Model { create_time: 7, ..value(b"v") }];
+    let records = [
+        ModelRecord { create_time: 9, ..value(b"v") },
+        ModelRecord { create_time: 7, ..value(b"v") },
+    ];
     let buffer = aligned(&sealed(build(&records, Codec::None, None)));
     let rows = ArrowRows::open(&buffer, &mut Decoder::new()).unwrap();
     let offsets = rows.offsets();

@@ -7,7 +7,7 @@ use pyralog_formats::batch::{
 use pyralog_formats::ids::{Offset, SessionId};
 use pyralog_formats::limits::BATCH_BYTES_MAX;
 
-use crate::model::{build, owner, sealed, session, sign, value};
+use crate::model::{build, owner, recompute_body_crc, sealed, session, value};
 
 /// Returns a small batch with `bytes` written at `position`. The checksum is not updated.
 fn patched(position: usize, bytes: &[u8]) -> Vec<u8> {
@@ -136,7 +136,7 @@ fn a_decompression_bomb_is_refused_by_its_header() {
     let mut batch = build(&vec![value(&[0; 1000]); 100], Codec::Zstd, None);
     let found = u32::try_from(BATCH_BYTES_MAX - HEADER_BYTES + 1).unwrap();
     batch[76..80].copy_from_slice(&found.to_le_bytes());
-    sign(&mut batch);
+    recompute_body_crc(&mut batch);
     let refused = Batch::parse(&batch).unwrap_err();
     assert!(matches!(refused, BatchError::TooLarge { what: "uncompressed body length", .. }));
 }
@@ -149,7 +149,7 @@ fn a_body_of_another_length_than_the_header_says_is_refused() {
         for forged in [0, 1, len - 1, len + 1, 8_000_000] {
             let mut batch = batch.clone();
             batch[76..80].copy_from_slice(&forged.to_le_bytes());
-            sign(&mut batch);
+            recompute_body_crc(&mut batch);
             let batch = Batch::parse(&batch).unwrap().verify_unsealed().unwrap();
             let refused = Decoder::new().body(&batch).unwrap_err();
             let failed = BatchError::CodecFailed { codec: codec.name() };

@@ -5,7 +5,9 @@ use pyralog_formats::batch::{
 };
 use quickcheck::{Arbitrary, Gen};
 
-use crate::model::{Input, aligned, build, property_runner, read, read_arrow, sealed, sign};
+use crate::model::{
+    Input, aligned, build, property_runner, read, read_arrow, recompute_body_crc, sealed,
+};
 use crate::thinned::thinned;
 
 /// A mutation of a byte string.
@@ -136,7 +138,7 @@ fn forged_bodies_with_true_checksums_do_not_panic() {
                 bytes.resize(len, 0);
             }
         }
-        sign(&mut bytes);
+        recompute_body_crc(&mut bytes);
         decode(&bytes).ok();
     }
     property_runner(10_000).quickcheck(property as fn(Input, Vec<Mutation>, (bool, bool)));

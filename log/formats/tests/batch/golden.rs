@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use pyralog_formats::batch::{Batch, Codec, Decoder};
 
-use crate::model::{Model, build, read, sealed, session, value};
+use crate::model::{ModelRecord, build, read, sealed, session, value};
 use crate::thinned::thinned;
 
 /// Returns records without keys or headers.
-fn plain() -> Vec<Model> {
-    let record = |i: i64, text: &str| Model {
+fn plain() -> Vec<ModelRecord> {
+    let record = |i: i64, text: &str| ModelRecord {
         create_time: 1_753_000_000_000_000 + i,
         ..value(text.as_bytes())
     };
@@ -19,24 +19,26 @@ fn plain() -> Vec<Model> {
 }
 
 /// Returns records that include nulls, duplicates and empty values.
-fn everything() -> Vec<Model> {
+fn everything() -> Vec<ModelRecord> {
     let header =
         |key: &str, value: Option<&str>| (key.to_owned(), value.map(|v| v.as_bytes().to_vec()));
     let mut records = plain();
     records[1].key = Some(b"user-17".to_vec());
     records[1].headers =
         vec![header("trace", Some("abc")), header("größe", None), header("trace", Some(""))];
-    records.push(Model { key: Some(vec![]), value: None, ..records[1].clone() });
+    records.push(ModelRecord { key: Some(vec![]), value: None, ..records[1].clone() });
     records
 }
 
 /// Returns records that compress well.
-fn repetitive() -> Vec<Model> {
-    (0..40).map(|i| Model { create_time: i, ..value(b"127.0.0.1 - - GET / 200 512") }).collect()
+fn repetitive() -> Vec<ModelRecord> {
+    (0..40)
+        .map(|i| ModelRecord { create_time: i, ..value(b"127.0.0.1 - - GET / 200 512") })
+        .collect()
 }
 
 /// Removes the second record.
-fn without(mut records: Vec<Model>) -> Vec<Model> {
+fn without(mut records: Vec<ModelRecord>) -> Vec<ModelRecord> {
     records.remove(1);
     records
 }
@@ -47,8 +49,8 @@ fn without_the_second() -> Vec<u8> {
 }
 
 /// Returns every golden case: its name, the bytes that the current code builds, its records, and whether it is sealed.
-fn cases() -> Vec<(&'static str, Vec<u8>, Vec<Model>, bool)> {
-    let case = |name, records: Vec<Model>, codec, session| {
+fn cases() -> Vec<(&'static str, Vec<u8>, Vec<ModelRecord>, bool)> {
+    let case = |name, records: Vec<ModelRecord>, codec, session| {
         (name, build(&records, codec, session), records, false)
     };
     vec![

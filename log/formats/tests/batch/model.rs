@@ -12,7 +12,7 @@ use quickcheck::{Arbitrary, Gen, QuickCheck, Tester, seeded};
 
 /// An owned record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Model {
+pub(crate) struct ModelRecord {
     pub(crate) key: Option<Vec<u8>>,
     pub(crate) value: Option<Vec<u8>>,
     pub(crate) create_time: i64,
@@ -22,7 +22,7 @@ pub(crate) struct Model {
 /// The inputs for building one batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Input {
-    pub(crate) records: Vec<Model>,
+    pub(crate) records: Vec<ModelRecord>,
     pub(crate) codec: Codec,
     pub(crate) session: Option<Session>,
 }
@@ -34,12 +34,12 @@ pub(crate) fn property_runner(tests: u64) -> Tester {
 }
 
 /// Returns a record that has only a value.
-pub(crate) fn value(bytes: &[u8]) -> Model {
-    Model { value: Some(bytes.to_vec()), ..Model::default() }
+pub(crate) fn value(bytes: &[u8]) -> ModelRecord {
+    ModelRecord { value: Some(bytes.to_vec()), ..ModelRecord::default() }
 }
 
 /// Pushes a record.
-pub(crate) fn push(builder: &mut RowsBuilder, model: &Model) {
+pub(crate) fn push(builder: &mut RowsBuilder, model: &ModelRecord) {
     let headers: Vec<_> =
         model.headers.iter().map(|(key, value)| (key.as_str(), value.as_deref())).collect();
     let record = Record {
@@ -52,7 +52,7 @@ pub(crate) fn push(builder: &mut RowsBuilder, model: &Model) {
 }
 
 /// Builds one unsealed batch.
-pub(crate) fn build(records: &[Model], codec: Codec, session: Option<Session>) -> Vec<u8> {
+pub(crate) fn build(records: &[ModelRecord], codec: Codec, session: Option<Session>) -> Vec<u8> {
     let mut builder = RowsBuilder::new(BuilderConfig { codec, ..BuilderConfig::default() });
     for record in records {
         push(&mut builder, record);
@@ -82,7 +82,7 @@ pub(crate) fn sealed(mut batch: Vec<u8>) -> Vec<u8> {
 }
 
 /// Recomputes the producer's checksum after a change.
-pub(crate) fn sign(batch: &mut [u8]) {
+pub(crate) fn recompute_body_crc(batch: &mut [u8]) {
     let stored = u32::from_le_bytes(batch[72..76].try_into().unwrap()) as usize;
     let end = batch.len().min(HEADER_BYTES + stored);
     let crc = crc32c::crc32c(&batch[68..end]);
@@ -97,8 +97,8 @@ pub(crate) fn aligned(bytes: &[u8]) -> Buffer {
 }
 
 /// Returns the records in a `Rows` view.
-pub(crate) fn read(rows: &Rows<'_>) -> Vec<Model> {
-    let models = rows.iter().map(|row| Model {
+pub(crate) fn read(rows: &Rows<'_>) -> Vec<ModelRecord> {
+    let models = rows.iter().map(|row| ModelRecord {
         key: row.key.map(<[u8]>::to_vec),
         value: row.value.map(<[u8]>::to_vec),
         create_time: row.create_time.get(),
@@ -112,7 +112,7 @@ pub(crate) fn read(rows: &Rows<'_>) -> Vec<Model> {
 }
 
 /// Returns the records in Arrow columns.
-pub(crate) fn read_arrow(batch: &RecordBatch, base_create_time: i64) -> Vec<Model> {
+pub(crate) fn read_arrow(batch: &RecordBatch, base_create_time: i64) -> Vec<ModelRecord> {
     let at = |array: &BinaryArray, row| array.is_valid(row).then(|| array.value(row).to_vec());
     let deltas = batch.column(2).as_primitive::<UInt32Type>();
     let headers_of = |row| {
@@ -120,7 +120,7 @@ pub(crate) fn read_arrow(batch: &RecordBatch, base_create_time: i64) -> Vec<Mode
         let (keys, values) = (entries.column(0).as_string::<i32>(), entries.column(1).as_binary());
         (0..entries.len()).map(|i| (keys.value(i).to_owned(), at(values, i))).collect()
     };
-    let model = |row| Model {
+    let model = |row| ModelRecord {
         key: at(batch.column(0).as_binary(), row),
         value: at(batch.column(1).as_binary(), row),
         create_time: base_create_time + i64::from(deltas.value(row)),
@@ -129,7 +129,7 @@ pub(crate) fn read_arrow(batch: &RecordBatch, base_create_time: i64) -> Vec<Mode
     (0..batch.num_rows()).map(model).collect()
 }
 
-impl Arbitrary for Model {
+impl Arbitrary for ModelRecord {
     fn arbitrary(g: &mut Gen) -> Self {
         Self {
             key: Option::arbitrary(g),
@@ -153,8 +153,8 @@ impl Arbitrary for Model {
 
 impl Arbitrary for Input {
     fn arbitrary(g: &mut Gen) -> Self {
-        let mut records = Vec::<Model>::arbitrary(g);
-        records.push(Model::arbitrary(g));
+        let mut records = Vec::<ModelRecord>::arbitrary(g);
+        records.push(ModelRecord::arbitrary(g));
         // Often omit a whole column, which purely random records would almost never do.
         let (keyless, headerless, timeless, whole) =
             (bool::arbitrary(g), bool::arbitrary(g), bool::arbitrary(g), bool::arbitrary(g));
@@ -178,7 +178,7 @@ impl Arbitrary for Input {
         // Shrinking individual records could move their create times outside the allowed span.
         let halves = [self.records.len() / 2, self.records.len() - 1];
         Box::new(halves.into_iter().filter(|len| *len > 0).flat_map(move |len| {
-            let from = |records: &[Model]| Self { records: records.to_vec(), ..base.clone() };
+            let from = |records: &[ModelRecord]| Self { records: records.to_vec(), ..base.clone() };
             [from(&base.records[..len]), from(&base.records[base.records.len() - len..])]
         }))
     }

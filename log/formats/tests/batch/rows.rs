@@ -11,11 +11,11 @@ use pyralog_formats::limits::{
 };
 
 use crate::model::{
-    ALL_FLAGS, Input, Model, build, property_runner, push, read, sealed, session, value,
+    ALL_FLAGS, Input, ModelRecord, build, property_runner, push, read, sealed, session, value,
 };
 
 /// Builds a batch from the records and reads them back.
-fn round_trip(records: &[Model]) -> Vec<Model> {
+fn round_trip(records: &[ModelRecord]) -> Vec<ModelRecord> {
     let bytes = build(records, Codec::None, None);
     let batch = Batch::parse(&bytes).unwrap().verify_unsealed().unwrap();
     read(&Decoder::new().rows(&batch).unwrap())
@@ -23,7 +23,7 @@ fn round_trip(records: &[Model]) -> Vec<Model> {
 
 #[test]
 fn a_thousand_keyless_records_of_100_bytes_cost_8352_bytes() {
-    let record = |i: i64| Model { create_time: i, ..value(&[0xAB; 100]) };
+    let record = |i: i64| ModelRecord { create_time: i, ..value(&[0xAB; 100]) };
     let bytes = build(&(0..1000).map(record).collect::<Vec<_>>(), Codec::None, None);
     // The overhead is 128 bytes of header, 128 of directory, 4032 each of offsets and deltas, and 32 of value padding.
     assert_eq!(bytes.len() - 100_000, 8352);
@@ -32,7 +32,7 @@ fn a_thousand_keyless_records_of_100_bytes_cost_8352_bytes() {
 #[test]
 fn keyless_records_of_any_length_cost_at_most_12_bytes_in_a_thousand() {
     for len in 0..130 {
-        let record = |i: i64| Model { create_time: i, ..value(&vec![0xAB; len]) };
+        let record = |i: i64| ModelRecord { create_time: i, ..value(&vec![0xAB; len]) };
         let bytes = build(&(0..1000).map(record).collect::<Vec<_>>(), Codec::None, None);
         assert!(bytes.len() - len * 1000 <= 8383, "{} of {len}", bytes.len());
     }
@@ -41,10 +41,13 @@ fn keyless_records_of_any_length_cost_at_most_12_bytes_in_a_thousand() {
 #[test]
 fn null_and_empty_differ_for_values_keys_and_header_values() {
     let records = [
-        Model::default(),
+        ModelRecord::default(),
         value(b""),
-        Model { key: Some(vec![]), ..Model::default() },
-        Model { headers: vec![("a".into(), None), ("a".into(), Some(vec![]))], ..value(b"x") },
+        ModelRecord { key: Some(vec![]), ..ModelRecord::default() },
+        ModelRecord {
+            headers: vec![("a".into(), None), ("a".into(), Some(vec![]))],
+            ..value(b"x")
+        },
     ];
     assert_eq!(round_trip(&records), records);
 }
@@ -53,7 +56,7 @@ fn null_and_empty_differ_for_values_keys_and_header_values() {
 fn headers_keep_order_and_duplicates() {
     let header = |key: &str, value: &str| (key.to_owned(), Some(value.as_bytes().to_vec()));
     let headers = vec![header("z", "1"), header("a", "2"), header("z", "3"), header("", "ö")];
-    let records = [value(b"v"), Model { headers, ..value(b"w") }];
+    let records = [value(b"v"), ModelRecord { headers, ..value(b"w") }];
     assert_eq!(round_trip(&records), records);
 
     let bytes = build(&records, Codec::None, None);
@@ -81,7 +84,7 @@ fn create_times_may_fall_and_lie_before_1970() {
     for times in [[5, 3, 4], [-1, -3, 2], [i64::MIN, i64::MIN + 9, i64::MIN], [i64::MAX - 4, 0, 0]]
     {
         let times = if times[1] == 0 { [i64::MAX, i64::MAX - 1, i64::MAX - 4] } else { times };
-        let records = times.map(|create_time| Model { create_time, ..value(b"v") });
+        let records = times.map(|create_time| ModelRecord { create_time, ..value(b"v") });
         assert_eq!(round_trip(&records), records);
         let bytes = build(&records, Codec::None, None);
         let header = *Batch::parse(&bytes).unwrap().header();
@@ -139,14 +142,14 @@ fn batches_stay_within_the_configured_length() {
 #[test]
 fn the_bound_of_the_length_counts_columns_that_appear_late() {
     let late = [
-        Model { key: Some(b"k".to_vec()), ..value(b"") },
-        Model { headers: vec![("h".into(), None)], ..value(b"") },
-        Model::default(),
+        ModelRecord { key: Some(b"k".to_vec()), ..value(b"") },
+        ModelRecord { headers: vec![("h".into(), None)], ..value(b"") },
+        ModelRecord::default(),
     ];
     for late in late {
         let mut builder = RowsBuilder::new(BuilderConfig::default());
         for i in 0..20_000 {
-            push(&mut builder, &Model { create_time: i, ..value(b"") });
+            push(&mut builder, &ModelRecord { create_time: i, ..value(b"") });
         }
         push(&mut builder, &late);
         let bound = builder.bytes();
@@ -208,7 +211,7 @@ fn an_empty_batch_and_a_false_session_are_refused_and_change_nothing() {
 fn the_header_says_what_the_producer_said() {
     let config = BuilderConfig { schema_id: 9, flags: ALL_FLAGS, ..BuilderConfig::default() };
     let mut builder = RowsBuilder::new(config);
-    push(&mut builder, &Model { create_time: 5, ..value(b"v") });
+    push(&mut builder, &ModelRecord { create_time: 5, ..value(b"v") });
     let bytes = builder.finish(Some(session())).unwrap();
     let header = *Batch::parse(&bytes).unwrap().header();
     assert_eq!((header.schema_id, header.flags), (9, ALL_FLAGS));

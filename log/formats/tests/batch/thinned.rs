@@ -8,8 +8,8 @@ use pyralog_formats::batch::{
 use pyralog_formats::ids::Offset;
 
 use crate::model::{
-    Input, Model, aligned, build, owner, property_runner, read, read_arrow, sealed, session, sign,
-    value,
+    Input, ModelRecord, aligned, build, owner, property_runner, read, read_arrow,
+    recompute_body_crc, sealed, session, value,
 };
 
 /// Returns the batch with only the rows that `keep` accepts, sealed with the same owner after a gap of `gap` offsets.
@@ -50,7 +50,7 @@ fn what_stays_keeps_its_offset_and_everything_else() {
 fn check(input: &Input, kept: &[usize], bytes: &[u8], gap: u64) {
     let batch = Batch::parse(bytes).unwrap().verify().unwrap();
     let (header, base) = (batch.header(), owner().base_offset.get());
-    let expected: Vec<Model> = kept.iter().map(|row| input.records[*row].clone()).collect();
+    let expected: Vec<ModelRecord> = kept.iter().map(|row| input.records[*row].clone()).collect();
     let offsets: Vec<u64> = kept.iter().map(|row| base + *row as u64).collect();
 
     assert_eq!((header.owner, header.session), (owner(), input.session));
@@ -121,7 +121,7 @@ fn headers_that_claim_more_than_there_can_be_are_refused() {
 
 #[test]
 fn deltas_that_are_no_offsets_of_the_batch_are_refused() {
-    let records: Vec<Model> = (0..4_u8).map(|byte| value(&[byte])).collect();
+    let records: Vec<ModelRecord> = (0..4_u8).map(|byte| value(&[byte])).collect();
     let whole = sealed(build(&records, Codec::None, None));
     let good = thinned(&whole, |row| row != 1, 0);
     let at = good.len() - 64; // The offset delta column is the last column.
@@ -130,7 +130,7 @@ fn deltas_that_are_no_offsets_of_the_batch_are_refused() {
         for (index, delta) in deltas.iter().enumerate() {
             bytes[at + index * 4..][..4].copy_from_slice(&delta.to_le_bytes());
         }
-        sign(&mut bytes);
+        recompute_body_crc(&mut bytes);
         Decoder::new().rows(&Batch::parse(&bytes).unwrap()).map(|rows| rows.len())
     };
     assert_eq!(rows([0, 2, 3]), Ok(3));
@@ -141,10 +141,10 @@ fn deltas_that_are_no_offsets_of_the_batch_are_refused() {
     // Test a delta column that the header does not declare, and a header that declares a missing delta column.
     let mut complete = good.clone();
     complete[124..128].fill(0);
-    sign(&mut complete);
+    recompute_body_crc(&mut complete);
     assert!(Decoder::new().rows(&Batch::parse(&complete).unwrap()).is_err());
     let mut lacking = whole;
     lacking[124] = 1;
-    sign(&mut lacking);
+    recompute_body_crc(&mut lacking);
     assert!(Decoder::new().rows(&Batch::parse(&lacking).unwrap()).is_err());
 }

@@ -8,9 +8,9 @@ use pyralog_formats::merkle::{
 use crate::model::{Tree, batch, records};
 
 /// A seeded random number generator that gives the same numbers in every run.
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -23,7 +23,7 @@ impl Dice {
 }
 
 /// Applies a random mutation: flips a bit, overwrites bytes, truncates, extends, swaps two steps or repeats a step.
-fn mutate(bytes: &mut Vec<u8>, dice: &mut Dice) {
+fn mutate(bytes: &mut Vec<u8>, dice: &mut SeededRng) {
     let len = bytes.len();
     match dice.below(6) {
         0 => bytes[dice.index(len)] ^= 1 << dice.below(8),
@@ -47,7 +47,7 @@ fn mutate(bytes: &mut Vec<u8>, dice: &mut Dice) {
 #[test]
 fn ten_thousand_mutations_of_inclusion_proofs_are_refused() {
     let tree = Tree::new(300);
-    let mut dice = Dice(7);
+    let mut dice = SeededRng(7);
     let mut tried = 0;
     while tried < 10_000 {
         let size = 2 + dice.below(299);
@@ -71,7 +71,7 @@ fn ten_thousand_mutations_of_inclusion_proofs_are_refused() {
 #[test]
 fn ten_thousand_mutations_of_what_is_to_be_proven_are_refused() {
     let tree = Tree::new(300);
-    let mut dice = Dice(11);
+    let mut dice = SeededRng(11);
     for _ in 0..10_000 {
         let size = 1 + dice.below(300);
         let root = tree.root(size);
@@ -98,7 +98,7 @@ fn ten_thousand_mutations_of_what_is_to_be_proven_are_refused() {
 #[test]
 fn ten_thousand_mutations_of_consistency_proofs_are_refused() {
     let tree = Tree::new(300);
-    let mut dice = Dice(13);
+    let mut dice = SeededRng(13);
     let mut tried = 0;
     while tried < 10_000 {
         let second = 2 + dice.below(299);

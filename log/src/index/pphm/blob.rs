@@ -24,7 +24,7 @@ const KEY_END_BYTES: usize = 4;
 
 /// A borrowed PPHM partition. Invariant: the length of each column matches the number of keys.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Blob<'a> {
+pub(super) struct EncodedPartition<'a> {
     mode: Mode,
     len: usize,
     attempt: u32,
@@ -36,7 +36,7 @@ pub(super) struct Blob<'a> {
     keys: &'a [u8],
 }
 
-impl<'a> Blob<'a> {
+impl<'a> EncodedPartition<'a> {
     /// Splits the bytes of a partition of `keys` keys into its columns.
     pub(super) fn parse(mode: Mode, keys: u32, bytes: &'a [u8]) -> Result<Self, FormatError> {
         let len = keys as usize;

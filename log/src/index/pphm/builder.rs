@@ -74,7 +74,7 @@ impl Options {
 
 /// An entry that the builder has buffered.
 #[derive(Clone, Copy, Debug)]
-struct Pushed {
+struct BufferedEntry {
     hash: u64,
     value: u64,
     /// The start of the key in the builder's key buffer, in exact mode.
@@ -86,7 +86,7 @@ struct Pushed {
 }
 
 const _: () = assert!(
-    size_of::<Pushed>() == 40,
+    size_of::<BufferedEntry>() == 40,
     "the documentation of `Options::bytes_max` states this size"
 );
 
@@ -94,7 +94,7 @@ const _: () = assert!(
 #[derive(Debug)]
 pub struct Builder {
     options: Options,
-    pushed: Vec<Pushed>,
+    pushed: Vec<BufferedEntry>,
     keys: Vec<u8>,
 }
 
@@ -115,12 +115,13 @@ impl Builder {
         let max = KEY_BYTES_MAX;
         let key_len = key_len.ok_or(BuildError::KeyTooLong { max, found: key.len() })?;
         let kept = if mode == Mode::Exact { key } else { &[] };
-        let held = (self.pushed.len() + 1) * size_of::<Pushed>() + self.keys.len() + kept.len();
+        let held =
+            (self.pushed.len() + 1) * size_of::<BufferedEntry>() + self.keys.len() + kept.len();
         let position = u32::try_from(self.pushed.len()).ok().filter(|_| held <= bytes_max);
         let position = position.ok_or(BuildError::Full { bytes_max })?;
         let (hash, key_start) = (hash(seed, key), self.keys.len());
         self.keys.extend_from_slice(kept);
-        self.pushed.push(Pushed { hash, value, key_start, key_len, source, position });
+        self.pushed.push(BufferedEntry { hash, value, key_start, key_len, source, position });
         Ok(())
     }
 
@@ -143,7 +144,7 @@ impl Builder {
         Err(BuildError::NoFunction)
     }
 
-    fn key<'a>(keys: &'a [u8], pushed: &Pushed) -> &'a [u8] {
+    fn key<'a>(keys: &'a [u8], pushed: &BufferedEntry) -> &'a [u8] {
         // Fingerprint mode stores no keys, so all entries with the same hash compare as equal.
         keys.get(pushed.key_start..pushed.key_start + pushed.key_len as usize).unwrap_or_default()
     }
@@ -155,9 +156,9 @@ impl Builder {
     }
 
     fn sort(&mut self) {
-        let order = |one: &Pushed, other: &Pushed| {
+        let order = |one: &BufferedEntry, other: &BufferedEntry| {
             let keys = || Self::key(&self.keys, one).cmp(Self::key(&self.keys, other));
-            let rank = |pushed: &Pushed| (pushed.source, pushed.position);
+            let rank = |pushed: &BufferedEntry| (pushed.source, pushed.position);
             one.hash.cmp(&other.hash).then_with(keys).then_with(|| rank(one).cmp(&rank(other)))
         };
         self.pushed.sort_unstable_by(order);
@@ -195,7 +196,7 @@ impl Builder {
         let mut writer = Writer::begin(Header { mode, partition_bits, seed, tag }, &mut out);
         let (mut entries, mut rest) = (Vec::new(), self.pushed.as_slice());
         for number in 0..1 << partition_bits {
-            let ours = |pushed: &Pushed| partition_of(pushed.hash, partition_bits) == number;
+            let ours = |pushed: &BufferedEntry| partition_of(pushed.hash, partition_bits) == number;
             let (these, others) = rest.split_at(rest.partition_point(ours));
             rest = others;
             entries.clear();

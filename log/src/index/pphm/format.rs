@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::blob::Blob;
+use super::blob::EncodedPartition;
 use super::{PARTITION_BITS_MAX, PARTITION_KEYS_MAX, hash, partition_of};
 use crate::layout::{FormatError, put, u32_at, u64_at};
 
@@ -131,7 +131,7 @@ impl Header {
 
 /// A partition's entry in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct PartitionExtent {
     /// The position of the partition in the file. It is computed rather than stored, because partitions are contiguous.
     pub(super) start: u64,
     pub(super) len: u32,
@@ -141,7 +141,7 @@ pub(super) struct Part {
 
 /// The location in the file at which a key's entry is stored, if the key exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place<'a> {
+pub struct PphmKeyLocation<'a> {
     key: &'a [u8],
     /// The byte range of the file to pass to [`Directory::get`]. If the range is empty, the key is absent.
     pub bytes: Range<u64>,
@@ -153,7 +153,7 @@ pub struct Place<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Directory {
     header: Header,
-    parts: Vec<Part>,
+    parts: Vec<PartitionExtent>,
     keys: u64,
 }
 
@@ -175,11 +175,11 @@ impl Directory {
         let (mut start, mut total) = (HEADER_BYTES as u64, 0);
         let parts = directory.chunks_exact(PART_BYTES).map(|bytes| {
             let (len, keys, checksum) = (u32_at(bytes, 0), u32_at(bytes, 4), u64_at(bytes, 8));
-            let part = Part { start, len, keys, checksum };
+            let part = PartitionExtent { start, len, keys, checksum };
             (start, total) = (start + u64::from(len), total + u64::from(keys));
             part
         });
-        let parts: Vec<Part> = parts.collect();
+        let parts: Vec<PartitionExtent> = parts.collect();
         if start != range.start {
             return Err(FormatError::Length);
         }
@@ -192,7 +192,7 @@ impl Directory {
 
     /// Encodes the directory and the trailer. The hasher `file` must already have consumed all preceding bytes of the
     /// file.
-    pub(super) fn encode(parts: &[Part], mut file: blake3::Hasher) -> Vec<u8> {
+    pub(super) fn encode(parts: &[PartitionExtent], mut file: blake3::Hasher) -> Vec<u8> {
         let mut tail = Vec::with_capacity(parts.len() * PART_BYTES + TRAILER_BYTES);
         for part in parts {
             tail.extend_from_slice(&part.len.to_le_bytes());
@@ -207,7 +207,7 @@ impl Directory {
     }
 
     /// Returns whether the whole file matches the BLAKE3 hash in its trailer.
-    pub(super) fn vouches_for(bytes: &[u8]) -> bool {
+    pub(super) fn matches_file_hash(bytes: &[u8]) -> bool {
         let Some((file, tail)) = bytes.split_last_chunk::<40>() else { return false };
         tail[..32] == *blake3::hash(file).as_bytes()
     }
@@ -224,17 +224,17 @@ impl Directory {
         self.keys
     }
 
-    pub(super) fn parts(&self) -> &[Part] {
+    pub(super) fn parts(&self) -> &[PartitionExtent] {
         &self.parts
     }
 
     /// Returns the location to read for a lookup of `key`.
     #[must_use]
-    pub fn place<'a>(&self, key: &'a [u8]) -> Place<'a> {
+    pub fn locate_key<'a>(&self, key: &'a [u8]) -> PphmKeyLocation<'a> {
         let hash = hash(self.header.seed, key);
         let partition = partition_of(hash, self.header.partition_bits);
-        let Part { start, len, .. } = self.parts[partition];
-        Place { key, bytes: start..start + u64::from(len), hash, partition }
+        let PartitionExtent { start, len, .. } = self.parts[partition];
+        PphmKeyLocation { key, bytes: start..start + u64::from(len), hash, partition }
     }
 
     /// Looks up the key in `bytes`, which must be the file's bytes at `place`. In fingerprint mode, the result may be
@@ -242,7 +242,11 @@ impl Directory {
     ///
     /// # Errors
     /// Fails if the bytes differ from the bytes that were written at that location.
-    pub fn get(&self, place: &Place<'_>, bytes: &[u8]) -> Result<Option<u64>, FormatError> {
+    pub fn get(
+        &self,
+        place: &PphmKeyLocation<'_>,
+        bytes: &[u8],
+    ) -> Result<Option<u64>, FormatError> {
         let part = &self.parts[place.partition];
         if bytes.len() != part.len as usize {
             return Err(FormatError::Length);
@@ -254,8 +258,12 @@ impl Directory {
     }
 
     /// Looks up the key like `get`, in bytes whose checksum has already been verified.
-    pub(super) fn find(&self, place: &Place<'_>, bytes: &[u8]) -> Result<Option<u64>, FormatError> {
+    pub(super) fn find(
+        &self,
+        place: &PphmKeyLocation<'_>,
+        bytes: &[u8],
+    ) -> Result<Option<u64>, FormatError> {
         let keys = self.parts[place.partition].keys;
-        Blob::parse(self.header.mode, keys, bytes)?.find(place.hash, place.key)
+        EncodedPartition::parse(self.header.mode, keys, bytes)?.find(place.hash, place.key)
     }
 }

@@ -1,6 +1,6 @@
 //! A map over a PPHM file that is entirely in memory.
 
-use super::blob::Blob;
+use super::blob::EncodedPartition;
 use super::format::{Directory, HEADER_BYTES, Header, Mode};
 use crate::layout::FormatError;
 
@@ -30,7 +30,7 @@ impl<'a> Map<'a> {
         let tail = header.tail(bytes.len() as u64)?;
         let start = usize::try_from(tail.start).map_err(|_| FormatError::Length)?;
         let directory = Directory::decode(header, &bytes[start..], bytes.len() as u64)?;
-        if !Directory::vouches_for(bytes) {
+        if !Directory::matches_file_hash(bytes) {
             return Err(FormatError::Checksum);
         }
         Ok(Self { directory, bytes })
@@ -48,7 +48,7 @@ impl<'a> Map<'a> {
     /// # Errors
     /// Fails if the partition is malformed, which means that this implementation did not write the file.
     pub fn get(&self, key: &[u8]) -> Result<Option<u64>, FormatError> {
-        let place = self.directory.place(key);
+        let place = self.directory.locate_key(key);
         self.directory.find(&place, self.slice(place.bytes.start, place.bytes.end)?)
     }
 
@@ -61,10 +61,14 @@ impl<'a> Map<'a> {
     ) -> impl Iterator<Item = Result<(Key<'a>, u64), FormatError>> + use<'a, '_> {
         let mode = self.directory.header().mode;
         let blobs = self.directory.parts().iter().map(move |part| {
-            Blob::parse(mode, part.keys, self.slice(part.start, part.start + u64::from(part.len))?)
+            EncodedPartition::parse(
+                mode,
+                part.keys,
+                self.slice(part.start, part.start + u64::from(part.len))?,
+            )
         });
         blobs.flat_map(move |blob| {
-            let len = blob.as_ref().map_or(1, Blob::len);
+            let len = blob.as_ref().map_or(1, EncodedPartition::len);
             (0..len).map(move |slot| {
                 let blob = blob?;
                 let key = match mode {

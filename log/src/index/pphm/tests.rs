@@ -176,17 +176,17 @@ fn a_partition_is_found_in_a_file_that_is_not_in_memory_and_rot_in_it_is_said() 
         let tail = range(header.tail(len).unwrap());
         let directory = Directory::decode(header, &bytes[tail], len).unwrap();
         for (_, key, value) in &entries {
-            let place = directory.place(key);
+            let place = directory.locate_key(key);
             let bytes = &bytes[range(place.bytes.clone())];
             assert!(bytes.len() < 64 << 10, "a partition is a short read");
             assert_eq!(directory.get(&place, bytes), Ok(Some(*value)));
         }
         for key in (0..5000).map(|at| format!("absent {at}")) {
-            let place = directory.place(key.as_bytes());
+            let place = directory.locate_key(key.as_bytes());
             let bytes = &bytes[range(place.bytes.clone())];
             assert_eq!(directory.get(&place, bytes), Ok(None));
         }
-        let place = directory.place(b"key 1");
+        let place = directory.locate_key(b"key 1");
         let bytes = &mut bytes[range(place.bytes.clone())];
         bytes[100] ^= 1;
         assert_eq!(directory.get(&place, bytes), Err(FormatError::Checksum));
@@ -196,7 +196,7 @@ fn a_partition_is_found_in_a_file_that_is_not_in_memory_and_rot_in_it_is_said() 
 
 /// A corruption of the bytes of a file.
 #[derive(Clone, Debug)]
-enum Blow {
+enum FileMutation {
     Flip(u16, u8),
     Cut(u16),
     Insert(u16, u8),
@@ -204,7 +204,7 @@ enum Blow {
     Write(u16, u64),
 }
 
-impl Arbitrary for Blow {
+impl Arbitrary for FileMutation {
     fn arbitrary(random: &mut Gen) -> Self {
         let (at, to, byte) =
             (u16::arbitrary(random), u16::arbitrary(random), u8::arbitrary(random));
@@ -218,8 +218,8 @@ impl Arbitrary for Blow {
     }
 }
 
-impl Blow {
-    fn strike(&self, bytes: &mut Vec<u8>) {
+impl FileMutation {
+    fn apply_mutation(&self, bytes: &mut Vec<u8>) {
         let place = |at: &u16| usize::from(*at) % bytes.len();
         match self {
             Self::Flip(at, bit) => {
@@ -263,12 +263,17 @@ fn forge(bytes: &mut [u8]) {
 #[test]
 fn no_bytes_make_the_decoder_panic_and_changed_ones_are_refused() {
     #[expect(clippy::needless_pass_by_value, reason = "quickcheck passes values")]
-    fn property(entries: Vec<(u32, Vec<u8>, u64)>, blows: Vec<Blow>, exact: bool, forged: bool) {
+    fn property(
+        entries: Vec<(u32, Vec<u8>, u64)>,
+        blows: Vec<FileMutation>,
+        exact: bool,
+        forged: bool,
+    ) {
         let mode = if exact { Mode::Exact } else { Mode::Fingerprint };
         let original = build(Options::new(mode), &entries).unwrap();
         let mut bytes = original.clone();
         for blow in &blows {
-            blow.strike(&mut bytes);
+            blow.apply_mutation(&mut bytes);
         }
         if forged {
             forge(&mut bytes);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::format::{Directory, HEADER_BYTES, Header, Part};
+use super::format::{Directory, HEADER_BYTES, Header, PartitionExtent};
 use super::{blob, partition_of};
 
 /// An entry of the map: a unique key and its value.
@@ -23,7 +23,7 @@ pub struct Entry<'a> {
 #[derive(Debug)]
 pub struct Writer {
     header: Header,
-    parts: Vec<Part>,
+    parts: Vec<PartitionExtent>,
     position: u64,
     file: blake3::Hasher,
 }
@@ -71,7 +71,12 @@ impl Writer {
         self.file.update(bytes);
         let len = u32::try_from(bytes.len()).map_err(|_| BuildError::TooLarge)?;
         let keys = u32::try_from(entries.len()).map_err(|_| BuildError::TooLarge)?;
-        self.parts.push(Part { start: self.position, len, keys, checksum: xxh3_64(bytes) });
+        self.parts.push(PartitionExtent {
+            start: self.position,
+            len,
+            keys,
+            checksum: xxh3_64(bytes),
+        });
         self.position += u64::from(len);
         Ok(())
     }

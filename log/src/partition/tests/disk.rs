@@ -10,13 +10,13 @@ pub(super) struct File {
     /// The bytes on stable storage.
     pub(super) stable: Vec<u8>,
     /// The blocks that were written but are not on stable storage, oldest first.
-    loose: Vec<Loose>,
+    loose: Vec<UnsyncedBlock>,
     /// The number of blocks written so far.
     written: u64,
 }
 
 #[derive(Clone, Debug)]
-struct Loose {
+struct UnsyncedBlock {
     number: u64,
     at: usize,
     bytes: Vec<u8>,
@@ -26,7 +26,7 @@ struct Loose {
 
 /// The blocks that a sync covers: all blocks written before the sync started.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Taken(u64);
+pub(super) struct SyncCoverage(u64);
 
 fn apply(bytes: &mut Vec<u8>, at: usize, write: &[u8]) {
     if bytes.len() < at + write.len() {
@@ -56,7 +56,7 @@ impl File {
     pub(super) fn write(&mut self, at: usize, write: &[u8]) {
         for (block, bytes) in write.chunks(BLOCK).enumerate() {
             let (number, at, bytes) = (self.written, at + block * BLOCK, bytes.to_vec());
-            self.loose.push(Loose { number, at, bytes, forsaken: false });
+            self.loose.push(UnsyncedBlock { number, at, bytes, forsaken: false });
             self.written += 1;
         }
     }
@@ -79,19 +79,19 @@ impl File {
         self.write(at, &torn[at..at + write.len()]);
     }
 
-    pub(super) const fn begin_sync(&self) -> Taken {
-        Taken(self.written)
+    pub(super) const fn begin_sync(&self) -> SyncCoverage {
+        SyncCoverage(self.written)
     }
 
-    pub(super) fn finish_sync(&mut self, taken: Taken) {
-        let due = |block: &Loose| block.number < taken.0 && !block.forsaken;
+    pub(super) fn finish_sync(&mut self, taken: SyncCoverage) {
+        let due = |block: &UnsyncedBlock| block.number < taken.0 && !block.forsaken;
         for block in self.loose.clone().into_iter().filter(due) {
             apply(&mut self.stable, block.at, &block.bytes);
             self.loose.retain(|other| other.at != block.at || other.number > block.number);
         }
     }
 
-    pub(super) fn fail_sync(&mut self, taken: Taken) {
+    pub(super) fn fail_sync(&mut self, taken: SyncCoverage) {
         let due = self.loose.iter_mut().filter(|block| block.number < taken.0);
         due.for_each(|block| block.forsaken = true);
     }

@@ -7,34 +7,34 @@ use crate::limits::GATHER_LARGE_BYTES;
 const MIB: usize = 1 << 20;
 
 /// Creates a log with `memory` durability and 9 MiB segments that uses `budget`.
-fn world(budget: &Budget) -> World {
-    let mut world = World::with_segments(Durability::Memory, 9 << 20);
-    world.machine.share(budget);
+fn world(budget: &Budget) -> PartitionSimulation {
+    let mut world = PartitionSimulation::with_segments(Durability::Memory, 9 << 20);
+    world.machine.use_unwritten_budget(budget);
     world
 }
 
 /// Appends batches of about 1 MiB, two per buffer, until the buffers are full, and returns how many were accepted.
 /// Buffer space is checked before checksums, so a corrupt batch is then also rejected as `Busy`.
-fn burst(world: &mut World, level: Durability) -> usize {
+fn burst(world: &mut PartitionSimulation, level: Durability) -> usize {
     let (batch, now) = (unsealed(1, MIB - 8192, 1, None), world.now);
     let mut rotten = batch.clone();
     rotten[500] ^= 1;
     let taken = (1..).take_while(|ticket| {
         let seen = world.machine.append_plain(&rotten, level, Ticket(*ticket, 0), now);
         let answer = world.machine.append_plain(&batch, level, Ticket(*ticket, 0), now);
-        let is_busy = answer == AppendNow::Refused(AppendError::Busy);
+        let is_busy = answer == ImmediateAppendResult::Refused(AppendError::Busy);
         assert_eq!(seen == answer, is_busy, "{seen:?}, {answer:?}");
-        assert!(is_busy || !matches!(answer, AppendNow::Refused(_)), "{answer:?}");
+        assert!(is_busy || !matches!(answer, ImmediateAppendResult::Refused(_)), "{answer:?}");
         !is_busy
     });
     taken.count()
 }
 
 /// Completes all pending work and returns the number of write groups that were written.
-fn drain(world: &mut World) -> usize {
+fn drain(world: &mut PartitionSimulation) -> usize {
     let mut groups = 0;
     while let Some(work) = world.machine.poll(world.now) {
-        groups += usize::from(matches!(work, Work::Write(_)));
+        groups += usize::from(matches!(work, WriterOperation::Write(_)));
         world.complete(work);
     }
     groups
@@ -64,12 +64,12 @@ fn an_append_that_is_larger_than_the_budget_waits_for_its_turn() {
     let mut world = world(&Budget::new(1 << 20));
     let (large, now) = (unsealed(1, 7 << 20, 1, None), world.now);
     burst(&mut world, Durability::Memory);
-    let append = |world: &mut World| {
+    let append = |world: &mut PartitionSimulation| {
         world.machine.append_plain(&large, Durability::Memory, Ticket(1, 0), now)
     };
-    assert_eq!(append(&mut world), AppendNow::Refused(AppendError::Busy));
+    assert_eq!(append(&mut world), ImmediateAppendResult::Refused(AppendError::Busy));
     drain(&mut world);
-    assert!(matches!(append(&mut world), AppendNow::Done(_)));
+    assert!(matches!(append(&mut world), ImmediateAppendResult::Done(_)));
 }
 
 #[test]
@@ -111,8 +111,12 @@ fn what_a_full_disk_takes_from_a_closing_log_is_named() {
     let taken = burst(&mut world, Durability::Memory) as u64;
     world.machine.close();
     drop(world.start_work());
-    assert_eq!(world.machine.starve(FULL, world.now), Offset::ZERO..Offset::new(taken));
-    assert_eq!(world.machine.starve(FULL, world.now), Offset::ZERO..Offset::ZERO, "told once");
+    assert_eq!(world.machine.handle_no_space(FULL, world.now), Offset::ZERO..Offset::new(taken));
+    assert_eq!(
+        world.machine.handle_no_space(FULL, world.now),
+        Offset::ZERO..Offset::ZERO,
+        "told once"
+    );
 }
 
 #[test]
@@ -120,13 +124,14 @@ fn readers_see_a_burst_before_it_is_written_and_after_the_disk_failed() {
     let budget = Budget::new(90 << 20);
     let mut world = world(&budget);
     let taken = burst(&mut world, Durability::Memory) as u64;
-    let read = |machine: &mut Machine, from: u64| {
-        let located = machine.locate(Offset::new(from), View::Committed, 1);
-        let Ok(Located::InMemory(read)) = located else { panic!("{located:?}") };
+    let read = |machine: &mut PartitionStateMachine, from: u64| {
+        let located = machine.locate(Offset::new(from), ReadView::Committed, 1);
+        let Ok(ReadLocation::InMemory(read)) = located else { panic!("{located:?}") };
         assert_eq!((read.first_offset.get(), read.next_offset.get()), (from, from + 1));
         read.len()
     };
-    let sum = |machine: &Machine, from: u64| machine.readable_bytes(Offset::new(from));
+    let sum =
+        |machine: &PartitionStateMachine, from: u64| machine.readable_bytes(Offset::new(from));
     let batch = read(&mut world.machine, 0);
     let all = sum(&world.machine, 0);
     assert_eq!(all, batch as u64 * taken);
@@ -148,22 +153,22 @@ fn readers_see_a_burst_before_it_is_written_and_after_the_disk_failed() {
 #[test]
 fn syncs_are_small_and_leave_the_writer_alone() {
     let mut world = world(&Budget::new(900 << 20));
-    world.machine.change(Changes {
+    world.machine.change(PartitionConfigChanges {
         durability: Durability::Memory,
         segment_bytes: 1 << 30,
         memory: None,
-        life: crate::retention::Life::default(),
+        life: crate::retention::SegmentLifecycle::default(),
         tiering: crate::partition::Tiering::default(),
     });
     burst(&mut world, Durability::Memory);
     let (mut between, mut most) = (0, 0);
     while world.machine.reached(Durability::Written) < world.machine.watermarks().end {
         match world.start_work() {
-            Work::Write(write) => {
-                assert_eq!(write.mode, Mode::Plain);
+            WriterOperation::Write(write) => {
+                assert_eq!(write.mode, WriteMode::Plain);
                 between += write.buffer.len() as u64;
                 most = most.max(between);
-                world.complete(Work::Write(write));
+                world.complete(WriterOperation::Write(write));
             }
             work => {
                 between = 0;
@@ -178,8 +183,9 @@ fn syncs_are_small_and_leave_the_writer_alone() {
 #[test]
 fn an_old_segment_is_closed_although_others_wait_to_follow_it() {
     let age = Duration::from_secs(1);
-    let life = crate::retention::Life { segment_age: Some(age), ..Default::default() };
-    let mut world = World::with(Durability::Memory, 9 << 20, |settings| settings.life = life);
+    let life = crate::retention::SegmentLifecycle { segment_age: Some(age), ..Default::default() };
+    let mut world =
+        PartitionSimulation::with(Durability::Memory, 9 << 20, |settings| settings.life = life);
     burst(&mut world, Durability::Memory);
     let later = Timestamp::new(world.now.wall.get() + 2_000_000);
     let segment = world.machine.roll_if_older(later).unwrap();

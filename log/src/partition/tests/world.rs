@@ -12,12 +12,12 @@ use std::rc::Rc;
 
 use pyralog_runtime::buffer::Slice;
 
-use super::disk::{File, Random, Taken};
-use super::walk::{Known, Target, Walk, Walked};
+use super::disk::{File, Random, SyncCoverage};
+use super::walk::{ReadTarget, SegmentWalk, WalkContext, WalkOutcome};
 use super::*;
 use crate::batch::{BatchHeader, Items};
-use crate::index::Start;
-use crate::recovery::scan::Opening;
+use crate::index::IndexScanStart;
+use crate::recovery::scan::IncarnationStart;
 use crate::testing::segment_header;
 
 /// The simulated result of an I/O operation.
@@ -30,22 +30,22 @@ pub(super) enum Outcome {
 
 /// A batch that the log must contain. `body` holds its bytes, starting at the producer's part of the header.
 #[derive(Clone, Debug)]
-struct Expected {
+struct ExpectedBatch {
     base: Offset,
     end: Offset,
     body: Vec<u8>,
     session: Option<Session>,
 }
 
-pub(super) struct World {
-    pub(super) machine: Machine,
-    pub(super) now: Now,
-    settings: Settings,
+pub(super) struct PartitionSimulation {
+    pub(super) machine: PartitionStateMachine,
+    pub(super) now: ClockReadings,
+    settings: PartitionSettings,
     files: BTreeMap<Offset, File>,
     /// The write in flight. `sync` holds the blocks that the sync in flight covers.
     flight: Option<Write>,
-    sync: Option<Taken>,
-    log: Vec<Expected>,
+    sync: Option<SyncCoverage>,
+    log: Vec<ExpectedBatch>,
     /// The end offset and the requested durability of each pending append, by ticket.
     pending: BTreeMap<u64, (Offset, Durability)>,
     tickets: u64,
@@ -55,10 +55,10 @@ pub(super) struct World {
     seen: Offset,
     generations: u64,
     /// The position at which the current incarnation started.
-    opening: Opening,
+    opening: IncarnationStart,
 }
 
-impl World {
+impl PartitionSimulation {
     pub(super) fn new(level: Durability) -> Self {
         Self::with_segments(level, 64 << 10)
     }
@@ -70,9 +70,9 @@ impl World {
     pub(super) fn with(
         level: Durability,
         segment_bytes: u64,
-        change: impl FnOnce(&mut Settings),
+        change: impl FnOnce(&mut PartitionSettings),
     ) -> Self {
-        let mut settings = Settings {
+        let mut settings = PartitionSettings {
             epoch: Epoch::new(3),
             durability: level,
             segment_bytes,
@@ -80,16 +80,19 @@ impl World {
             tail_bytes: if segment_bytes == 64 << 10 { 0 } else { 100 << 10 },
             unhashed_bytes: 0,
             memory: None,
-            life: crate::retention::Life::default(),
+            life: crate::retention::SegmentLifecycle::default(),
             tiering: crate::partition::Tiering::default(),
         };
         change(&mut settings);
-        let now = Now { wall: Timestamp::new(1 << 40), monotonic: Monotonic::from_nanos(1 << 40) };
+        let now = ClockReadings {
+            wall: Timestamp::new(1 << 40),
+            monotonic: Monotonic::from_nanos(1 << 40),
+        };
         let file = File::recycled(1, Vec::new());
         let files = BTreeMap::from([(Offset::ZERO, file)]);
         let header = segment_header(1, Offset::ZERO);
-        let recovered = Recovered {
-            head: Head::new(Offset::ZERO),
+        let recovered = RecoveredPartitionState {
+            head: SegmentWriteHead::new(Offset::ZERO),
             generation: 1,
             key: header.key(),
             end: Offset::ZERO,
@@ -104,7 +107,7 @@ impl World {
             low: Offset::ZERO,
         };
         Self {
-            machine: Machine::new(settings, recovered),
+            machine: PartitionStateMachine::new(settings, recovered),
             now,
             settings,
             files,
@@ -116,7 +119,7 @@ impl World {
             acknowledged: [Offset::ZERO; 3],
             seen: Offset::ZERO,
             generations: 1,
-            opening: Opening {
+            opening: IncarnationStart {
                 segment: Offset::ZERO,
                 position: FilePosition::STREAM_START,
                 incarnation: Incarnation::new(1),
@@ -125,29 +128,34 @@ impl World {
     }
 
     /// Appends batches and asserts that the append is accepted as pending.
-    pub(super) fn take(&mut self, batches: &[u8], level: Durability, ticket: u64) {
+    pub(super) fn append_expecting_pending(
+        &mut self,
+        batches: &[u8],
+        level: Durability,
+        ticket: u64,
+    ) {
         let answer = self.machine.append_plain(batches, level, Ticket(ticket, 0), self.now);
-        assert_eq!(answer, AppendNow::Pending);
+        assert_eq!(answer, ImmediateAppendResult::Pending);
     }
 
-    pub(super) fn start_work(&mut self) -> Work {
+    pub(super) fn start_work(&mut self) -> WriterOperation {
         self.machine.poll(self.now).expect("there is work")
     }
 
     /// Completes `work` successfully without touching the simulated disk.
     #[expect(clippy::needless_pass_by_value, reason = "work is done once")]
-    pub(super) fn complete(&mut self, work: Work) -> Vec<AppendOutcome> {
+    pub(super) fn complete(&mut self, work: WriterOperation) -> Vec<AppendOutcome> {
         match work {
-            Work::Write(_) => self.machine.written(self.now),
-            Work::Sync => self.machine.synced(),
-            Work::Roll(base) => {
+            WriterOperation::Write(_) => self.machine.written(self.now),
+            WriterOperation::Sync => self.machine.synced(),
+            WriterOperation::Roll(base) => {
                 self.generations += 1;
                 let header = segment_header(self.generations, base);
                 self.machine.rolled(self.generations, header.key());
             }
         }
         let mut answers = Vec::new();
-        self.machine.take_answers(&mut answers);
+        self.machine.drain_append_outcomes(&mut answers);
         answers
     }
 
@@ -176,17 +184,17 @@ impl World {
         let answer =
             self.machine.append_plain(&batches.concat(), level, Ticket(ticket, 0), self.now);
         match answer {
-            AppendNow::Done(appended) => {
+            ImmediateAppendResult::Done(appended) => {
                 assert_eq!((appended.base_offset, level), (base, Durability::Memory));
                 self.expect(&batches, base);
                 self.promise(Durability::Memory, appended.next_offset);
             }
-            AppendNow::Pending => {
+            ImmediateAppendResult::Pending => {
                 self.expect(&batches, base);
                 let end = self.machine.watermarks().end;
                 self.pending.insert(ticket, (end, level));
             }
-            AppendNow::Refused(error) => {
+            ImmediateAppendResult::Refused(error) => {
                 let known = matches!(
                     error,
                     AppendError::NoSpace(_) | AppendError::Poisoned(_) | AppendError::Busy
@@ -202,7 +210,7 @@ impl World {
 
     /// Returns the next sequence number of producer session `id`, according to the model log.
     fn next_sequence(&self, id: u64) -> u64 {
-        let of_session = |batch: &&Expected| {
+        let of_session = |batch: &&ExpectedBatch| {
             batch.session.is_some_and(|session| session.id == SessionId::new(id))
         };
         self.log.iter().rev().find(of_session).map_or(0, |batch| {
@@ -215,7 +223,7 @@ impl World {
     fn repeat(&mut self, id: u64) {
         let wanted = SessionId::new(id);
         let of_session =
-            |batch: &&Expected| batch.session.is_some_and(|session| session.id == wanted);
+            |batch: &&ExpectedBatch| batch.session.is_some_and(|session| session.id == wanted);
         let Some(original) = self.log.iter().rev().find(of_session).cloned() else { return };
         let mut bytes = vec![0; 64];
         bytes[..4].copy_from_slice(b"PYB1");
@@ -224,14 +232,14 @@ impl World {
         let ticket = self.tickets;
         let end = self.machine.watermarks().end;
         match self.machine.append_plain(&bytes, Durability::Synced, Ticket(ticket, 0), self.now) {
-            AppendNow::Done(appended) => {
+            ImmediateAppendResult::Done(appended) => {
                 assert_eq!((appended.base_offset, appended.duplicate), (original.base, true));
                 self.promise(Durability::Synced, original.end);
             }
-            AppendNow::Pending => {
+            ImmediateAppendResult::Pending => {
                 self.pending.insert(ticket, (original.end, Durability::Synced));
             }
-            AppendNow::Refused(error) => {
+            ImmediateAppendResult::Refused(error) => {
                 let known = matches!(error, AppendError::NoSpace(_) | AppendError::Poisoned(_));
                 assert!(known || error == AppendError::Busy, "{error}");
             }
@@ -244,7 +252,7 @@ impl World {
             let header = BatchHeader::parse(batch).unwrap();
             let end = base.checked_add(u64::from(header.record_count)).unwrap();
             let (body, session) = (batch[64..].to_vec(), header.session);
-            self.log.push(Expected { base, end, body, session });
+            self.log.push(ExpectedBatch { base, end, body, session });
             base = end;
         }
         assert_eq!(base, self.machine.watermarks().end);
@@ -260,12 +268,12 @@ impl World {
     pub(super) fn work(&mut self, outcome: Outcome) {
         if self.flight.is_none() {
             match self.machine.poll(self.now) {
-                Some(Work::Write(write)) => self.flight = Some(write),
-                Some(Work::Sync) => {
+                Some(WriterOperation::Write(write)) => self.flight = Some(write),
+                Some(WriterOperation::Sync) => {
                     let head = self.machine.head().segment;
                     self.sync = Some(self.files[&head].begin_sync());
                 }
-                Some(Work::Roll(base)) => self.roll(base, outcome),
+                Some(WriterOperation::Roll(base)) => self.roll(base, outcome),
                 None => {}
             }
             return;
@@ -274,19 +282,19 @@ impl World {
         let at = usize::try_from(write.position.get()).unwrap();
         let head = self.machine.head().segment;
         let file = self.files.get_mut(&head).expect("the active segment has a file");
-        if matches!(self.machine.phase(), Phase::Poisoned(_)) {
+        if matches!(self.machine.phase(), PartitionPhase::Poisoned(_)) {
             file.write(at, &write.buffer); // A concurrent sync has failed, so nothing waits for this write.
             return;
         }
         match outcome {
             Outcome::Done => {
                 match write.mode {
-                    Mode::Plain => file.write(at, &write.buffer),
-                    Mode::Synced => {
+                    WriteMode::Plain => file.write(at, &write.buffer),
+                    WriteMode::Synced => {
                         assert!(file.is_stable(at), "unsynced before");
                         file.write_synced(at, &write.buffer);
                     }
-                    Mode::PlainThenSync => {
+                    WriteMode::PlainThenSync => {
                         file.write(at, &write.buffer);
                         file.finish_sync(file.begin_sync());
                     }
@@ -297,11 +305,11 @@ impl World {
                 // At least the last block is not written.
                 let bytes = write.buffer[..write.buffer.len() - 4096].to_vec();
                 file.tear(at, &bytes, &mut Random(at as u64 + 99));
-                self.machine.starve(FULL, self.now);
+                self.machine.handle_no_space(FULL, self.now);
             }
             Outcome::Failed => {
                 let mut random = Random(at as u64 + 77);
-                if write.mode == Mode::Plain || at % 8192 == 0 {
+                if write.mode == WriteMode::Plain || at % 8192 == 0 {
                     file.tear(at, &write.buffer, &mut random);
                 } else {
                     file.write(at, &write.buffer);
@@ -315,7 +323,7 @@ impl World {
 
     fn roll(&mut self, base: Offset, outcome: Outcome) {
         if outcome != Outcome::Done {
-            self.machine.starve(FULL, self.now);
+            self.machine.handle_no_space(FULL, self.now);
             self.answers();
             return;
         }
@@ -340,7 +348,7 @@ impl World {
             self.machine.poison(BROKEN);
         } else {
             file.finish_sync(taken);
-            if matches!(self.machine.phase(), Phase::Poisoned(_)) {
+            if matches!(self.machine.phase(), PartitionPhase::Poisoned(_)) {
                 return;
             }
             self.machine.synced();
@@ -356,7 +364,7 @@ impl World {
 
     fn answers(&mut self) {
         let mut answers = Vec::new();
-        self.machine.take_answers(&mut answers);
+        self.machine.drain_append_outcomes(&mut answers);
         for (ticket, outcome) in answers {
             let (end, level) = self.pending.remove(&ticket.0).expect("answered once");
             match outcome {
@@ -372,7 +380,7 @@ impl World {
                 Err(error) => panic!("{error}"),
             }
         }
-        if matches!(self.machine.phase(), Phase::Starved(..)) {
+        if matches!(self.machine.phase(), PartitionPhase::Starved(..)) {
             let end = self.machine.watermarks().end;
             self.log.retain(|batch| batch.end <= end);
         }
@@ -386,11 +394,11 @@ impl World {
         }
         let span = marks.high.since(marks.low);
         let from = Offset::new(marks.low.get() + u64::from(argument) % span);
-        let (slices, first, next) = match self.machine.locate(from, View::Committed, 2000).unwrap()
-        {
-            Located::InMemory(read) => (read.slices, read.first_offset, read.next_offset),
-            Located::InFile(plan) => self.read_file(&plan),
-        };
+        let (slices, first, next) =
+            match self.machine.locate(from, ReadView::Committed, 2000).unwrap() {
+                ReadLocation::InMemory(read) => (read.slices, read.first_offset, read.next_offset),
+                ReadLocation::InFile(plan) => self.read_file(&plan),
+            };
         let bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
         assert!(first <= from && from < next && next <= marks.high);
         let mut base = first;
@@ -410,19 +418,21 @@ impl World {
         let file = &self.files[&plan.segment];
         let content = Rc::new(file.content().clone());
         let start = match plan.closed {
-            Some(_) => Start { position: FilePosition::STREAM_START, offset: plan.segment },
+            Some(_) => {
+                IndexScanStart { position: FilePosition::STREAM_START, offset: plan.segment }
+            }
             None => self.machine.head().index.start_of(plan.from),
         };
         let key = segment_header(file.generation, plan.segment).key();
-        let known = Known { key, opening: self.opening, holes: Vec::new() };
-        let mut walk = Walk::new(plan, start, Target::Offset(2000), known);
+        let known = WalkContext { key, opening: self.opening, holes: Vec::new() };
+        let mut walk = SegmentWalk::new(plan, start, ReadTarget::Offset(2000), known);
         let mut wanted = 256;
         loop {
-            let at = usize::try_from(walk.place().position.get()).unwrap();
+            let at = usize::try_from(walk.current_start().position.get()).unwrap();
             let piece = Slice::of_shared(Rc::clone(&content), at..content.len().min(at + wanted));
-            match walk.through(&[piece]) {
-                Walked::Need(len) => wanted = len.max(256),
-                Walked::Found { slices, offsets, .. } => {
+            match walk.walk_pieces(&[piece]) {
+                WalkOutcome::Need(len) => wanted = len.max(256),
+                WalkOutcome::Found { slices, offsets, .. } => {
                     return (slices, offsets.start, offsets.end);
                 }
                 other => panic!("{other:?} of {plan:?}"),
@@ -444,20 +454,20 @@ impl World {
 
     /// Stops injecting faults, and checks that every pending append completes and reaches the disk.
     pub(super) fn settle(&mut self) {
-        if matches!(self.machine.phase(), Phase::Poisoned(_)) {
+        if matches!(self.machine.phase(), PartitionPhase::Poisoned(_)) {
             self.crash(0, 1);
         }
         self.pass(Duration::from_secs(2));
         self.machine.close();
         for _ in 0..200 {
-            if self.machine.phase() == Phase::Closed {
+            if self.machine.phase() == PartitionPhase::Closed {
                 break;
             }
             self.finish_sync(Outcome::Done);
             self.work(Outcome::Done);
             self.pass(Duration::from_secs(2));
         }
-        assert_eq!(self.machine.phase(), Phase::Closed, "it closes once the disk works");
+        assert_eq!(self.machine.phase(), PartitionPhase::Closed, "it closes once the disk works");
         assert!(self.pending.is_empty(), "all are answered");
         let marks = self.machine.watermarks();
         assert_eq!(self.machine.reached(Durability::Synced), marks.end, "all is synced");

@@ -24,14 +24,14 @@ fn segment(generation: u64, lives: [u32; 6]) -> SegmentBytes {
 }
 
 /// Returns the walk context that the segment's last incarnation would have.
-fn known(segment: &SegmentBytes, lives: [u32; 6]) -> Known {
+fn walk_context_of(segment: &SegmentBytes, lives: [u32; 6]) -> WalkContext {
     let opened = lives.iter().position(|life| *life == lives[5]).unwrap();
-    let opening = Opening {
+    let opening = IncarnationStart {
         segment: Offset::ZERO,
         position: segment.groups[opened].0,
         incarnation: Incarnation::new(lives[5]),
     };
-    Known { key: segment.header.key(), opening, holes: Vec::new() }
+    WalkContext { key: segment.header.key(), opening, holes: Vec::new() }
 }
 
 /// Copies the write group `source` of `from` over the write group `target` of `to`.
@@ -42,47 +42,51 @@ fn misplace(from: &SegmentBytes, source: usize, to: &mut SegmentBytes, target: u
     to.file[at(target)..at(target) + len].copy_from_slice(&bytes);
 }
 
-fn start(segment: &SegmentBytes, group: usize) -> Start {
+fn start(segment: &SegmentBytes, group: usize) -> IndexScanStart {
     let (position, offset) = segment.groups[group];
-    Start { position, offset }
+    IndexScanStart { position, offset }
 }
 
 /// The target and the starting point of a walk.
 struct Search {
-    start: Start,
-    target: Target,
+    start: IndexScanStart,
+    target: ReadTarget,
     from: u64,
 }
 
 /// Runs a search, reading `len` bytes at a time.
 fn walk(
     segment: &SegmentBytes,
-    known: &Known,
+    known: &WalkContext,
     Search { start, target, from }: Search,
     len: usize,
-) -> Walked {
+) -> WalkOutcome {
     let limit = Offset::new(GROUPS * RECORDS);
     let from = Offset::new(from);
     let plan = FilePlan { segment: Offset::ZERO, closed: None, from, limit };
-    let mut walk = Walk::new(&plan, start, target, known.clone()).verifying();
+    let mut walk = SegmentWalk::new(&plan, start, target, known.clone()).verifying();
     let (file, mut wanted) = (Rc::new(segment.file.clone()), len);
     loop {
-        let at = usize::try_from(walk.place().position.get()).unwrap();
+        let at = usize::try_from(walk.current_start().position.get()).unwrap();
         let end = file.len().min(at + wanted);
-        match walk.through(&[Slice::of_shared(Rc::clone(&file), at..end)]) {
-            Walked::Need(needed) => wanted = needed.max(len),
+        match walk.walk_pieces(&[Slice::of_shared(Rc::clone(&file), at..end)]) {
+            WalkOutcome::Need(needed) => wanted = needed.max(len),
             walked => return walked,
         }
     }
 }
 
 /// Returns the offsets that a walk to `from` yields, or the position and offset of the corruption that it finds.
-fn offsets(segment: &SegmentBytes, known: &Known, from: u64) -> Result<Range<u64>, (u64, u64)> {
-    let target = Target::Offset(1 << 20);
+fn offsets(
+    segment: &SegmentBytes,
+    known: &WalkContext,
+    from: u64,
+) -> Result<Range<u64>, (u64, u64)> {
+    let target = ReadTarget::Offset(1 << 20);
     let search = Search { start: start(segment, 0), target, from };
     match walk(segment, known, search, 1 << 20) {
-        Walked::Found { offsets, .. } => Ok(offsets.start.get()..offsets.end.get()),
-        Walked::Damaged(at, None) => Err((at.position.get(), at.offset.get())),
+        WalkOutcome::Found { offsets, .. } => Ok(offsets.start.get()..offsets.end.get()),
+        WalkOutcome::Damaged(at, None) => Err((at.position.get(), at.offset.get())),
         other => panic!("{other:?}"),
     }
 }
@@ -93,16 +97,16 @@ const ONE_LIFE: [u32; 6] = [1; 6];
 fn a_whole_segment_is_walked_from_every_group_in_pieces_of_any_length() {
     for lives in [ONE_LIFE, [1, 1, 2, 2, 4, 4]] {
         let segment = segment(5, lives);
-        let known = known(&segment, lives);
+        let known = walk_context_of(&segment, lives);
         for (group, from) in (0..GROUPS).flat_map(|group| (0..18).map(move |from| (group, from))) {
             let start = start(&segment, usize::try_from(group).unwrap());
             if start.offset.get() > from {
                 continue;
             }
             for len in [64, 200, 1 << 20] {
-                let target = Target::Offset(1 << 20);
+                let target = ReadTarget::Offset(1 << 20);
                 let walked = walk(&segment, &known, Search { start, target, from }, len);
-                let Walked::Found { offsets, .. } = walked else { panic!("{walked:?}") };
+                let WalkOutcome::Found { offsets, .. } = walked else { panic!("{walked:?}") };
                 assert_eq!(offsets.start.get(), from / RECORDS * RECORDS, "from {from}");
                 assert!(len < 1 << 20 || offsets.end.get() == 18);
             }
@@ -114,7 +118,7 @@ fn a_whole_segment_is_walked_from_every_group_in_pieces_of_any_length() {
 fn a_later_group_in_the_place_of_an_earlier_one_is_damage_and_not_skipped_to() {
     for (source, target) in (0..6).flat_map(|source| (0..6).map(move |target| (source, target))) {
         let mut other = segment(5, ONE_LIFE);
-        let known = known(&other, ONE_LIFE);
+        let known = walk_context_of(&other, ONE_LIFE);
         misplace(&segment(5, ONE_LIFE), source, &mut other, target);
         let expected = if source == target {
             Ok(0..18)
@@ -137,29 +141,32 @@ fn a_later_group_in_the_place_of_an_earlier_one_is_damage_and_not_skipped_to() {
 #[test]
 fn a_search_by_time_meets_a_misplaced_group_as_damage() {
     let mut other = segment(5, ONE_LIFE);
-    let known = known(&other, ONE_LIFE);
+    let known = walk_context_of(&other, ONE_LIFE);
     misplace(&segment(5, ONE_LIFE), 4, &mut other, 2);
     let search = |time| {
-        let target = Target::Time(Timestamp::new(time));
+        let target = ReadTarget::Time(Timestamp::new(time));
         walk(&other, &known, Search { start: start(&other, 0), target, from: 0 }, 1 << 20)
     };
-    assert!(matches!(search(1), Walked::Found { offsets, .. } if offsets.start.get() == 3));
+    assert!(matches!(search(1), WalkOutcome::Found { offsets, .. } if offsets.start.get() == 3));
     for time in 2..5 {
         let walked = search(time);
-        assert!(matches!(walked, Walked::Damaged(at, None) if at == start(&other, 2)), "{time}");
+        assert!(
+            matches!(walked, WalkOutcome::Damaged(at, None) if at == start(&other, 2)),
+            "{time}"
+        );
     }
 }
 
 #[test]
 fn batches_that_a_walk_starts_with_are_told_by_their_offset() {
     let mut other = segment(5, ONE_LIFE);
-    let known = known(&other, ONE_LIFE);
+    let known = walk_context_of(&other, ONE_LIFE);
     misplace(&segment(5, ONE_LIFE), 4, &mut other, 2);
     let group = start(&other, 2);
-    let batch = Start { position: group.position.plus(64), ..group };
-    let search = Search { start: batch, target: Target::Offset(1 << 20), from: 6 };
+    let batch = IndexScanStart { position: group.position.plus(64), ..group };
+    let search = Search { start: batch, target: ReadTarget::Offset(1 << 20), from: 6 };
     let walked = walk(&other, &known, search, 1 << 20);
-    assert!(matches!(walked, Walked::Damaged(at, None) if at == batch));
+    assert!(matches!(walked, WalkOutcome::Damaged(at, None) if at == batch));
 }
 
 #[test]
@@ -168,14 +175,14 @@ fn what_the_place_held_in_an_earlier_life_is_damage() {
     // there.
     let lives = [1, 1, 2, 2, 2, 2];
     let mut other = segment(5, lives);
-    let known = known(&other, lives);
+    let known = walk_context_of(&other, lives);
     misplace(&segment(5, ONE_LIFE), 3, &mut other, 3);
     assert_eq!(offsets(&other, &known, 0), Ok(0..9));
     assert_eq!(offsets(&other, &known, 9), Err((start(&other, 3).position.get(), 9)));
     // Within a past incarnation, the marks reveal a lost write too: a mark never follows one with a newer incarnation.
     let lives = [1, 2, 2, 2, 3, 3];
     let mut other = segment(5, lives);
-    let known = self::known(&other, lives);
+    let known = self::walk_context_of(&other, lives);
     misplace(&segment(5, ONE_LIFE), 3, &mut other, 3);
     assert_eq!(offsets(&other, &known, 9), Err((start(&other, 3).position.get(), 9)));
 }
@@ -183,7 +190,7 @@ fn what_the_place_held_in_an_earlier_life_is_damage() {
 #[test]
 fn what_the_file_held_for_another_log_is_damage() {
     let mut other = segment(5, ONE_LIFE);
-    let known = known(&other, ONE_LIFE);
+    let known = walk_context_of(&other, ONE_LIFE);
     misplace(&segment(6, ONE_LIFE), 3, &mut other, 3);
     assert_eq!(offsets(&other, &known, 9), Err((start(&other, 3).position.get(), 9)));
 }
@@ -192,7 +199,7 @@ fn what_the_file_held_for_another_log_is_damage() {
 fn a_batch_behind_the_end_of_its_group_is_damage() {
     // The preceding mark belongs to a write group that is shorter than the older group that it overwrote.
     let mut other = segment(5, ONE_LIFE);
-    let known = known(&other, ONE_LIFE);
+    let known = walk_context_of(&other, ONE_LIFE);
     let mut shorter = segment(5, ONE_LIFE);
     (shorter.position, shorter.offset) = shorter.groups[3];
     shorter.group(&[], MarkFlags::IDLE);
@@ -204,10 +211,10 @@ fn a_batch_behind_the_end_of_its_group_is_damage() {
 #[test]
 fn behind_a_hole_the_offsets_go_on_where_the_damage_ends() {
     let mut other = segment(5, ONE_LIFE);
-    let mut known = known(&other, ONE_LIFE);
+    let mut known = walk_context_of(&other, ONE_LIFE);
     misplace(&segment(5, ONE_LIFE), 4, &mut other, 2);
     let (hole, behind) = (start(&other, 2), start(&other, 3));
-    known.holes.push(Damage {
+    known.holes.push(CorruptRange {
         segment: Offset::ZERO,
         positions: hole.position..behind.position,
         offsets: hole.offset..behind.offset,

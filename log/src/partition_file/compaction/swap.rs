@@ -6,23 +6,23 @@ use std::rc::Rc;
 use pyralog_runtime::{IoError, file};
 
 use super::super::background::checkpoint_now;
-use super::super::{Files, Shell};
+use super::super::{PartitionFiles, PartitionShell};
 use crate::ids::Offset;
-use crate::manifest::{Manifest, SWAP_NAME, Swap};
+use crate::manifest::{Manifest, SWAP_NAME, SegmentSwap};
 use crate::mark::Incarnation;
-use crate::partition::{Closed, Settings};
-use crate::recovery::scan::Opening;
+use crate::partition::{ClosedSegment, PartitionSettings};
+use crate::recovery::scan::IncarnationStart;
 use crate::segment::{FilePosition, index_name, keys_name, parse_segment_name, segment_name};
 use crate::segment_file;
-use crate::segment_writer::{NewSegment, Written};
+use crate::segment_writer::{NewSegment, WrittenSegment};
 
-impl Shell {
+impl PartitionShell {
     /// Returns the parameters of the segment that replaces the segments in this offset range. Its commit marks carry
     /// the incarnation that readers expect: the current one if it started in or before the range, and otherwise the
     /// previous one.
     pub(in super::super) fn replacement(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         &Range { start: base, end }: &Range<Offset>,
     ) -> NewSegment {
         let opening = files.opening.get();
@@ -31,7 +31,7 @@ impl Shell {
         let incarnation =
             Incarnation::new(if is_ours { current } else { current.saturating_sub(1) });
         let (log, partition) = (self.log, self.partition);
-        let Settings { epoch, segment_bytes, .. } = *self.machine.borrow().settings();
+        let PartitionSettings { epoch, segment_bytes, .. } = *self.machine.borrow().settings();
         NewSegment { log, partition, epoch, base, incarnation, segment_bytes }
     }
 
@@ -44,24 +44,24 @@ impl Shell {
     /// recovery completes the swap.
     pub(in super::super) async fn swap(
         &self,
-        files: &Files,
-        group: &[Closed],
-        written: Written,
+        files: &PartitionFiles,
+        group: &[ClosedSegment],
+        written: WrittenSegment,
     ) -> Result<bool, IoError> {
         let staged = files.dir.join(SWAP_NAME);
         // The lock keeps retention from deleting segments during the swap.
         let turn = files.removing.take().await;
-        if !group.iter().all(|closed| self.has(closed)) {
-            segment_file::remove_if_there(&staged).await?;
+        if !group.iter().all(|closed| self.has_closed_segment(closed)) {
+            segment_file::remove_if_exists(&staged).await?;
             return Ok(false);
         }
-        let Written { closed, index } = written;
+        let WrittenSegment { closed, index } = written;
         let (first, end) = (closed.base, closed.end);
         assert!(
             group.is_empty() || bounds(group) == (first..end),
             "the new segment must cover exactly the offsets that it replaces"
         );
-        let swap = Swap { first, end, generation: closed.generation };
+        let swap = SegmentSwap { first, end, generation: closed.generation };
         let is_named = files.manifest.update(|manifest| {
             // An uploaded segment must not be swapped, or the manifest would list the old object as a copy of the new
             // segment. Once the swap is recorded, the manifest accepts no upload of these offsets.
@@ -70,16 +70,16 @@ impl Shell {
             !is_stored
         });
         if !is_named.await? {
-            segment_file::remove_if_there(&staged).await?;
+            segment_file::remove_if_exists(&staged).await?;
             return Ok(false);
         }
         // The old key index does not apply to the new segment. A failure to delete it is harmless, because its tag does
         // not match the new segment.
-        segment_file::remove_if_there(&files.dir.join(keys_name(first))).await.ok();
+        segment_file::remove_if_exists(&files.dir.join(keys_name(first))).await.ok();
         file::rename(&staged, &files.dir.join(segment_name(first))).await?;
         // No other task runs between the rename and this call, so a reader that opens the file finds the segment that
         // the state machine lists.
-        self.take_swapped(files, group, closed);
+        self.install_swapped_segment(files, group, closed);
         file::sync_dir(&files.dir).await?;
         let bytes = index.encode(closed.generation);
         if let Err(error) =
@@ -96,13 +96,18 @@ impl Shell {
     }
 
     /// Directs all further reads to the new segment.
-    fn take_swapped(&self, files: &Files, group: &[Closed], closed: Closed) {
+    fn install_swapped_segment(
+        &self,
+        files: &PartitionFiles,
+        group: &[ClosedSegment],
+        closed: ClosedSegment,
+    ) {
         let opening = files.opening.get();
         if closed.base <= opening.segment && opening.segment < closed.end {
             // The current incarnation started in a replaced segment. It now starts at the start of the new segment,
             // because all marks there carry it.
             let position = FilePosition::STREAM_START;
-            files.opening.set(Opening { segment: closed.base, position, ..opening });
+            files.opening.set(IncarnationStart { segment: closed.base, position, ..opening });
         }
         if group.is_empty() {
             self.machine.borrow_mut().restore_closed(closed);
@@ -117,30 +122,33 @@ impl Shell {
         }
         if let Some(keys) = self.keys.borrow().as_ref() {
             // Rebuild the key index now, so that the first lookup does not have to scan the segment.
-            self.index_again(keys, closed.base);
+            self.schedule_key_index_rebuild(keys, closed.base);
         }
         self.compaction.borrow_mut().stats.replaced_segments += group.len() as u64;
     }
 
     /// Completes an interrupted swap, and deletes the temporary segment file if one is left. The caller must hold the
     /// `compacting` lock.
-    pub(in super::super) async fn settle_swap(&self, files: &Files) -> Result<(), IoError> {
+    pub(in super::super) async fn recover_interrupted_swap(
+        &self,
+        files: &PartitionFiles,
+    ) -> Result<(), IoError> {
         self.finish_swap(files).await?;
-        segment_file::remove_if_there(&files.dir.join(SWAP_NAME)).await
+        segment_file::remove_if_exists(&files.dir.join(SWAP_NAME)).await
     }
 
     /// Completes an interrupted swap in the background, unless compaction is running. This is needed because compaction
     /// may have been disabled since, and nothing is uploaded while the manifest records a swap.
-    pub(in super::super) fn start_settling(self: &Rc<Self>) {
+    pub(in super::super) fn start_swap_recovery(self: &Rc<Self>) {
         let Some(files) = &self.files else { return };
         if files.manifest.get().swap.is_none() {
             return;
         }
         let Some(turn) = files.compacting.try_take() else { return };
         let shell = Rc::clone(self);
-        self.start(async move {
+        self.spawn_background_task(async move {
             if let Some(files) = &shell.files
-                && let Err(error) = shell.settle_swap(files).await
+                && let Err(error) = shell.recover_interrupted_swap(files).await
             {
                 tracing::warn!(%error, "cannot complete an interrupted segment swap yet");
             }
@@ -150,15 +158,15 @@ impl Shell {
 
     /// Removes the swap from the manifest, after the replaced segments are durably deleted and a recovery checkpoint
     /// records the result. For an interrupted swap, it performs the remaining steps.
-    async fn finish_swap(&self, files: &Files) -> Result<(), IoError> {
+    async fn finish_swap(&self, files: &PartitionFiles) -> Result<(), IoError> {
         let Some(swap) = files.manifest.get().swap else { return Ok(()) };
-        let is_made = |closed: &Closed| closed.generation == swap.generation;
+        let is_made = |closed: &ClosedSegment| closed.generation == swap.generation;
         let is_made = self.machine.borrow().closed().iter().any(is_made);
         if is_made {
             for entry in file::list_dir(&files.dir).await? {
                 let base = parse_segment_name(&entry.name);
                 if base.is_some_and(|base| swap.first < base && base < swap.end) {
-                    segment_file::remove_if_there(&files.dir.join(&entry.name)).await?;
+                    segment_file::remove_if_exists(&files.dir.join(&entry.name)).await?;
                 }
             }
             // Sync both directories before the swap is removed from the manifest. Otherwise a replaced segment could
@@ -171,7 +179,7 @@ impl Shell {
             let swap = manifest.swap.take();
             swap.map(|swap| manifest.forget_replaced(&swap)).unwrap_or_default()
         };
-        files.note_gone(files.manifest.update(forget).await?);
+        files.queue_object_deletion(files.manifest.update(forget).await?);
         Ok(())
     }
 }
@@ -182,7 +190,7 @@ fn has_stored(manifest: &Manifest, offsets: Range<Offset>) -> bool {
 }
 
 /// Returns the offset range that a group of adjacent segments covers.
-pub(super) fn bounds(group: &[Closed]) -> Range<Offset> {
+pub(super) fn bounds(group: &[ClosedSegment]) -> Range<Offset> {
     let bounds = group.first().zip(group.last());
     bounds.map_or(Offset::ZERO..Offset::ZERO, |(first, last)| first.base..last.end)
 }

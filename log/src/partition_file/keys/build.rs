@@ -10,19 +10,19 @@ use std::rc::Rc;
 use pyralog_runtime::file::{self, DirectFile, Sync};
 use pyralog_runtime::{IoError, rng, yield_if_needed};
 
-use super::{Keys, Visit};
+use super::{KeyScanEvent, PartitionKeyIndex};
 use crate::ids::Offset;
-use crate::index::key_table::{Found, KeyTable, SHARDS};
+use crate::index::key_table::{KeyTable, KeyTableLookup, SHARDS};
 use crate::index::pphm::{
     self, BuildError, Directory, Entry, HEADER_BYTES, Header, Mode, Writer, partition_bits,
     partition_of,
 };
 use crate::layout::{FormatError, put};
 use crate::limits::{KEY_FILES_OPEN_MAX, KEY_INDEX_LAG_BYTES};
-use crate::partition::{Closed, Phase, ReadError};
-use crate::partition_file::{Files, Partition, Shell};
+use crate::partition::{ClosedSegment, PartitionPhase, ReadError};
+use crate::partition_file::{Partition, PartitionFiles, PartitionShell};
 use crate::segment::keys_name;
-use crate::segment_file::remove_if_there;
+use crate::segment_file::remove_if_exists;
 
 /// The size of the chunks in which an index file is written, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
@@ -34,22 +34,22 @@ pub(super) struct KeyFile {
 }
 
 /// The next step of the indexing task.
-enum Work {
+enum IndexingStep {
     /// Index the newly visible records.
     ReadOn,
     /// Ensure that a closed segment has an index file.
-    Check(Closed),
+    Check(ClosedSegment),
 }
 
 /// The reason why a segment's index file could not be built.
-enum Failure {
+enum KeyFileBuildError {
     /// Some of the segment's records cannot be read, or the partition is closing.
     Read(ReadError),
     Build(BuildError),
     Io(IoError),
 }
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for KeyFileBuildError {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Read(error) => error.fmt(formatter),
@@ -59,41 +59,41 @@ impl std::fmt::Display for Failure {
     }
 }
 
-impl From<ReadError> for Failure {
+impl From<ReadError> for KeyFileBuildError {
     fn from(error: ReadError) -> Self {
         Self::Read(error)
     }
 }
 
-impl From<BuildError> for Failure {
+impl From<BuildError> for KeyFileBuildError {
     fn from(error: BuildError) -> Self {
         Self::Build(error)
     }
 }
 
-impl From<IoError> for Failure {
+impl From<IoError> for KeyFileBuildError {
     fn from(error: IoError) -> Self {
         Self::Io(error)
     }
 }
 
 /// Indexes the log until the partition closes or the key index is disabled.
-pub(super) async fn run(partition: Partition, keys: Rc<Keys>) {
+pub(super) async fn run(partition: Partition, keys: Rc<PartitionKeyIndex>) {
     let shell = &partition.shell;
     loop {
         let changed = shell.changed.listen();
-        if !is_wanted(shell, &keys) {
+        if !should_keep_indexing(shell, &keys) {
             return;
         }
         match next_work(shell, &keys) {
-            Some(Work::ReadOn) => {
-                if let Err(error) = partition.read_on(&keys).await {
+            Some(IndexingStep::ReadOn) => {
+                if let Err(error) = partition.index_new_records(&keys).await {
                     // The next lookup retries the read, and returns the error if it fails again.
                     tracing::warn!(%error, "cannot update the key index");
                     changed.await;
                 }
             }
-            Some(Work::Check(closed)) => partition.check(&keys, &closed).await,
+            Some(IndexingStep::Check(closed)) => partition.ensure_key_file(&keys, &closed).await,
             None => changed.await,
         }
         yield_if_needed().await;
@@ -101,20 +101,20 @@ pub(super) async fn run(partition: Partition, keys: Rc<Keys>) {
 }
 
 /// Returns whether the indexing task should keep running.
-fn is_wanted(shell: &Shell, keys: &Rc<Keys>) -> bool {
+fn should_keep_indexing(shell: &PartitionShell, keys: &Rc<PartitionKeyIndex>) -> bool {
     let phase = shell.machine.borrow().phase();
     let current = shell.keys.borrow().as_ref().is_some_and(|current| Rc::ptr_eq(current, keys));
-    current && !matches!(phase, Phase::Closing | Phase::Closed)
+    current && !matches!(phase, PartitionPhase::Closing | PartitionPhase::Closed)
 }
 
 /// Chooses the next step. New records come first, because indexing lag slows down every lookup. Next come the tables
 /// that wait to be written to files, and then older segments.
-fn next_work(shell: &Shell, keys: &Keys) -> Option<Work> {
+fn next_work(shell: &PartitionShell, keys: &PartitionKeyIndex) -> Option<IndexingStep> {
     let machine = shell.machine.borrow();
     if machine.readable_bytes(keys.end()) >= KEY_INDEX_LAG_BYTES {
-        return Some(Work::ReadOn);
+        return Some(IndexingStep::ReadOn);
     }
-    if matches!(machine.phase(), Phase::Poisoned(_)) {
+    if matches!(machine.phase(), PartitionPhase::Poisoned(_)) {
         return None; // The disk has failed, so no index file can be written.
     }
     let open = keys.open_table().borrow().segment();
@@ -124,18 +124,18 @@ fn next_work(shell: &Shell, keys: &Keys) -> Option<Work> {
     let newer = newer.filter(|newer| newer.base < open).copied();
     let again = keys.again.borrow().first().and_then(|segment| segment.next());
     let again = || machine.closed_before(again?);
-    newer.or_else(again).or_else(|| machine.closed_before(first)).map(Work::Check)
+    newer.or_else(again).or_else(|| machine.closed_before(first)).map(IndexingStep::Check)
 }
 
 impl Partition {
     /// Builds the index file of a closed segment, unless a usable one exists.
-    async fn check(&self, keys: &Rc<Keys>, closed: &Closed) {
+    async fn ensure_key_file(&self, keys: &Rc<PartitionKeyIndex>, closed: &ClosedSegment) {
         let without = keys.without.borrow().contains(&closed.base);
         if !without && self.open_key_file(keys, closed).await.is_none() {
             match self.build(keys, closed).await {
                 Ok(()) => keys.count(|stats| stats.built += 1),
-                Err(Failure::Read(ReadError::Closed)) => return,
-                Err(_) if !self.shell.has(closed) => {}
+                Err(KeyFileBuildError::Read(ReadError::Closed)) => return,
+                Err(_) if !self.shell.has_closed_segment(closed) => {}
                 Err(error) => {
                     let (log, partition) = (self.shell.log, self.shell.partition);
                     tracing::warn!(%log, %partition, segment = %closed.base, %error, "cannot update the key index");
@@ -144,11 +144,11 @@ impl Partition {
                 }
             }
         }
-        if !self.shell.has(closed)
+        if !self.shell.has_closed_segment(closed)
             && let Some(files) = &self.shell.files
         {
             // The segment was deleted before its index file existed, so the index file was not deleted with it.
-            remove_if_there(&files.dir.join(keys_name(closed.base))).await.ok();
+            remove_if_exists(&files.dir.join(keys_name(closed.base))).await.ok();
         }
         // Drop the table even if it could not be written to a file. Lookups then scan the segment.
         let mut tables = keys.tables.borrow_mut();
@@ -163,7 +163,11 @@ impl Partition {
 
     /// Builds the index file of a closed segment from its table if the table has every key, and otherwise by reading
     /// the segment.
-    async fn build(&self, keys: &Rc<Keys>, closed: &Closed) -> Result<(), Failure> {
+    async fn build(
+        &self,
+        keys: &Rc<PartitionKeyIndex>,
+        closed: &ClosedSegment,
+    ) -> Result<(), KeyFileBuildError> {
         let Some(files) = &self.shell.files else { return Ok(()) };
         let held = keys.table_of(closed.base).filter(|table| table.borrow().is_whole());
         let number = rng::entropy_u64();
@@ -171,19 +175,19 @@ impl Partition {
         let staged = files.dir.join(format!("{}.{number:016x}.tmp", keys_name(closed.base)));
         let made = match held {
             Some(table) => {
-                let mut pages = Pages::begin(keys, closed, &table.borrow(), staged.clone());
+                let mut pages = KeyFileWriter::begin(keys, closed, &table.borrow(), staged.clone());
                 let written = self.write_table(keys, &mut pages, || table.borrow()).await;
                 written.map(|()| pages)
             }
             None => self.write_by_reading(keys, closed, staged.clone()).await,
         };
         let made = match made {
-            Ok(pages) => pages.finish(files, path).await.map_err(Failure::from),
+            Ok(pages) => pages.finish(files, path).await.map_err(KeyFileBuildError::from),
             Err(failure) => Err(failure),
         };
         if made.is_err() {
             // Report the original error. A leftover file is deleted when the partition is next opened.
-            remove_if_there(&staged).await.ok();
+            remove_if_exists(&staged).await.ok();
         }
         made
     }
@@ -191,12 +195,12 @@ impl Partition {
     /// Writes all hash partitions of the index file, reading the segment in as many passes as needed.
     async fn write_by_reading(
         &self,
-        keys: &Rc<Keys>,
-        closed: &Closed,
+        keys: &Rc<PartitionKeyIndex>,
+        closed: &ClosedSegment,
         staged: PathBuf,
-    ) -> Result<Pages, Failure> {
+    ) -> Result<KeyFileWriter, KeyFileBuildError> {
         let first = self.read_keys(keys, closed, 0).await?;
-        let mut pages = Pages::begin(keys, closed, &first, staged);
+        let mut pages = KeyFileWriter::begin(keys, closed, &first, staged);
         let mut table = first;
         loop {
             self.write_table(keys, &mut pages, || &table).await?;
@@ -212,21 +216,21 @@ impl Partition {
     /// the table.
     async fn read_keys(
         &self,
-        keys: &Rc<Keys>,
-        closed: &Closed,
+        keys: &Rc<PartitionKeyIndex>,
+        closed: &ClosedSegment,
         first: usize,
-    ) -> Result<KeyTable, Failure> {
+    ) -> Result<KeyTable, KeyFileBuildError> {
         let mut table = KeyTable::new(closed.base, first, keys.held_max);
         let mut next = closed.base;
         while next < closed.end {
-            if !is_wanted(&self.shell, keys) {
+            if !should_keep_indexing(&self.shell, keys) {
                 return Err(ReadError::Closed.into());
             }
-            let visit = |visit: Visit<'_>| {
-                if let Visit::Key(key, offset) = visit
+            let visit = |visit: KeyScanEvent<'_>| {
+                if let KeyScanEvent::Key(key, offset) = visit
                     && offset < closed.end
                 {
-                    table.insert(pphm::hash(keys.seed, &self.shell.indexed(key)), offset);
+                    table.insert(pphm::hash(keys.seed, &self.shell.key_for_index(key)), offset);
                 }
             };
             next = match self.walk(next, visit).await {
@@ -244,10 +248,10 @@ impl Partition {
     /// Writes the hash partitions that correspond to the shards of a table.
     async fn write_table<T>(
         &self,
-        keys: &Rc<Keys>,
-        pages: &mut Pages,
+        keys: &Rc<PartitionKeyIndex>,
+        pages: &mut KeyFileWriter,
         table: impl Fn() -> T,
-    ) -> Result<(), Failure>
+    ) -> Result<(), KeyFileBuildError>
     where
         T: std::ops::Deref<Target = KeyTable>,
     {
@@ -258,7 +262,7 @@ impl Partition {
             let mut rest = entries.as_slice();
             let partitions = (1_usize << pages.bits) / SHARDS;
             for number in 0..partitions.max(1) {
-                if !is_wanted(&self.shell, keys) {
+                if !should_keep_indexing(&self.shell, keys) {
                     return Err(ReadError::Closed.into());
                 }
                 let number =
@@ -275,30 +279,39 @@ impl Partition {
     }
 
     /// Looks up a key in the index file of a closed segment. Returns `Unknown` if the segment has no valid index file.
-    pub(super) async fn find_in_file(&self, keys: &Keys, closed: &Closed, key: &[u8]) -> Found {
+    pub(super) async fn find_in_file(
+        &self,
+        keys: &PartitionKeyIndex,
+        closed: &ClosedSegment,
+        key: &[u8],
+    ) -> KeyTableLookup {
         let Some(opened) = self.open_key_file(keys, closed).await else {
-            self.shell.index_again(keys, closed.base);
-            return Found::Unknown;
+            self.shell.schedule_key_index_rebuild(keys, closed.base);
+            return KeyTableLookup::Unknown;
         };
         match opened.find(key).await {
-            Ok(Some(offset)) => Found::At(Offset::new(offset)),
-            Ok(None) => Found::Absent,
+            Ok(Some(offset)) => KeyTableLookup::At(Offset::new(offset)),
+            Ok(None) => KeyTableLookup::Absent,
             Err(error) => {
                 tracing::warn!(segment = %closed.base, %error, "the key index file is unusable and will be rebuilt");
                 keys.files.borrow_mut().retain(|(base, _)| *base != closed.base);
                 if let Some(files) = &self.shell.files {
                     // Deleting the file ensures that it is rebuilt, either now or after the partition is next opened.
-                    remove_if_there(&files.dir.join(keys_name(closed.base))).await.ok();
+                    remove_if_exists(&files.dir.join(keys_name(closed.base))).await.ok();
                 }
-                self.shell.index_again(keys, closed.base);
-                Found::Unknown
+                self.shell.schedule_key_index_rebuild(keys, closed.base);
+                KeyTableLookup::Unknown
             }
         }
     }
 
     /// Returns the index file of a closed segment, opening it if necessary. Returns `None` if the segment has no usable
     /// index file.
-    async fn open_key_file(&self, keys: &Keys, closed: &Closed) -> Option<Rc<KeyFile>> {
+    async fn open_key_file(
+        &self,
+        keys: &PartitionKeyIndex,
+        closed: &ClosedSegment,
+    ) -> Option<Rc<KeyFile>> {
         let open = {
             let mut files = keys.files.borrow_mut();
             let at = files.iter().position(|(base, _)| *base == closed.base);
@@ -330,7 +343,7 @@ impl Partition {
 }
 
 /// Returns the tag that ties an index file to its segment.
-fn tag(closed: &Closed) -> [u8; 32] {
+fn tag(closed: &ClosedSegment) -> [u8; 32] {
     let mut tag = [0; 32];
     put(&mut tag, 0, closed.generation.to_le_bytes());
     put(&mut tag, 8, closed.base.get().to_le_bytes());
@@ -340,12 +353,12 @@ fn tag(closed: &Closed) -> [u8; 32] {
 }
 
 /// The reason why an index file is unusable.
-enum Unusable {
+enum KeyFileReadError {
     Format(FormatError),
     Io(IoError),
 }
 
-impl std::fmt::Display for Unusable {
+impl std::fmt::Display for KeyFileReadError {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Format(error) => error.fmt(formatter),
@@ -354,20 +367,20 @@ impl std::fmt::Display for Unusable {
     }
 }
 
-impl From<FormatError> for Unusable {
+impl From<FormatError> for KeyFileReadError {
     fn from(error: FormatError) -> Self {
         Self::Format(error)
     }
 }
 
-impl From<IoError> for Unusable {
+impl From<IoError> for KeyFileReadError {
     fn from(error: IoError) -> Self {
         Self::Io(error)
     }
 }
 
 impl KeyFile {
-    async fn open(path: PathBuf, closed: &Closed) -> Result<Self, Unusable> {
+    async fn open(path: PathBuf, closed: &ClosedSegment) -> Result<Self, KeyFileReadError> {
         let file = DirectFile::open(path).await?;
         let len = file.len()?;
         let header = Header::decode(&file.read(0, HEADER_BYTES).await?)?;
@@ -377,13 +390,13 @@ impl KeyFile {
         let tail = header.tail(len)?;
         let tail_len = usize::try_from(tail.end - tail.start).map_err(|_| FormatError::Length)?;
         let directory = Directory::decode(header, &file.read(tail.start, tail_len).await?, len)?;
-        file.permit_rest();
+        file.permit_descriptor_release();
         Ok(Self { file, directory })
     }
 
     /// Returns the offset that is stored for the key, or for another key with the same hash.
-    async fn find(&self, key: &[u8]) -> Result<Option<u64>, Unusable> {
-        let place = self.directory.place(key);
+    async fn find(&self, key: &[u8]) -> Result<Option<u64>, KeyFileReadError> {
+        let place = self.directory.locate_key(key);
         let len = usize::try_from(place.bytes.end - place.bytes.start);
         let len = len.map_err(|_| FormatError::Length)?;
         let bytes = self.file.read(place.bytes.start, len).await?;
@@ -392,16 +405,21 @@ impl KeyFile {
 }
 
 /// An index file that is being written.
-struct Pages {
+struct KeyFileWriter {
     writer: Writer,
     bits: u8,
     staged: PathBuf,
     bytes: Vec<u8>,
 }
 
-impl Pages {
+impl KeyFileWriter {
     /// Starts an index file. `first` is the table from the first pass.
-    fn begin(keys: &Keys, closed: &Closed, first: &KeyTable, staged: PathBuf) -> Self {
+    fn begin(
+        keys: &PartitionKeyIndex,
+        closed: &ClosedSegment,
+        first: &KeyTable,
+        staged: PathBuf,
+    ) -> Self {
         // Estimate the total by assuming that every pass has as many keys as the first.
         let all = (first.len() * SHARDS).div_ceil(first.covered().len().max(1));
         let whole = first.covered().len() == SHARDS;
@@ -432,7 +450,7 @@ impl Pages {
     }
 
     /// Writes the remaining bytes, syncs the file and durably renames it to `path`.
-    async fn finish(mut self, files: &Files, path: PathBuf) -> Result<(), IoError> {
+    async fn finish(mut self, files: &PartitionFiles, path: PathBuf) -> Result<(), IoError> {
         self.writer.finish(&mut self.bytes);
         file::append(&self.staged, self.bytes, Sync::Data).await?;
         file::rename(&self.staged, path).await?;

@@ -22,12 +22,12 @@ use pyralog_runtime::channel::{OnceReceiver, oneshot};
 use pyralog_runtime::spawn;
 use pyralog_runtime::time::{self, Monotonic};
 
-use super::{Loaded, Partition, READ_BYTES_MIN};
-use crate::budget::{Budget, Hold};
+use super::{LoadedBlock, Partition, READ_BYTES_MIN};
+use crate::budget::{Budget, BudgetReservation};
 use crate::ids::{LogId, Offset, PartitionId};
 use crate::limits::{AHEAD_IDLE, AHEAD_SHARE, FETCH_READ_BYTES_MAX, SEQUENTIAL_READERS_MAX};
-use crate::partition::walk::Target;
-use crate::partition::{Located, Phase, Read, View};
+use crate::partition::walk::ReadTarget;
+use crate::partition::{PartitionPhase, PartitionReadResult, ReadLocation, ReadView};
 
 /// The blocks that a core has read ahead, or is reading ahead.
 #[derive(Debug)]
@@ -37,12 +37,12 @@ pub struct ReadAhead {
     /// The blocks, in the order in which their reads started.
     blocks: RefCell<Vec<Block>>,
     /// The offsets at which file reads ended, most recent last. It has at most [`SEQUENTIAL_READERS_MAX`] entries.
-    ends: RefCell<VecDeque<Place>>,
+    ends: RefCell<VecDeque<ReadAheadKey>>,
 }
 
 /// An offset in a specific partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct ReadAheadKey {
     log: LogId,
     partition: PartitionId,
     offset: Offset,
@@ -51,12 +51,12 @@ struct Place {
 /// A read-ahead block that no fetch has taken yet.
 #[derive(Debug)]
 struct Block {
-    at: Place,
+    at: ReadAheadKey,
     bytes_max: usize,
-    hold: Hold,
+    hold: BudgetReservation,
     begun: Monotonic,
     /// Receives the loaded bytes if the read succeeds.
-    loaded: OnceReceiver<Loaded>,
+    loaded: OnceReceiver<LoadedBlock>,
 }
 
 impl ReadAhead {
@@ -67,7 +67,7 @@ impl ReadAhead {
     }
 
     /// Releases the oldest block to free memory for a fetch. Returns whether there was a block.
-    pub fn give_back(&self) -> bool {
+    pub fn release_oldest_block(&self) -> bool {
         let mut blocks = self.blocks.borrow_mut();
         let is_any = !blocks.is_empty();
         drop(blocks.drain(..usize::from(is_any)));
@@ -82,31 +82,35 @@ impl ReadAhead {
         blocks.len() < before
     }
 
-    fn take(&self, at: Place) -> Option<Block> {
+    fn take(&self, at: ReadAheadKey) -> Option<Block> {
         let mut blocks = self.blocks.borrow_mut();
         let found = blocks.iter().position(|block| block.at == at)?;
         Some(blocks.remove(found))
     }
 
     /// Reserves memory for a block at `at`. Returns `None` if the budget is too low or the block already exists.
-    fn room(&self, at: Place, bytes_max: usize) -> Option<Hold> {
+    fn reserve_block_memory(
+        &self,
+        at: ReadAheadKey,
+        bytes_max: usize,
+    ) -> Option<BudgetReservation> {
         let blocks = self.blocks.borrow();
         let held: u64 = blocks.iter().map(|block| block.hold.bytes()).sum();
         let bytes = bytes_max.clamp(READ_BYTES_MIN, FETCH_READ_BYTES_MAX) as u64;
-        let fits = held + bytes <= self.fetched.most() / AHEAD_SHARE
+        let fits = held + bytes <= self.fetched.capacity_bytes() / AHEAD_SHARE
             && bytes <= self.fetched.free() / 2
             && blocks.iter().all(|block| block.at != at);
         fits.then(|| self.fetched.try_take(bytes)).flatten()
     }
 
     /// Returns whether a file read ended at `at`, and removes that entry because the reader has now continued.
-    fn was_left(&self, at: Place) -> bool {
+    fn take_read_end(&self, at: ReadAheadKey) -> bool {
         let mut ends = self.ends.borrow_mut();
         let found = ends.iter().position(|end| *end == at);
         found.is_some_and(|found| ends.remove(found).is_some())
     }
 
-    fn leave(&self, at: Place) {
+    fn record_read_end(&self, at: ReadAheadKey) {
         let mut ends = self.ends.borrow_mut();
         if ends.len() == SEQUENTIAL_READERS_MAX {
             ends.pop_front();
@@ -116,35 +120,36 @@ impl ReadAhead {
 }
 
 /// One fetch by a reader that may be reading sequentially.
-pub(in crate::partition_file) struct Reader<'a> {
+pub(in crate::partition_file) struct SequentialFetch<'a> {
     partition: &'a Partition,
-    at: Place,
+    at: ReadAheadKey,
     bytes_max: usize,
     goes_on: bool,
     block: Option<Block>,
     is_ahead: bool,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> SequentialFetch<'a> {
     pub(super) fn new(partition: &'a Partition, offset: Offset, bytes_max: usize) -> Self {
         let shell = &partition.shell;
-        let at = Place { log: shell.log, partition: shell.partition, offset };
+        let at = ReadAheadKey { log: shell.log, partition: shell.partition, offset };
         let block = shell.ahead.take(at);
-        let goes_on = shell.ahead.was_left(at) || block.is_some();
+        let goes_on = shell.ahead.take_read_end(at) || block.is_some();
         let block = block.filter(|block| block.bytes_max <= bytes_max);
         Self { partition, at, bytes_max, goes_on, block, is_ahead: false }
     }
 
     /// Takes the block that was read ahead for this fetch, waiting for its read if necessary. Later calls return
     /// `None`.
-    pub(super) async fn take_block(&mut self) -> Option<Loaded> {
+    pub(super) async fn take_block(&mut self) -> Option<LoadedBlock> {
         self.is_ahead = false;
         let Block { hold, loaded, .. } = self.block.take()?;
         drop(hold); // The fetch has its own memory reservation.
         let loaded = loaded.await.ok();
         // If the segment has since been replaced, the block's positions and any corruption in it no longer apply.
-        let loaded =
-            loaded.filter(|loaded| self.partition.shell.machine.borrow().has(&loaded.plan));
+        let loaded = loaded.filter(|loaded| {
+            self.partition.shell.machine.borrow().has_planned_segment(&loaded.plan)
+        });
         self.is_ahead = loaded.is_some();
         loaded
     }
@@ -153,21 +158,21 @@ impl<'a> Reader<'a> {
     /// Returns whether a read was started.
     pub(super) fn begin_next(&self, end: Offset) -> bool {
         let shell = &self.partition.shell;
-        let at = Place { offset: end, ..self.at };
+        let at = ReadAheadKey { offset: end, ..self.at };
         let is_there = {
             let machine = shell.machine.borrow();
-            !matches!(machine.phase(), Phase::Closing | Phase::Closed)
+            !matches!(machine.phase(), PartitionPhase::Closing | PartitionPhase::Closed)
                 && end < machine.watermarks().high
         };
         if !self.goes_on || !is_there {
             return false;
         }
-        let Some(hold) = shell.ahead.room(at, self.bytes_max) else { return false };
+        let Some(hold) = shell.ahead.reserve_block_memory(at, self.bytes_max) else { return false };
         let (sender, loaded) = oneshot();
         let (partition, bytes_max) = (self.partition.clone(), self.bytes_max);
         // The task ends when its read completes, even if the block is released before then.
         spawn(async move {
-            if let Some(loaded) = partition.load_behind(end, bytes_max).await {
+            if let Some(loaded) = partition.load_next_block(end, bytes_max).await {
                 drop(sender.send(loaded));
             }
         })
@@ -178,24 +183,27 @@ impl<'a> Reader<'a> {
     }
 
     /// Records where the read ended, so that a sequential reader can be recognised.
-    pub(super) fn left(&self, read: Read) -> Read {
+    pub(super) fn finish_fetch(&self, read: PartitionReadResult) -> PartitionReadResult {
         if read.is_from_file {
-            self.partition.shell.ahead.leave(Place { offset: read.next_offset, ..self.at });
+            self.partition
+                .shell
+                .ahead
+                .record_read_end(ReadAheadKey { offset: read.next_offset, ..self.at });
         }
-        Read { is_ahead: self.is_ahead, ..read }
+        PartitionReadResult { is_ahead: self.is_ahead, ..read }
     }
 }
 
 impl Partition {
     /// Loads the block that starts at `from`. Returns `None` if the read fails or the records are in memory. In-memory
     /// records are better read on request, which is faster and returns all records available by then.
-    async fn load_behind(&self, from: Offset, bytes_max: usize) -> Option<Loaded> {
+    async fn load_next_block(&self, from: Offset, bytes_max: usize) -> Option<LoadedBlock> {
         let located =
-            self.shell.machine.borrow_mut().locate(from, View::Committed, bytes_max).ok()?;
-        let (Located::InFile(plan), Some(files)) = (located, &self.shell.files) else {
+            self.shell.machine.borrow_mut().locate(from, ReadView::Committed, bytes_max).ok()?;
+        let (ReadLocation::InFile(plan), Some(files)) = (located, &self.shell.files) else {
             return None;
         };
-        self.shell.load(files, &plan, Target::Offset(bytes_max)).await.ok()
+        self.shell.load(files, &plan, ReadTarget::Offset(bytes_max)).await.ok()
     }
 }
 
@@ -205,14 +213,14 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    fn place(offset: u64) -> Place {
+    fn place(offset: u64) -> ReadAheadKey {
         let (log, partition) = (LogId::new(1), PartitionId::ZERO);
-        Place { log, partition, offset: Offset::new(offset) }
+        ReadAheadKey { log, partition, offset: Offset::new(offset) }
     }
 
     /// Adds a block whose read never completes.
     fn begun(ahead: &ReadAhead, offset: u64, bytes_max: usize) -> bool {
-        let Some(hold) = ahead.room(place(offset), bytes_max) else { return false };
+        let Some(hold) = ahead.reserve_block_memory(place(offset), bytes_max) else { return false };
         let (at, begun, loaded) = (place(offset), Monotonic::ZERO, oneshot().1);
         ahead.blocks.borrow_mut().push(Block { at, bytes_max, hold, begun, loaded });
         true
@@ -226,7 +234,7 @@ mod tests {
         assert!(both, "a read is never longer than 8 MiB");
         assert!(!begun(&ahead, 2, MIB), "that would be more than a quarter");
         assert!(fetched.held() <= 16 << 20, "{} bytes", fetched.held());
-        assert!(ahead.give_back());
+        assert!(ahead.release_oldest_block());
         let slow_readers = fetched.try_take(50 << 20).unwrap();
         assert!(!begun(&ahead, 2, 5 * MIB), "more than half of what is free");
         drop(slow_readers);
@@ -239,9 +247,9 @@ mod tests {
     fn blocks_are_given_back_oldest_first_and_when_nobody_came() {
         let fetched = Budget::new(64 << 20);
         let ahead = ReadAhead::new(fetched.clone());
-        assert!(!ahead.give_back(), "there is none");
+        assert!(!ahead.release_oldest_block(), "there is none");
         assert!(begun(&ahead, 0, MIB) && begun(&ahead, 1, MIB));
-        assert!(ahead.give_back() && ahead.take(place(0)).is_none());
+        assert!(ahead.release_oldest_block() && ahead.take(place(0)).is_none());
         assert!(!ahead.expire(Monotonic::ZERO.after(AHEAD_IDLE / 2)));
         assert!(ahead.take(place(1)).is_some());
         assert!(begun(&ahead, 3, MIB));
@@ -252,12 +260,12 @@ mod tests {
     #[test]
     fn a_reader_goes_on_once_for_each_place_it_left_and_old_places_are_forgotten() {
         let ahead = ReadAhead::new(Budget::new(0));
-        ahead.leave(place(7));
-        assert!(!ahead.was_left(place(8)));
-        assert!(ahead.was_left(place(7)) && !ahead.was_left(place(7)));
+        ahead.record_read_end(place(7));
+        assert!(!ahead.take_read_end(place(8)));
+        assert!(ahead.take_read_end(place(7)) && !ahead.take_read_end(place(7)));
         let many = SEQUENTIAL_READERS_MAX as u64;
-        (0..=many).for_each(|offset| ahead.leave(place(offset)));
-        assert!(!ahead.was_left(place(0)) && ahead.was_left(place(1)));
+        (0..=many).for_each(|offset| ahead.record_read_end(place(offset)));
+        assert!(!ahead.take_read_end(place(0)) && ahead.take_read_end(place(1)));
         assert_eq!(ahead.ends.borrow().len(), SEQUENTIAL_READERS_MAX - 1);
     }
 }

@@ -9,13 +9,13 @@ use pyralog_runtime::file::{self, DirectFile};
 
 use super::damaged;
 use crate::ids::Offset;
-use crate::index::{Index, Start};
+use crate::index::{Index, IndexScanStart};
 use crate::limits::CLOSED_SEGMENTS_OPEN_MAX;
 use crate::mark::StampKey;
-use crate::partition::{Closed, FilePlan, ReadError};
-use crate::partition_file::{Files, Shell};
-use crate::recovery::Damage;
-use crate::recovery::scan::Subject;
+use crate::partition::{ClosedSegment, FilePlan, ReadError};
+use crate::partition_file::{PartitionFiles, PartitionShell};
+use crate::recovery::CorruptRange;
+use crate::recovery::scan::ScanInput;
 use crate::recovery_file::{Window, read_index};
 use crate::segment::{FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader, index_name, segment_name};
 use crate::segment_file::SegmentFile;
@@ -46,8 +46,8 @@ impl OpenSegment {
     /// Creates an open segment. For a segment in the object store, `index` determines the block boundaries from now on.
     fn new(handle: Handle, index: Index) -> Self {
         match &handle {
-            Handle::Remote(remote) => remote.cut_by(&index),
-            Handle::Own(file) => file.permit_rest(),
+            Handle::Remote(remote) => remote.align_blocks_to_index(&index),
+            Handle::Own(file) => file.permit_descriptor_release(),
             Handle::Writers(_) => {}
         }
         Self { handle, index }
@@ -85,10 +85,10 @@ impl Handle {
 
     /// Returns whether a read that produced invalid data should be retried. A segment in the object store is retried
     /// once, after its cached blocks are dropped.
-    pub(super) fn may_be_better(&self, is_again: &mut bool) -> bool {
+    pub(super) fn should_retry_read(&self, is_again: &mut bool) -> bool {
         match self {
             Self::Remote(remote) if !std::mem::replace(is_again, true) => {
-                remote.note_unsound();
+                remote.note_corruption();
                 remote.forget();
                 true
             }
@@ -111,16 +111,16 @@ pub(in crate::partition_file) struct Readers {
 #[derive(Clone, Copy, Debug)]
 struct Cursor {
     segment: Offset,
-    start: Start,
+    start: IndexScanStart,
 }
 
 /// A guard that prevents a segment's file from being recycled while a reader uses it.
-pub(in crate::partition_file) struct Reading<'a> {
+pub(in crate::partition_file) struct SegmentReadGuard<'a> {
     readers: &'a Readers,
     segment: Offset,
 }
 
-impl Drop for Reading<'_> {
+impl Drop for SegmentReadGuard<'_> {
     fn drop(&mut self) {
         let mut reading = self.readers.reading.borrow_mut();
         if let Some(at) = reading.iter().position(|segment| *segment == self.segment) {
@@ -140,9 +140,9 @@ impl Readers {
     }
 
     /// Marks a segment as being read until the returned guard is dropped.
-    pub(in crate::partition_file) fn reading(&self, segment: Offset) -> Reading<'_> {
+    pub(in crate::partition_file) fn reading(&self, segment: Offset) -> SegmentReadGuard<'_> {
         self.reading.borrow_mut().push(segment);
-        Reading { readers: self, segment }
+        SegmentReadGuard { readers: self, segment }
     }
 
     /// Returns whether a reader is using the segment.
@@ -182,7 +182,7 @@ impl Readers {
     }
 
     /// Returns the position of the batch at the plan's offset, if an earlier read ended there.
-    pub(super) fn cursor(&self, plan: &FilePlan) -> Option<Start> {
+    pub(super) fn cursor(&self, plan: &FilePlan) -> Option<IndexScanStart> {
         let cursors = self.cursors.borrow();
         let is_there =
             |cursor: &&Cursor| cursor.segment == plan.segment && cursor.start.offset == plan.from;
@@ -190,7 +190,7 @@ impl Readers {
     }
 
     /// Records the position at which a read ended.
-    pub(super) fn remember(&self, segment: Offset, start: Start) {
+    pub(super) fn remember(&self, segment: Offset, start: IndexScanStart) {
         let mut cursors = self.cursors.borrow_mut();
         if cursors.len() >= CURSORS_MAX {
             cursors.remove(0);
@@ -199,11 +199,11 @@ impl Readers {
     }
 }
 
-impl Shell {
+impl PartitionShell {
     /// Opens the plan's segment for reading.
     pub(super) async fn open(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         plan: &FilePlan,
     ) -> Result<Rc<OpenSegment>, ReadError> {
         if let Some(closed) = &plan.closed {
@@ -216,8 +216,8 @@ impl Shell {
     /// Returns a closed segment, opening it for reading if necessary.
     async fn open_closed(
         &self,
-        files: &Files,
-        closed: &Closed,
+        files: &PartitionFiles,
+        closed: &ClosedSegment,
     ) -> Result<Rc<OpenSegment>, ReadError> {
         if let Some(segment) = files.readers.find(closed.base) {
             return Ok(segment);
@@ -232,7 +232,7 @@ impl Shell {
         };
         let index = self.index_of(files, &handle, closed).await?;
         let segment = Rc::new(OpenSegment::new(handle, index));
-        if self.has(closed) {
+        if self.has_closed_segment(closed) {
             files.readers.keep(closed.base, Rc::clone(&segment));
         }
         Ok(segment)
@@ -245,8 +245,8 @@ impl Shell {
     /// does not record this as corruption, so reads succeed as soon as the correct file is restored.
     pub(in crate::partition_file) async fn open_segment_file(
         &self,
-        files: &Files,
-        closed: &Closed,
+        files: &PartitionFiles,
+        closed: &ClosedSegment,
     ) -> Result<Option<DirectFile>, ReadError> {
         let path = files.dir.join(segment_name(closed.base));
         let file = DirectFile::open(&path).await?;
@@ -255,7 +255,7 @@ impl Shell {
         }
         // Compaction renames the new file before it updates the state machine, so wait until it has finished.
         drop(files.removing.take().await);
-        if !self.has(closed) {
+        if !self.has_closed_segment(closed) {
             return Ok(None);
         }
         tracing::error!(path = %path.display(), "this segment file is an older copy or belongs to another segment: restore the correct file");
@@ -266,9 +266,9 @@ impl Shell {
     /// segment.
     async fn index_of(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         handle: &Handle,
-        closed: &Closed,
+        closed: &ClosedSegment,
     ) -> Result<Index, ReadError> {
         let fits = |index: &Index| index.end_offset() <= closed.end && covers(index, closed);
         let local = read_index(&files.dir, closed.generation, closed.base).await;
@@ -291,14 +291,18 @@ impl Shell {
     }
 
     /// Rebuilds the index of a closed segment by scanning the segment, and records any corruption that the scan finds.
-    async fn make_index(&self, handle: &Handle, closed: &Closed) -> Result<Index, ReadError> {
+    async fn make_index(
+        &self,
+        handle: &Handle,
+        closed: &ClosedSegment,
+    ) -> Result<Index, ReadError> {
         let (mut index, mut damages) = self.scan_handle(handle, closed).await?;
         if let (Handle::Remote(remote), false) = (handle, damages.is_empty()) {
-            remote.note_unsound();
+            remote.note_corruption();
             remote.forget();
             (index, damages) = self.scan_handle(handle, closed).await?;
         }
-        for damage in damages.into_iter().filter(|_| self.has(closed)) {
+        for damage in damages.into_iter().filter(|_| self.has_closed_segment(closed)) {
             self.machine.borrow_mut().note_damage(damage);
         }
         Ok(index)
@@ -308,8 +312,8 @@ impl Shell {
     async fn scan_handle(
         &self,
         handle: &Handle,
-        closed: &Closed,
-    ) -> Result<(Index, Vec<Damage>), ReadError> {
+        closed: &ClosedSegment,
+    ) -> Result<(Index, Vec<CorruptRange>), ReadError> {
         let mut window = Window::default();
         let fetch = async |position: FilePosition, len: usize| {
             if let Handle::Own(file) = handle {
@@ -322,13 +326,13 @@ impl Shell {
     }
 
     /// Returns the key that stamps the commit marks of a closed segment.
-    pub(super) const fn key(&self, closed: &Closed) -> StampKey {
+    pub(super) const fn key(&self, closed: &ClosedSegment) -> StampKey {
         StampKey::new(closed.generation, self.log, self.partition)
     }
 
     /// Returns the input for a scan of a closed segment.
-    pub(in crate::partition_file) fn subject(&self, closed: &Closed) -> Subject {
-        Subject {
+    pub(in crate::partition_file) fn scan_input_for(&self, closed: &ClosedSegment) -> ScanInput {
+        ScanInput {
             segment: closed.base,
             key: self.key(closed),
             file_len: closed.end_position.get(),
@@ -346,7 +350,7 @@ impl Shell {
 /// a match.
 async fn is_of_generation(
     file: &DirectFile,
-    closed: &Closed,
+    closed: &ClosedSegment,
 ) -> Result<bool, pyralog_runtime::IoError> {
     let block = file.read(0, SEGMENT_HEADER_BYTES).await?;
     let header = SegmentHeader::decode(&block);
@@ -354,7 +358,7 @@ async fn is_of_generation(
 }
 
 /// Returns whether an index reaches the end of its segment. Corrupt batches at the end of a segment are never indexed.
-fn covers(index: &Index, closed: &Closed) -> bool {
+fn covers(index: &Index, closed: &ClosedSegment) -> bool {
     let missing = closed.end_position.since(index.end_position());
     missing <= crate::limits::INDEX_INTERVAL_BYTES || index.end_offset() == closed.end
 }

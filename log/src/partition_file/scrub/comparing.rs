@@ -13,9 +13,9 @@ use crate::batch::{Batch, Decoder, Flags, Items, RecordView};
 use crate::ids::Offset;
 use crate::layout::{u32_at, u64_at};
 use crate::limits::{COMPARED_BYTES, COMPARED_RECORDS_MAX, READ_BYTES_MAX};
-use crate::pace::Pace;
+use crate::pace::BackgroundRateLimiter;
 use crate::partition::ReadError;
-use crate::recovery::Damage;
+use crate::recovery::CorruptRange;
 use crate::segment::FilePosition;
 
 /// The encoded size of a record's offset and checksum, in bytes.
@@ -75,7 +75,7 @@ impl Partition {
         &'a self,
         offsets: Range<Offset>,
         of_records: bool,
-        pace: &'a Pace,
+        pace: &'a BackgroundRateLimiter,
     ) -> crate::Boxed<'a, Result<Checksums, ReadError>> {
         Box::pin(async move {
             let mut found = Checksums { next: offsets.start, ..Checksums::default() };
@@ -115,14 +115,15 @@ impl Partition {
     ///
     /// # Errors
     /// Fails if the batch cannot be read.
-    pub async fn distrust(&self, offset: Offset) -> Result<(), ReadError> {
+    pub async fn mark_batch_corrupt(&self, offset: Offset) -> Result<(), ReadError> {
         let read = self.read(offset, 1).await?;
         let segment = self.shell.machine.borrow().segment_of(read.first_offset);
         let positions = FilePosition::STREAM_START..FilePosition::STREAM_START;
-        let damage = Damage { segment, positions, offsets: read.first_offset..read.next_offset };
-        self.shell.note_found(&damage);
+        let damage =
+            CorruptRange { segment, positions, offsets: read.first_offset..read.next_offset };
+        self.shell.record_found_corruption(&damage);
         if let Some(files) = &self.shell.files {
-            self.shell.remember_damages(files).await;
+            self.shell.persist_corrupt_ranges(files).await;
         }
         Ok(())
     }

@@ -11,26 +11,26 @@ use std::pin::Pin;
 
 use pyralog_runtime::file;
 
-use super::super::{Files, Partition, Shell};
+use super::super::{Partition, PartitionFiles, PartitionShell};
 use crate::batch::{Batch, BatchHeader, Flags, Items, seal_behind_gap};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::{PREALLOCATE_STEP_MAX, READ_BYTES_MAX};
 use crate::manifest::SWAP_NAME;
-use crate::pace::Pace;
-use crate::partition::walk::Target;
-use crate::partition::{Closed, FilePlan, Read};
-use crate::recovery::Damage;
-use crate::segment_writer::{SegmentWriteError, SegmentWriter, Written};
+use crate::pace::BackgroundRateLimiter;
+use crate::partition::walk::ReadTarget;
+use crate::partition::{ClosedSegment, FilePlan, PartitionReadResult};
+use crate::recovery::CorruptRange;
+use crate::segment_writer::{SegmentWriteError, SegmentWriter, WrittenSegment};
 use crate::transactions::{Transactions, release};
 
 /// A callback that reads committed batches from another replica, starting with the batch that contains the given
 /// offset. It returns `None` if no other replica can provide them now.
-pub type ReadElsewhere = dyn Fn(Offset) -> Pin<Box<dyn Future<Output = Option<Vec<u8>>>>>;
+pub type ReplicaReadFn = dyn Fn(Offset) -> Pin<Box<dyn Future<Output = Option<Vec<u8>>>>>;
 
 /// A segment to rewrite.
-struct Hurt {
+struct RepairTarget {
     /// The segment, or `None` if its file and its metadata are lost.
-    closed: Option<Closed>,
+    closed: Option<ClosedSegment>,
     offsets: Range<Offset>,
     /// The offset of the first record that is known to be corrupt.
     first: Offset,
@@ -44,11 +44,11 @@ impl Partition {
     ///
     /// # Errors
     /// Fails if a segment cannot be written. Readers see correct data even then.
-    pub fn heal_from<'a>(
+    pub fn repair_from_replicas<'a>(
         &'a self,
-        others: &'a ReadElsewhere,
-        also: &'a [Damage],
-        pace: &'a Pace,
+        others: &'a ReplicaReadFn,
+        also: &'a [CorruptRange],
+        pace: &'a BackgroundRateLimiter,
     ) -> crate::Boxed<'a, Result<u64, SegmentWriteError>> {
         Box::pin(async move {
             let shell = &*self.shell;
@@ -58,26 +58,27 @@ impl Partition {
                 shell.work.notify_all(); // The next call repairs the segment, once it is closed.
             }
             let _turn = files.compacting.take().await;
-            shell.settle_swap(files).await?;
+            shell.recover_interrupted_swap(files).await?;
             let clean = shell.read_progress(files).await.clean;
             let mut healed = 0;
-            for hurt in shell.hurt(clean, also) {
-                healed += shell.heal_segment(files, &hurt, others, pace).await?;
+            for hurt in shell.repair_targets(clean, also) {
+                healed += shell.repair_segment(files, &hurt, others, pace).await?;
             }
             Ok(healed)
         })
     }
 }
 
-impl Shell {
+impl PartitionShell {
     /// Returns the segments that can be repaired. Their corrupt records are committed, at or after `clean`, and not
     /// served from the object store.
-    fn hurt(&self, clean: Offset, also: &[Damage]) -> Vec<Hurt> {
+    fn repair_targets(&self, clean: Offset, also: &[CorruptRange]) -> Vec<RepairTarget> {
         let (machine, files) = (self.machine.borrow(), self.files.as_ref());
-        let is_local =
-            |closed: &Closed| files.is_some_and(|files| !self.is_in_store_only(files, closed));
+        let is_local = |closed: &ClosedSegment| {
+            files.is_some_and(|files| !self.is_in_store_only(files, closed))
+        };
         let until = machine.settled().min(machine.head().segment);
-        let mut found = Vec::<Hurt>::new();
+        let mut found = Vec::<RepairTarget>::new();
         for damage in machine.damages().iter().chain(also) {
             let closed = machine.closed().iter().find(|closed| closed.base == damage.segment);
             let offsets = closed.map_or(damage.offsets.clone(), |closed| closed.base..closed.end);
@@ -85,19 +86,19 @@ impl Shell {
             let is_final = clean <= damage.offsets.start && offsets.end <= until;
             if !is_known && is_final && !offsets.is_empty() && closed.is_none_or(is_local) {
                 let first = damage.offsets.start.max(offsets.start);
-                found.push(Hurt { closed: closed.copied(), offsets, first });
+                found.push(RepairTarget { closed: closed.copied(), offsets, first });
             }
         }
         found
     }
 
     /// Rewrites one segment. Returns the number of records fetched from another replica.
-    async fn heal_segment(
+    async fn repair_segment(
         &self,
-        files: &Files,
-        hurt: &Hurt,
-        others: &ReadElsewhere,
-        pace: &Pace,
+        files: &PartitionFiles,
+        hurt: &RepairTarget,
+        others: &ReplicaReadFn,
+        pace: &BackgroundRateLimiter,
     ) -> Result<u64, SegmentWriteError> {
         let (log, partition, segment) = (self.log, self.partition, hurt.offsets.start);
         let first = hurt.first.max(self.machine.borrow().watermarks().low);
@@ -112,29 +113,31 @@ impl Shell {
             tracing::warn!(%log, %partition, %segment, "not enough disk space to repair a segment: free some space");
             return Ok(0);
         }
-        let Some((written, records)) = self.write_again(files, hurt, others, pace).await? else {
+        let Some((written, records)) =
+            self.write_repaired_segment(files, hurt, others, pace).await?
+        else {
             return Ok(0);
         };
         let sound = written.closed.base..written.closed.end;
-        let group: Vec<Closed> = hurt.closed.into_iter().collect();
+        let group: Vec<ClosedSegment> = hurt.closed.into_iter().collect();
         if !self.swap(files, &group, written).await? {
             return Ok(0);
         }
         self.machine.borrow_mut().forget_damages(&sound);
-        self.remember_damages(files).await;
+        self.persist_corrupt_ranges(files).await;
         tracing::warn!(%log, %partition, %segment, records, "replaced corrupt records with copies from another replica");
         Ok(records)
     }
 
     /// Writes a new segment from the intact local records and another replica's copies of the rest. Returns the segment
     /// and the number of copied records, or `None` if some records are unavailable.
-    async fn write_again(
+    async fn write_repaired_segment(
         &self,
-        files: &Files,
-        hurt: &Hurt,
-        others: &ReadElsewhere,
-        pace: &Pace,
-    ) -> Result<Option<(Written, u64)>, SegmentWriteError> {
+        files: &PartitionFiles,
+        hurt: &RepairTarget,
+        others: &ReplicaReadFn,
+        pace: &BackgroundRateLimiter,
+    ) -> Result<Option<(WrittenSegment, u64)>, SegmentWriteError> {
         let transactions = self.machine.borrow().transactions().clone();
         let new = self.replacement(files, &hurt.offsets);
         let mut writer = SegmentWriter::create(&files.dir.join(SWAP_NAME), &new).await?;
@@ -149,7 +152,7 @@ impl Shell {
             }
             let before = writer.end();
             let from = before.max(self.machine.borrow().watermarks().low);
-            if let Some(read) = self.read_sound(files, hurt, from).await {
+            if let Some(read) = self.read_intact(files, hurt, from).await {
                 for slice in &read.slices {
                     push_all(&mut writer, slice, hurt.offsets.end, false, &transactions).await?;
                 }
@@ -168,32 +171,38 @@ impl Shell {
     ///
     /// # Errors
     /// Fails if the segment cannot be written.
-    pub(in super::super) async fn free_of_aborted(
+    pub(in super::super) async fn rewrite_without_aborted(
         &self,
-        files: &Files,
-        closed: Closed,
-        pace: &Pace,
+        files: &PartitionFiles,
+        closed: ClosedSegment,
+        pace: &BackgroundRateLimiter,
     ) -> Result<(), SegmentWriteError> {
         let _turn = files.compacting.take().await;
-        if !self.has(&closed) {
+        if !self.has_closed_segment(&closed) {
             return Ok(());
         }
         let offsets = closed.base..closed.end;
-        let hurt = Hurt { closed: Some(closed), first: offsets.end, offsets };
-        let nowhere: &ReadElsewhere = &|_| Box::pin(async { None });
-        if let Some((written, _)) = self.write_again(files, &hurt, nowhere, pace).await? {
+        let hurt = RepairTarget { closed: Some(closed), first: offsets.end, offsets };
+        let nowhere: &ReplicaReadFn = &|_| Box::pin(async { None });
+        if let Some((written, _)) = self.write_repaired_segment(files, &hurt, nowhere, pace).await?
+        {
             self.swap(files, &[closed], written).await?;
         }
         Ok(())
     }
 
     /// Reads the records at `from`, if this replica has an intact copy.
-    async fn read_sound(&self, files: &Files, hurt: &Hurt, from: Offset) -> Option<Read> {
+    async fn read_intact(
+        &self,
+        files: &PartitionFiles,
+        hurt: &RepairTarget,
+        from: Offset,
+    ) -> Option<PartitionReadResult> {
         let closed = hurt.closed?;
         let (segment, limit) = (closed.base, closed.end);
         let plan = FilePlan { segment, closed: Some(closed), from, limit };
         // A read error is ignored, because another replica may have the records.
-        self.read_file(files, &plan, Target::Offset(READ_BYTES_MAX), None).await.ok()
+        self.read_file(files, &plan, ReadTarget::Offset(READ_BYTES_MAX), None).await.ok()
     }
 }
 

@@ -18,7 +18,7 @@ fn what_readers_see_has_the_new_level_once_it_was_altered() {
     for (seed, (from, to)) in (0..8).flat_map(|seed| LEVELS.map(|levels| (seed, levels))) {
         let (host, place) = (Host::new(seed), at_level(from));
         let seen = Rc::new(Cell::new(0));
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, seen) = (place(bench), Rc::clone(&seen));
             async move {
                 let (partition, _) = bench.open().await;
@@ -27,7 +27,7 @@ fn what_readers_see_has_the_new_level_once_it_was_altered() {
                 let meanwhile =
                     spawn(async move { append_until(&writer, &others, from, 12).await });
                 let before = partition.watermarks().high;
-                let changes = Changes { durability: to, ..bench.changes() };
+                let changes = PartitionConfigChanges { durability: to, ..bench.changes() };
                 partition.alter(changes).await.unwrap();
                 let after = partition.watermarks().high;
                 assert!(after >= before, "the high watermark went back from {before} to {after}");
@@ -38,7 +38,7 @@ fn what_readers_see_has_the_new_level_once_it_was_altered() {
         if to == Durability::Synced {
             host.lose_power();
         }
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, seen) = (place(bench), seen.get());
             async move {
                 let (partition, report) = bench.open().await;
@@ -53,7 +53,7 @@ fn what_readers_see_has_the_new_level_once_it_was_altered() {
 #[test]
 fn a_poisoned_partition_keeps_what_was_acknowledged_in_memory_when_it_is_altered() {
     let (host, place) = (Host::new(1), at_level(Durability::Memory));
-    assert!(host.live(|bench, broken| {
+    assert!(host.run_process(|bench, broken| {
         let bench = place(bench);
         async move {
             let (partition, _) = bench.open().await;
@@ -61,7 +61,7 @@ fn a_poisoned_partition_keeps_what_was_acknowledged_in_memory_when_it_is_altered
             append_until(&bench, &partition, Durability::Memory, 5).await;
             let flushed = partition.flush(Durability::Synced).await;
             assert!(matches!(flushed, Err(AppendError::Poisoned(_))), "{flushed:?}");
-            let changes = Changes { segment_bytes: 2 << 20, ..bench.changes() };
+            let changes = PartitionConfigChanges { segment_bytes: 2 << 20, ..bench.changes() };
             let altered = partition.alter(changes).await;
             assert!(matches!(altered, Err(AppendError::Poisoned(_))), "{altered:?}");
             let expected: Vec<_> = (0..5).map(record).collect();
@@ -76,7 +76,7 @@ fn a_full_disk_takes_nothing_from_readers_of_an_altered_partition() {
     let sim = Rc::clone(&host.sim);
     let node = host.node;
     sim.set_disk_faults(node, DiskFaults::default());
-    assert!(host.live(|bench, broken| {
+    assert!(host.run_process(|bench, broken| {
         broken.at("");
         let (bench, sim) = (place(bench), Rc::clone(&sim));
         async move {
@@ -91,7 +91,8 @@ fn a_full_disk_takes_nothing_from_readers_of_an_altered_partition() {
                 expected.push(large.clone());
                 assert!(expected.len() < 20, "the disk is not full");
             }
-            let changes = Changes { durability: Durability::Synced, ..bench.changes() };
+            let changes =
+                PartitionConfigChanges { durability: Durability::Synced, ..bench.changes() };
             let altered = partition.alter(changes).await;
             assert!(matches!(altered, Err(AppendError::NoSpace(_))), "{altered:?}");
             assert!(bench.read_all(&partition).await == expected, "{:?}", partition.watermarks());
@@ -111,7 +112,10 @@ fn segments_begun_from_now_on_have_the_new_size() {
         let batch = unsealed(1, 300_000, 1, None);
         let mut segments = Vec::new();
         for segment_bytes in [1 << 20, 4 << 20] {
-            partition.alter(Changes { segment_bytes, ..bench.changes() }).await.unwrap();
+            partition
+                .alter(PartitionConfigChanges { segment_bytes, ..bench.changes() })
+                .await
+                .unwrap();
             for _ in 0..24 {
                 bench.append(&partition, &batch, Durability::Written).await.unwrap();
             }

@@ -6,22 +6,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use pyralog_runtime::sim::Crash;
 use quickcheck::{Arbitrary, Gen, QuickCheck, seeded};
 
-use super::harness::Bench;
+use super::harness::PartitionFixture;
 use super::simulated::Host;
 use super::*;
 use crate::batch::{BuilderConfig, Codec, Decoder, Items, Record, RowsBuilder, Session};
-use crate::compaction::{PROGRESS_NAME, Policy};
+use crate::compaction::{CompactionPolicy, PROGRESS_NAME};
 use crate::ids::SessionId;
 use crate::manifest::SWAP_NAME;
-use crate::pace::Pace;
+use crate::pace::BackgroundRateLimiter;
 
 /// A record in the model: its key, and the byte that fills its value.
-pub(super) type Kept = (Option<u8>, Option<u8>);
+pub(super) type ModelRecord = (Option<u8>, Option<u8>);
 
 /// The content of a batch, and whether it belongs to a producer session.
 #[derive(Clone, Debug)]
-struct Sent {
-    records: Vec<Kept>,
+struct BatchSpec {
+    records: Vec<ModelRecord>,
     codec: Codec,
     in_session: bool,
 }
@@ -29,7 +29,7 @@ struct Sent {
 /// Every record that was ever appended, and the state needed for further appends.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
-    log: BTreeMap<u64, Kept>,
+    log: BTreeMap<u64, ModelRecord>,
     /// The bytes and the base offset of each batch of the producer session.
     session: Vec<(Vec<u8>, Offset)>,
     next_sequence: u64,
@@ -40,7 +40,7 @@ pub(super) struct Model {
 /// The size of a value in bytes, chosen so that about four batches fill a segment.
 const VALUE_BYTES: usize = 60_000;
 
-fn bytes_of(sent: &Sent, session: Option<Session>) -> Vec<u8> {
+fn bytes_of(sent: &BatchSpec, session: Option<Session>) -> Vec<u8> {
     let config = BuilderConfig { codec: sent.codec, ..BuilderConfig::default() };
     let mut builder = RowsBuilder::new(config);
     for (at, (key, value)) in sent.records.iter().enumerate() {
@@ -55,7 +55,7 @@ fn bytes_of(sent: &Sent, session: Option<Session>) -> Vec<u8> {
 }
 
 impl Model {
-    async fn append(&mut self, bench: &Bench, partition: &Partition, sent: &Sent) {
+    async fn append(&mut self, bench: &PartitionFixture, partition: &Partition, sent: &BatchSpec) {
         let session =
             Session { id: SessionId::new(9), epoch: 0, first_sequence: self.next_sequence };
         let bytes = bytes_of(sent, sent.in_session.then_some(session));
@@ -71,7 +71,7 @@ impl Model {
 
     /// Checks the visible records: every offset is covered, each record equals the appended one, and no required record
     /// is missing.
-    pub(super) async fn check(&self, partition: &Partition) -> BTreeMap<u64, Kept> {
+    pub(super) async fn check(&self, partition: &Partition) -> BTreeMap<u64, ModelRecord> {
         let marks = partition.watermarks();
         let (mut found, mut next) = (BTreeMap::new(), marks.low);
         while next < marks.high {
@@ -98,10 +98,10 @@ impl Model {
         found
     }
 
-    fn check_keys(&self, found: &BTreeMap<u64, Kept>) {
+    fn check_keys(&self, found: &BTreeMap<u64, ModelRecord>) {
         let keys: BTreeSet<u8> = self.log.values().filter_map(|(key, _)| *key).collect();
         for key in keys {
-            let of_key = |(_, kept): &(&u64, &Kept)| kept.0 == Some(key);
+            let of_key = |(_, kept): &(&u64, &ModelRecord)| kept.0 == Some(key);
             let newest = self.log.iter().rfind(of_key).unwrap();
             let visible = found.iter().rfind(of_key);
             match (newest.1.1, visible) {
@@ -120,7 +120,7 @@ impl Model {
     }
 
     /// Checks that a read from any offset returns the next existing record.
-    async fn check_reads(&self, partition: &Partition, found: &BTreeMap<u64, Kept>) {
+    async fn check_reads(&self, partition: &Partition, found: &BTreeMap<u64, ModelRecord>) {
         for from in partition.watermarks().low.get()..partition.watermarks().high.get() {
             let expected = found.range(from..).next().map(|(at, _)| *at);
             let (mut next, mut first) = (Offset::new(from), None);
@@ -140,7 +140,7 @@ impl Model {
     }
 
     /// Checks that the last batches of the producer session are recognised as duplicates.
-    async fn check_repeats(&self, bench: &Bench, partition: &Partition) {
+    async fn check_repeats(&self, bench: &PartitionFixture, partition: &Partition) {
         for (bytes, base) in self.session.iter().rev().take(4) {
             let again = bench.append(partition, bytes, Durability::Synced).await.unwrap();
             assert!(again.duplicate, "a batch at {base} was taken twice");
@@ -149,25 +149,25 @@ impl Model {
     }
 }
 
-fn place(bench: &Bench) -> Bench {
-    bench.place("here", |config| config.tail_bytes = 0)
+fn place(bench: &PartitionFixture) -> PartitionFixture {
+    bench.in_subdirectory("here", |config| config.tail_bytes = 0)
 }
 
 /// Returns a pace that does not throttle.
-pub(super) const fn unpaced() -> Pace {
-    Pace::new(1 << 50)
+pub(super) const fn unpaced() -> BackgroundRateLimiter {
+    BackgroundRateLimiter::new(1 << 50)
 }
 
 /// Returns a policy that compacts everything immediately, with memory for `keys` keys.
-pub(super) fn policy(keys: usize, tombstones: Duration) -> Policy {
+pub(super) fn policy(keys: usize, tombstones: Duration) -> CompactionPolicy {
     let memory_bytes = keys * 32;
-    Policy { lag: Duration::ZERO, tombstones, dirty_percent: 0, memory_bytes }
+    CompactionPolicy { lag: Duration::ZERO, tombstones, dirty_percent: 0, memory_bytes }
 }
 
 /// One step of a generated test.
 #[derive(Clone, Debug)]
 enum Step {
-    Append(Sent),
+    Append(BatchSpec),
     /// Compacts with memory for this many keys. The flag makes tombstones expire immediately.
     Compact(u8, bool),
     /// Restarts the process, cleanly or not. With `forgetful`, the advisory files are lost.
@@ -182,12 +182,12 @@ impl Arbitrary for Step {
         match u8::arbitrary(g) % 16 {
             0..=1 => Self::Compact(u8::arbitrary(g) % 12, bool::arbitrary(g)),
             2 => Self::Restart { clean: bool::arbitrary(g), forgetful: bool::arbitrary(g) },
-            _ => Self::Append(Sent::arbitrary(g)),
+            _ => Self::Append(BatchSpec::arbitrary(g)),
         }
     }
 }
 
-impl Arbitrary for Sent {
+impl Arbitrary for BatchSpec {
     fn arbitrary(g: &mut Gen) -> Self {
         let record = |g: &mut Gen| {
             let key = (u8::arbitrary(g) % 8 != 0).then(|| u8::arbitrary(g) % 9);
@@ -206,7 +206,7 @@ fn run_steps(seed: u64, steps: &[Step]) {
     let lives = steps.split_inclusive(|step| matches!(step, Step::Restart { .. }));
     for life in lives {
         let steps = life.to_vec();
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, steps, model) = (place(&bench), steps.clone(), Rc::clone(&model));
             async move {
                 let mut now = model.borrow().clone();
@@ -217,7 +217,7 @@ fn run_steps(seed: u64, steps: &[Step]) {
     }
 }
 
-async fn live(bench: &Bench, steps: &[Step], model: &mut Model) {
+async fn live(bench: &PartitionFixture, steps: &[Step], model: &mut Model) {
     let (partition, report) = bench.open().await;
     assert_eq!(report.damaged, vec![]);
     model.check(&partition).await;
@@ -241,7 +241,7 @@ async fn live(bench: &Bench, steps: &[Step], model: &mut Model) {
                 }
                 if *forgetful {
                     for name in [CHECKPOINT_NAME, PROGRESS_NAME] {
-                        segment_file::remove_if_there(&bench.dir().join(name)).await.unwrap();
+                        segment_file::remove_if_exists(&bench.dir().join(name)).await.unwrap();
                     }
                 }
                 return;
@@ -261,26 +261,26 @@ fn whatever_is_compacted_and_however_often_readers_see_the_newest_of_each_key() 
 
 /// Returns batches that exercise every compaction rule: repeated keys, tombstones, records without keys, and a producer
 /// session.
-fn history() -> Vec<Sent> {
+fn history() -> Vec<BatchSpec> {
     let batch = |at: u8| {
         let record = |i: u8| {
             let key = (i != 3).then_some((at * 5 + i * 7) % 11);
             (key, (!(at + i).is_multiple_of(5)).then_some(at))
         };
         let codec = if at.is_multiple_of(3) { Codec::Lz4 } else { Codec::None };
-        Sent { records: (0..5).map(record).collect(), codec, in_session: at.is_multiple_of(4) }
+        BatchSpec { records: (0..5).map(record).collect(), codec, in_session: at.is_multiple_of(4) }
     };
     (0..14).map(batch).collect()
 }
 
-async fn filled(bench: &Bench) -> (Partition, Model) {
+async fn filled(bench: &PartitionFixture) -> (Partition, Model) {
     let (partition, _) = bench.open().await;
     let model = fill(bench, &partition).await;
     (partition, model)
 }
 
 /// Appends the batches of `history` and returns a model in which tombstones may be removed.
-pub(super) async fn fill(bench: &Bench, partition: &Partition) -> Model {
+pub(super) async fn fill(bench: &PartitionFixture, partition: &Partition) -> Model {
     let mut model = Model { cleared: true, ..Model::default() };
     for sent in history() {
         model.append(bench, partition, &sent).await;
@@ -297,13 +297,13 @@ fn the_node_may_die_at_any_call_of_a_compaction() {
         for calls in (0..).step_by(step) {
             let host = Host::new(calls);
             let model = Rc::new(RefCell::new(Model::default()));
-            assert!(host.live(|bench, _| {
+            assert!(host.run_process(|bench, _| {
                 let (bench, model) = (place(&bench), Rc::clone(&model));
                 async move { drop(model.replace(filled(&bench).await.1)) }
             }));
             let ready = Rc::new(Cell::new(false));
             let (sim, node) = (Rc::clone(&host.sim), host.node);
-            let survived = host.live(|bench, _| {
+            let survived = host.run_process(|bench, _| {
                 let (bench, sim, ready) = (place(&bench), Rc::clone(&sim), Rc::clone(&ready));
                 async move {
                     let (partition, _) = bench.open().await;
@@ -315,9 +315,9 @@ fn the_node_may_die_at_any_call_of_a_compaction() {
             assert!(ready.get());
             host.lose_power();
             for _ in 0..2 {
-                assert!(host.live(|bench, _| {
+                assert!(host.run_process(|bench, _| {
                     let (bench, model) = (place(&bench), model.borrow().clone());
-                    async move { check_after_death(&bench, &model).await }
+                    async move { check_after_crash(&bench, &model).await }
                 }));
             }
             if survived {
@@ -329,7 +329,7 @@ fn the_node_may_die_at_any_call_of_a_compaction() {
 }
 
 /// Checks that after a crash the log is correct, can be compacted, and has no leftover files.
-async fn check_after_death(bench: &Bench, model: &Model) {
+async fn check_after_crash(bench: &PartitionFixture, model: &Model) {
     let (partition, report) = bench.open().await;
     assert_eq!(report.damaged, vec![]);
     model.check(&partition).await;
@@ -347,7 +347,7 @@ fn a_run_with_memory_for_few_keys_takes_more_passes_and_comes_to_the_same() {
     for keys in [1, 4, 1000] {
         let host = Host::new(1);
         let outcome = Rc::new(RefCell::new((0, Vec::new())));
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, outcome) = (place(&bench), Rc::clone(&outcome));
             async move {
                 let (partition, model) = filled(&bench).await;
@@ -357,7 +357,7 @@ fn a_run_with_memory_for_few_keys_takes_more_passes_and_comes_to_the_same() {
                 assert!(stats.removed_records > 15 && stats.dirty_bytes > 0, "{stats:?}");
                 let counted = partition.record_count().await;
                 assert_eq!(counted, RecordCount { records: found.len() as u64, is_exact: true });
-                let live: Vec<(u64, Kept)> =
+                let live: Vec<(u64, ModelRecord)> =
                     found.into_iter().filter(|(_, kept)| kept.1.is_some()).collect();
                 outcome.replace((stats.passes, live));
                 partition.close().await;
@@ -373,11 +373,12 @@ fn a_run_with_memory_for_few_keys_takes_more_passes_and_comes_to_the_same() {
 #[test]
 fn nothing_is_read_when_nothing_is_new() {
     let host = Host::new(1);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = place(&bench);
         async move {
             let (partition, model) = filled(&bench).await;
-            let policy = Policy { dirty_percent: 50, ..policy(1000, Duration::from_hours(1)) };
+            let policy =
+                CompactionPolicy { dirty_percent: 50, ..policy(1000, Duration::from_hours(1)) };
             partition.compact(&policy, &unpaced()).await.unwrap();
             let first = partition.compaction_stats();
             assert!(first.removed_records > 0 && first.removed_tombstones == 0, "{first:?}");
@@ -392,9 +393,9 @@ fn nothing_is_read_when_nothing_is_new() {
 #[test]
 fn what_is_in_memory_for_readers_goes_with_what_was_removed() {
     let host = Host::new(5);
-    assert!(host.live(|bench, _| async move {
+    assert!(host.run_process(|bench, _| async move {
         // The whole log fits in the tail. This covers both readers that start in the tail and readers that reach it.
-        let bench = bench.place("here", |config| config.tail_bytes = 64 << 20);
+        let bench = bench.in_subdirectory("here", |config| config.tail_bytes = 64 << 20);
         let (partition, model) = filled(&bench).await;
         partition.compact(&policy(100, Duration::ZERO), &unpaced()).await.unwrap();
         let found = model.check(&partition).await;
@@ -415,7 +416,7 @@ fn what_is_in_memory_for_readers_goes_with_what_was_removed() {
 #[test]
 fn a_place_in_a_file_that_was_replaced_is_none_in_the_new_one() {
     let host = Host::new(1);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = place(&bench);
         async move {
             let (partition, _) = filled(&bench).await;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use quickcheck::{Arbitrary, Gen, seeded};
 
-use super::harness::{Bench, on_core, unsealed_batches};
+use super::harness::{PartitionFixture, on_core, unsealed_batches};
 use super::*;
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, index_name, segment_name};
 
@@ -14,7 +14,7 @@ const CASES: usize = 150;
 
 /// The fault that is injected into the files between the kill and the restart.
 #[derive(Clone, Copy, Debug)]
-enum Blow {
+enum FileFault {
     /// The process is killed, and the files are unchanged.
     Kill,
     /// Random sectors after the synced position are lost or revert to old content.
@@ -33,7 +33,7 @@ enum Blow {
     Misdirect(u64, u64, u8),
 }
 
-impl Arbitrary for Blow {
+impl Arbitrary for FileFault {
     fn arbitrary(random: &mut Gen) -> Self {
         let (place, byte) = (u64::arbitrary(random), u8::arbitrary(random));
         match u8::arbitrary(random) % 12 {
@@ -49,7 +49,7 @@ impl Arbitrary for Blow {
     }
 }
 
-impl Blow {
+impl FileFault {
     /// Returns whether the fault can corrupt synced data. If not, recovery must report no corruption.
     const fn harms(self) -> bool {
         matches!(self, Self::Flip(..) | Self::Zero(..) | Self::Truncate(_) | Self::Misdirect(..))
@@ -62,7 +62,7 @@ struct Case {
     level: Durability,
     appends: Vec<(u16, Durability)>,
     restarts: u8,
-    blow: Blow,
+    blow: FileFault,
 }
 
 impl Arbitrary for Case {
@@ -71,7 +71,7 @@ impl Arbitrary for Case {
         let count = usize::from(u8::arbitrary(random) % 24) + 1;
         let appends = (0..count).map(|_| (u16::arbitrary(random), level(random))).collect();
         let restarts = u8::arbitrary(random) % 3;
-        Self { level: level(random), appends, restarts, blow: Blow::arbitrary(random) }
+        Self { level: level(random), appends, restarts, blow: FileFault::arbitrary(random) }
     }
 }
 
@@ -107,7 +107,7 @@ async fn read_through(partition: &Partition, log: &Log) -> Vec<Range<u64>> {
 }
 
 /// Appends the batches of the case. Some appends are awaited, and others are left in flight.
-async fn fill(bench: &Bench, case: &Case) -> (Partition, Log) {
+async fn fill(bench: &PartitionFixture, case: &Case) -> (Partition, Log) {
     let (mut partition, _) = bench.open().await;
     let (mut log, mut offset) = (Log::new(), 0);
     for (at, (len, level)) in case.appends.iter().enumerate() {
@@ -116,7 +116,7 @@ async fn fill(bench: &Bench, case: &Case) -> (Partition, Log) {
         let end = offset + u64::from(count);
         if at % 4 == 3 {
             let answer = partition.append(&bytes, *level, Ticket(u64::MAX, at as u64));
-            assert!(!matches!(answer, AppendNow::Refused(_)), "{answer:?}");
+            assert!(!matches!(answer, ImmediateAppendResult::Refused(_)), "{answer:?}");
         } else {
             bench.append(&partition, &bytes, *level).await.unwrap();
         }
@@ -131,7 +131,7 @@ async fn fill(bench: &Bench, case: &Case) -> (Partition, Log) {
 }
 
 /// Injects the fault into the files. `synced` is the position at which the synced part of the newest segment ends.
-fn strike(dir: &Path, newest: Offset, synced: u64, blow: Blow) {
+fn inject_file_fault(dir: &Path, newest: Offset, synced: u64, blow: FileFault) {
     let newest = dir.join(segment_name(newest));
     let mut segments: Vec<PathBuf> = std::fs::read_dir(dir)
         .unwrap()
@@ -151,22 +151,24 @@ fn strike(dir: &Path, newest: Offset, synced: u64, blow: Blow) {
         header + usize::try_from(place).unwrap() % (used - header + 1)
     };
     match blow {
-        Blow::Kill => {}
-        Blow::PowerCut(seed) => change(&newest, &mut |bytes| lose_sectors(bytes, synced, seed)),
-        Blow::Advisory(how) => spoil_advisory(dir, how),
-        Blow::Header(how) => change(&newest, &mut |bytes| match how % 3 {
+        FileFault::Kill => {}
+        FileFault::PowerCut(seed) => {
+            change(&newest, &mut |bytes| lose_sectors(bytes, synced, seed))
+        }
+        FileFault::Advisory(how) => spoil_advisory(dir, how),
+        FileFault::Header(how) => change(&newest, &mut |bytes| match how % 3 {
             0 => bytes[..512].fill(0),
             1 => bytes[2048..2560].fill(0xff),
             _ => bytes[..header].fill(0x11),
         }),
-        Blow::Flip(at, bit) => {
+        FileFault::Flip(at, bit) => {
             let path = &segments[usize::from(bit) % segments.len()];
             change(path, &mut |bytes| {
                 let at = place(bytes, at).min(bytes.len() - 1);
                 bytes[at] ^= 1 << (bit % 8);
             });
         }
-        Blow::Zero(at, len) => {
+        FileFault::Zero(at, len) => {
             let path = &segments[usize::from(len) % segments.len()];
             change(path, &mut |bytes| {
                 let start = place(bytes, at);
@@ -174,7 +176,7 @@ fn strike(dir: &Path, newest: Offset, synced: u64, blow: Blow) {
                 bytes[start.min(end)..end].fill(0);
             });
         }
-        Blow::Misdirect(from, to, blocks) => {
+        FileFault::Misdirect(from, to, blocks) => {
             let path = &segments[usize::from(blocks) % segments.len()];
             change(path, &mut |bytes| {
                 let mut at = [place(bytes, from), place(bytes, to)].map(|at| at - at % 4096);
@@ -183,7 +185,7 @@ fn strike(dir: &Path, newest: Offset, synced: u64, blow: Blow) {
                 bytes.copy_within(at[1].min(end)..end, at[0]);
             });
         }
-        Blow::Truncate(at) => change(&newest, &mut |bytes| {
+        FileFault::Truncate(at) => change(&newest, &mut |bytes| {
             let at = place(bytes, at);
             bytes.truncate(at);
         }),
@@ -226,7 +228,7 @@ fn spoil_advisory(dir: &Path, how: u8) {
     }
 }
 
-async fn run(bench: &Bench, case: &Case) {
+async fn run(bench: &PartitionFixture, case: &Case) {
     let (partition, log) = fill(bench, case).await;
     let (newest, synced_position, synced, written, high) = {
         let machine = partition.shell.machine.borrow();
@@ -236,13 +238,13 @@ async fn run(bench: &Bench, case: &Case) {
     };
     let copy = bench.crashed(true).await;
     let (dir, blow) = (copy.dir().to_owned(), case.blow);
-    pyralog_runtime::spawn_blocking(move || strike(&dir, newest, synced_position, blow))
+    pyralog_runtime::spawn_blocking(move || inject_file_fault(&dir, newest, synced_position, blow))
         .await
         .unwrap();
     let (second, report) = copy.open().await;
     let end = second.watermarks().end;
     let mut damaged = read_through(&second, &log).await;
-    if matches!(case.blow, Blow::PowerCut(_)) {
+    if matches!(case.blow, FileFault::PowerCut(_)) {
         assert!(end >= synced, "synced up to {synced}, ends at {end}");
     } else if !case.blow.harms() {
         assert!(end >= written, "written up to {written}, ends at {end}");
@@ -280,15 +282,15 @@ async fn run(bench: &Bench, case: &Case) {
 
 #[test]
 fn no_crash_and_no_damage_loses_a_promised_record_silently() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let mut random = seeded(64);
         for number in 0..CASES {
             let case = Case::arbitrary(&mut random);
-            let place = bench.place(&format!("case-{number}"), |config| {
+            let place = bench.in_subdirectory(&format!("case-{number}"), |config| {
                 config.durability = case.level;
             });
             // A failing case is printed, because cases with real files are not shrunk.
-            let shown = Shown(&case);
+            let shown = PrintCaseOnPanic(&case);
             Box::pin(run(&place, &case)).await;
             std::mem::forget(shown);
             place.remove().await;
@@ -297,9 +299,9 @@ fn no_crash_and_no_damage_loses_a_promised_record_silently() {
 }
 
 /// A guard that prints the test case if the test panics while running it.
-struct Shown<'a>(&'a Case);
+struct PrintCaseOnPanic<'a>(&'a Case);
 
-impl Drop for Shown<'_> {
+impl Drop for PrintCaseOnPanic<'_> {
     fn drop(&mut self) {
         eprintln!("failing case: {:?}", self.0);
     }
@@ -307,7 +309,7 @@ impl Drop for Shown<'_> {
 
 #[test]
 fn damage_below_the_checkpoint_is_met_by_readers_and_reported_with_its_range() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let log = closed_with(&bench, 20, 100_000).await;
         let path = bench.dir().join(segment_name(Offset::ZERO));
         pyralog_runtime::spawn_blocking(move || {
@@ -328,11 +330,11 @@ fn damage_below_the_checkpoint_is_met_by_readers_and_reported_with_its_range() {
 
 #[test]
 fn a_group_in_the_place_of_an_earlier_one_is_reported_and_not_skipped_to() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         // The index has either every batch or only the first. With only the first, a reader cannot find where intact
         // data resumes.
         for (body, damage) in [(90_000, 2..3), (5000, 2..9)] {
-            let bench = bench.place(&body.to_string(), |_| {});
+            let bench = bench.in_subdirectory(&body.to_string(), |_| {});
             let log = closed_with(&bench, 9, body).await;
             // All write groups after the segment's opening mark have the same length.
             let group = 64 + log[0].2.len();
@@ -354,7 +356,11 @@ fn a_group_in_the_place_of_an_earlier_one_is_reported_and_not_skipped_to() {
 }
 
 /// Applies `change` to the named files of a partition.
-async fn spoil(bench: &Bench, names: &[&str], change: impl Fn(&mut Vec<u8>) + Send + 'static) {
+async fn spoil(
+    bench: &PartitionFixture,
+    names: &[&str],
+    change: impl Fn(&mut Vec<u8>) + Send + 'static,
+) {
     let paths: Vec<PathBuf> = names.iter().map(|name| bench.dir().join(name)).collect();
     pyralog_runtime::spawn_blocking(move || {
         for path in paths {
@@ -372,7 +378,7 @@ async fn spoil(bench: &Bench, names: &[&str], change: impl Fn(&mut Vec<u8>) + Se
 }
 
 /// Creates and closes a partition with `batches` synced batches, each with one record of `bytes` bytes.
-async fn closed_with(bench: &Bench, batches: u64, bytes: usize) -> Log {
+async fn closed_with(bench: &PartitionFixture, batches: u64, bytes: usize) -> Log {
     let (partition, _) = bench.open().await;
     let mut log = Log::new();
     for offset in 0..batches {
@@ -386,7 +392,7 @@ async fn closed_with(bench: &Bench, batches: u64, bytes: usize) -> Log {
 
 #[test]
 fn a_segment_whose_header_is_lost_is_quarantined_and_its_offsets_are_not_dealt_again() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let log = closed_with(&bench, 10, 5000).await;
         let name = segment_name(Offset::ZERO);
         spoil(&bench, &["checkpoint"], Vec::clear).await;
@@ -411,14 +417,14 @@ fn a_segment_whose_header_is_lost_is_quarantined_and_its_offsets_are_not_dealt_a
 }
 
 /// Replaces the header of the partition's only segment, as if the writes of its real header had been lost.
-async fn set_header(bench: &Bench, header: SegmentHeader) {
+async fn set_header(bench: &PartitionFixture, header: SegmentHeader) {
     let block = header.encode();
     let name = segment_name(Offset::ZERO);
     spoil(bench, &[&name], move |bytes| bytes[..4096].copy_from_slice(&block)).await;
 }
 
 /// Reads the header of the partition's only segment.
-async fn header_of(bench: &Bench) -> SegmentHeader {
+async fn header_of(bench: &PartitionFixture) -> SegmentHeader {
     let path = bench.dir().join(segment_name(Offset::ZERO));
     let file = file::DirectFile::open(path).await.unwrap();
     let block = file.read(0, SEGMENT_HEADER_BYTES).await.unwrap();
@@ -428,7 +434,7 @@ async fn header_of(bench: &Bench) -> SegmentHeader {
 
 #[test]
 fn what_an_earlier_process_left_behind_is_removed_and_nothing_else() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let log = closed_with(&bench, 10, 5000).await;
         let quarantine = bench.dir().join(recovery_file::QUARANTINE_NAME);
         let places = [bench.dir().to_owned(), quarantine.clone()];
@@ -459,9 +465,9 @@ fn what_an_earlier_process_left_behind_is_removed_and_nothing_else() {
 
 #[test]
 fn a_segment_whose_base_offset_was_never_written_is_known_by_its_name() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         for checkpoint in [true, false] {
-            let bench = bench.place(&checkpoint.to_string(), |_| {});
+            let bench = bench.in_subdirectory(&checkpoint.to_string(), |_| {});
             let log = closed_with(&bench, 10, 5000).await;
             let header = SegmentHeader { base_offset: None, ..header_of(&bench).await };
             set_header(&bench, header).await;
@@ -479,11 +485,11 @@ fn a_segment_whose_base_offset_was_never_written_is_known_by_its_name() {
 
 #[test]
 fn a_segment_with_the_header_of_a_former_life_is_damage_and_its_offsets_are_not_dealt_again() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let lives = [(8, Some(Offset::ZERO)), (8, None), (7, Some(Offset::new(3)))];
         for (number, (log_id, base_offset)) in (0..).zip(lives) {
             for checkpoint in [true, false] {
-                let bench = bench.place(&format!("{number}-{checkpoint}"), |_| {});
+                let bench = bench.in_subdirectory(&format!("{number}-{checkpoint}"), |_| {});
                 let log = closed_with(&bench, 10, 5000).await;
                 let (generation, log_id) = (0xdead, LogId::new(log_id));
                 let header = header_of(&bench).await;
@@ -510,7 +516,7 @@ fn a_segment_with_the_header_of_a_former_life_is_damage_and_its_offsets_are_not_
 
 #[test]
 fn promised_records_that_are_gone_are_reported_and_the_log_goes_on_in_a_new_segment() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let mut log = closed_with(&bench, 10, 5000).await;
         let (name, index) = (segment_name(Offset::ZERO), format!("{:020}.idx", 0));
         spoil(&bench, &[&index], Vec::clear).await;
@@ -533,7 +539,7 @@ fn promised_records_that_are_gone_are_reported_and_the_log_goes_on_in_a_new_segm
 
 #[test]
 fn a_segment_that_is_gone_is_damage_of_all_its_offsets() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let log = closed_with(&bench, 30, 100_000).await;
         let mut bases: Vec<Offset> = file::list_dir(bench.dir())
             .await
@@ -554,9 +560,9 @@ fn a_segment_that_is_gone_is_damage_of_all_its_offsets() {
 
 #[test]
 fn damage_found_while_an_index_is_made_again_is_reported_and_not_skipped() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         for batch in [0_u64, 3] {
-            let bench = bench.place(&batch.to_string(), |_| {});
+            let bench = bench.in_subdirectory(&batch.to_string(), |_| {});
             let log = closed_with(&bench, 30, 100_000).await;
             let len = log[0].2.len();
             spoil(&bench, &[&index_name(Offset::ZERO)], Vec::clear).await;

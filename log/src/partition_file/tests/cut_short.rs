@@ -11,19 +11,21 @@ use super::simulated::Host;
 use super::tiering::tier_of;
 use super::*;
 use crate::manifest::{Manifest, SWAP_NAME};
-use crate::pace::Pace;
+use crate::pace::BackgroundRateLimiter;
 use crate::remote::memory::MemoryStore;
 
 #[test]
 fn a_run_of_compaction_that_is_stopped_ends_at_its_next_read() {
     let host = Host::new(4);
-    assert!(host.live(|bench, _| async move {
-        let bench = bench.place("here", |config| config.tail_bytes = 0);
+    assert!(host.run_process(|bench, _| async move {
+        let bench = bench.in_subdirectory("here", |config| config.tail_bytes = 0);
         let (partition, _) = bench.open().await;
         let model = fill(&bench, &partition).await;
         let running = partition.clone();
         let running = pyralog_runtime::spawn(async move {
-            running.compact(&policy(1000, Duration::ZERO), &Pace::new(1 << 20)).await
+            running
+                .compact(&policy(1000, Duration::ZERO), &BackgroundRateLimiter::new(1 << 20))
+                .await
         });
         while partition.compaction_stats().read_bytes == 0 {
             time::sleep(Duration::from_millis(1)).await;
@@ -46,17 +48,20 @@ fn a_run_of_compaction_that_is_stopped_ends_at_its_next_read() {
 #[test]
 fn a_swap_that_broke_off_holds_up_no_upload_if_nobody_compacts_any_more() {
     let (host, store) = (Host::new(5), MemoryStore::new());
-    assert!(host.live(|bench, broken| {
+    assert!(host.run_process(|bench, broken| {
         let store = store.clone();
         async move {
-            let bench = bench.place("here", |config| {
+            let bench = bench.in_subdirectory("here", |config| {
                 config.tail_bytes = 0;
                 config.tiering.is_on = true;
             });
             let (partition, _) = bench.open_in(&tier_of(&store)).await;
             let model = fill(&bench, &partition).await;
             let segment_bytes = 64 << 20;
-            partition.alter(Changes { segment_bytes, ..bench.changes() }).await.unwrap();
+            partition
+                .alter(PartitionConfigChanges { segment_bytes, ..bench.changes() })
+                .await
+                .unwrap();
             broken.at("recycle");
             let failed = partition.compact(&policy(1000, Duration::ZERO), &unpaced()).await;
             assert!(failed.is_err(), "the directory cannot be synced");
@@ -77,7 +82,7 @@ fn a_swap_that_broke_off_holds_up_no_upload_if_nobody_compacts_any_more() {
 }
 
 /// Reads the manifest from disk.
-async fn on_disk(bench: &Bench) -> Manifest {
+async fn on_disk(bench: &PartitionFixture) -> Manifest {
     let bytes = file::read_small(bench.dir().join(MANIFEST_NAME), 1 << 20).await.unwrap();
     Manifest::decode(&bytes).unwrap().manifest
 }
@@ -99,7 +104,7 @@ async fn begin(change: impl Future<Output = Result<(), IoError>>) {
 fn a_change_of_the_manifest_that_is_dropped_overtakes_no_later_one() {
     for seed in 0..64 {
         let host = Host::new(seed);
-        assert!(host.live(|bench, _| async move {
+        assert!(host.run_process(|bench, _| async move {
             let (partition, _) = bench.open().await;
             let keeper = &partition.shell.files.as_ref().unwrap().manifest;
             let raise = |low: u64| keeper.update(move |manifest| manifest.low = Offset::new(low));
@@ -116,7 +121,7 @@ fn a_change_of_the_manifest_that_is_dropped_overtakes_no_later_one() {
 fn a_change_of_the_manifest_that_is_dropped_is_written_before_the_partition_is_closed() {
     for seed in 0..64 {
         let host = Host::new(seed);
-        assert!(host.live(|bench, _| async move {
+        assert!(host.run_process(|bench, _| async move {
             let (partition, _) = bench.open().await;
             let keeper = &partition.shell.files.as_ref().unwrap().manifest;
             begin(keeper.update(|manifest| manifest.low = Offset::new(1))).await;

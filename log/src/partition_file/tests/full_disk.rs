@@ -4,13 +4,13 @@ use pyralog_runtime::IoErrorKind;
 use pyralog_runtime::file::{DirectFile, REOPEN};
 use pyralog_runtime::sim::DiskFaults;
 
-use super::super::background::contents;
-use super::harness::Bench;
+use super::super::background::encode_index_and_checkpoint;
+use super::harness::PartitionFixture;
 use super::simulated::{Host, append_until, record};
 use super::tiering::{settle, tier_of};
 use super::*;
-use crate::pace::Pace;
-use crate::partition::Fault;
+use crate::pace::BackgroundRateLimiter;
+use crate::partition::StorageFault;
 use crate::remote::memory::MemoryStore;
 
 /// More records than any of these tests can append.
@@ -20,16 +20,16 @@ const MANY: u64 = 1000;
 fn host() -> Host {
     let host = Host::new(4);
     host.sim.set_disk_faults(host.node, DiskFaults::default());
-    host.sim.set_shield(host.node, Rc::new(|_, _| true));
+    host.sim.set_fault_filter(host.node, Rc::new(|_, _| true));
     host
 }
 
-fn place(bench: &Bench) -> Bench {
-    bench.place("here", |config| config.tail_bytes = 0)
+fn place(bench: &PartitionFixture) -> PartitionFixture {
+    bench.in_subdirectory("here", |config| config.tail_bytes = 0)
 }
 
 /// Checks that the partition accepts appends again after its retry backoff.
-async fn goes_on(bench: &Bench, partition: &Partition) {
+async fn check_appends_resume(bench: &PartitionFixture, partition: &Partition) {
     time::sleep(2 * crate::limits::NO_SPACE_RETRY_AFTER).await;
     let end = partition.watermarks().end;
     let appended = bench.append(partition, &record(end.get()), Durability::Synced).await;
@@ -42,7 +42,7 @@ async fn goes_on(bench: &Bench, partition: &Partition) {
 fn truncation_frees_a_full_disk_and_appends_go_on_in_what_it_frees() {
     let host = host();
     let (sim, node) = (Rc::clone(&host.sim), host.node);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let (bench, sim) = (place(&bench), Rc::clone(&sim));
         async move {
             let (partition, _) = bench.open().await;
@@ -54,7 +54,7 @@ fn truncation_frees_a_full_disk_and_appends_go_on_in_what_it_frees() {
             let closed = partition.shell.machine.borrow().closed().to_vec();
             let low = partition.truncate_before(closed[1].end).await.unwrap();
             assert_eq!(low, closed[1].end);
-            goes_on(&bench, &partition).await;
+            check_appends_resume(&bench, &partition).await;
             sim.set_disk_capacity(node, None);
             partition.close().await;
             let (partition, report) = bench.open().await;
@@ -68,10 +68,10 @@ fn truncation_frees_a_full_disk_and_appends_go_on_in_what_it_frees() {
 fn a_full_disk_lets_go_of_what_is_in_the_store() {
     let (host, store) = (host(), MemoryStore::new());
     let (sim, node) = (Rc::clone(&host.sim), host.node);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let (bench, sim, store) = (place(&bench), Rc::clone(&sim), store.clone());
         async move {
-            let bench = bench.place("tiered", |config| config.tiering.is_on = true);
+            let bench = bench.in_subdirectory("tiered", |config| config.tiering.is_on = true);
             let (partition, _) = bench.open_in(&tier_of(&store)).await;
             append_until(&bench, &partition, Durability::Synced, 120).await;
             settle(&partition).await.unwrap();
@@ -80,13 +80,17 @@ fn a_full_disk_lets_go_of_what_is_in_the_store() {
             assert!(partition.stats().no_space);
             sim.set_disk_capacity(node, Some(sim.used_space(node)));
             let tiering = crate::partition::Tiering { local_bytes: 1, ..bench.config().tiering };
-            partition.shell.machine.borrow_mut().change(Changes { tiering, ..bench.changes() });
+            partition
+                .shell
+                .machine
+                .borrow_mut()
+                .change(PartitionConfigChanges { tiering, ..bench.changes() });
             // The first round may lack the space to record an upload.
             for _ in 0..3 {
-                partition.tier(&Pace::new(1 << 40)).await.ok();
+                partition.tier(&BackgroundRateLimiter::new(1 << 40)).await.ok();
             }
             assert!(partition.tier_use().remote_only > 0);
-            goes_on(&bench, &partition).await;
+            check_appends_resume(&bench, &partition).await;
             partition.close().await;
         }
     }));
@@ -98,16 +102,16 @@ fn a_full_disk_lets_go_of_what_is_in_the_store() {
 fn a_batch_that_was_refused_is_no_repeat_after_a_loss_of_power() {
     let host = host();
     let refused = || unsealed(1, 500, 1, session(9, 0));
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = place(&bench);
         async move {
             let (partition, _) = bench.open().await;
             append_until(&bench, &partition, Durability::Synced, 3).await;
             let (_, answer) = bench.submit(&partition, &refused(), Durability::Synced);
             let shell = &partition.shell;
-            let checkpoint = contents(shell, shell.files.as_ref().unwrap()).1;
-            let full = Fault { kind: IoErrorKind::NoSpace, operation: "write" };
-            shell.machine.borrow_mut().starve(full, now());
+            let checkpoint = encode_index_and_checkpoint(shell, shell.files.as_ref().unwrap()).1;
+            let full = StorageFault { kind: IoErrorKind::NoSpace, operation: "write" };
+            shell.machine.borrow_mut().handle_no_space(full, now());
             shell.deliver();
             assert_eq!(answer.await.unwrap(), Err(AppendError::NoSpace(full)));
             time::sleep(2 * crate::limits::NO_SPACE_RETRY_AFTER).await;
@@ -117,7 +121,7 @@ fn a_batch_that_was_refused_is_no_repeat_after_a_loss_of_power() {
         }
     }));
     host.lose_power();
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = place(&bench);
         async move {
             let (partition, _) = bench.open().await;
@@ -135,14 +139,14 @@ fn a_partition_on_a_full_disk_opens_again_and_can_be_freed() {
     for (has_reserve, dies) in [(true, false), (true, true), (false, false), (false, true)] {
         let host = host();
         let (sim, node) = (Rc::clone(&host.sim), host.node);
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, sim) = (place(&bench), Rc::clone(&sim));
             async move {
                 let (partition, _) = bench.open().await;
                 append_until(&bench, &partition, Durability::Synced, 120).await;
                 if has_reserve {
                     let Storage::Durable { recycle, .. } = &bench.config().storage else { return };
-                    crate::reserve::keep(recycle).await;
+                    crate::reserve::ensure_reserve(recycle).await;
                 }
                 sim.set_disk_capacity(node, Some(sim.used_space(node)));
                 append_until(&bench, &partition, Durability::Synced, MANY).await;
@@ -158,7 +162,7 @@ fn a_partition_on_a_full_disk_opens_again_and_can_be_freed() {
         }
         let used = sim.used_space(node);
         sim.set_disk_capacity(node, Some(used));
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, sim) = (place(&bench), Rc::clone(&sim));
             async move {
                 let (partition, report) = bench.open().await;
@@ -169,7 +173,7 @@ fn a_partition_on_a_full_disk_opens_again_and_can_be_freed() {
                 let closed = partition.shell.machine.borrow().closed().to_vec();
                 let low = partition.truncate_before(closed[1].end).await.unwrap();
                 assert_eq!(low, closed[1].end);
-                goes_on(&bench, &partition).await;
+                check_appends_resume(&bench, &partition).await;
                 sim.set_disk_capacity(node, None);
                 partition.close().await;
             }
@@ -183,7 +187,7 @@ fn a_partition_on_a_full_disk_opens_again_and_can_be_freed() {
 fn a_partition_without_a_descriptor_refuses_appends_and_goes_on() {
     let host = host();
     let (sim, node) = (Rc::clone(&host.sim), host.node);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let (bench, sim) = (place(&bench), Rc::clone(&sim));
         async move {
             let (partition, _) = bench.open().await;
@@ -198,12 +202,12 @@ fn a_partition_without_a_descriptor_refuses_appends_and_goes_on() {
             assert_eq!(others.len(), 2, "they got the partition's");
             let end = partition.watermarks().end;
             let refused = bench.append(&partition, &record(3), Durability::Synced).await;
-            let fault = Fault { kind: IoErrorKind::TooManyFiles, operation: REOPEN };
+            let fault = StorageFault { kind: IoErrorKind::TooManyFiles, operation: REOPEN };
             assert_eq!(refused, Err(AppendError::NoSpace(fault)));
             assert!(refused.unwrap_err().to_string().contains("ulimit -n"));
             assert_eq!(partition.watermarks().end, end);
             others.clear();
-            goes_on(&bench, &partition).await;
+            check_appends_resume(&bench, &partition).await;
             sim.set_open_files_limit(node, None);
             partition.close().await;
             let (partition, report) = bench.open().await;
@@ -223,15 +227,15 @@ fn more_partitions_than_descriptors_lose_nothing() {
         let host = Host::new(seed);
         host.sim.set_disk_faults(host.node, DiskFaults::default());
         host.sim.set_open_files_limit(host.node, Some(8));
-        let benches = move |bench: &Bench| -> Vec<Bench> {
+        let benches = move |bench: &PartitionFixture| -> Vec<PartitionFixture> {
             let place = |number| {
-                bench.place(&format!("{number}"), |config| {
+                bench.in_subdirectory(&format!("{number}"), |config| {
                     (config.tail_bytes, config.durability) = (0, durability);
                 })
             };
             (0..PARTITIONS).map(place).collect()
         };
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let benches = benches(&bench);
             async move {
                 let mut partitions = Vec::new();
@@ -251,7 +255,7 @@ fn more_partitions_than_descriptors_lose_nothing() {
             }
         }));
         host.lose_power();
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let benches = benches(&bench);
             async move {
                 for bench in benches {
@@ -269,7 +273,7 @@ fn more_partitions_than_descriptors_lose_nothing() {
 fn a_partition_is_made_where_no_space_can_be_reserved() {
     let host = host();
     host.sim.set_fallocate(host.node, false);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = place(&bench);
         async move {
             let (partition, _) = bench.open().await;
@@ -285,12 +289,12 @@ fn a_partition_is_made_where_no_space_can_be_reserved() {
 fn new_partitions_do_not_take_the_reserve() {
     let host = host();
     let (sim, node) = (Rc::clone(&host.sim), host.node);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let (bench, sim) = (place(&bench), Rc::clone(&sim));
         async move {
             let (partition, _) = bench.open().await;
             append_until(&bench, &partition, Durability::Synced, 120).await;
-            crate::reserve::keep(&bench.config_recycle()).await;
+            crate::reserve::ensure_reserve(&bench.config_recycle()).await;
             sim.set_disk_capacity(node, Some(sim.used_space(node)));
             append_until(&bench, &partition, Durability::Synced, MANY).await;
             assert!(partition.stats().no_space);
@@ -299,7 +303,7 @@ fn new_partitions_do_not_take_the_reserve() {
             let reserve = file::list_dir(bench.config_recycle()).await.unwrap();
             assert_eq!(reserve[0].len, crate::limits::RESERVE_BYTES);
             for name in ["second", "third"] {
-                let new = bench.place(name, |_| ());
+                let new = bench.in_subdirectory(name, |_| ());
                 let Err(OpenError::Io(error)) = new.try_open().await else {
                     panic!("it has space")
                 };
@@ -310,7 +314,7 @@ fn new_partitions_do_not_take_the_reserve() {
         }
     }));
     host.lose_power();
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = place(&bench);
         async move {
             let (_partition, report) = bench.open().await;
@@ -325,7 +329,7 @@ fn new_partitions_do_not_take_the_reserve() {
 fn deleting_gives_space_back_to_the_disk() {
     let host = host();
     let (sim, node) = (Rc::clone(&host.sim), host.node);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let (bench, sim) = (place(&bench), Rc::clone(&sim));
         async move {
             let (partition, _) = bench.open().await;

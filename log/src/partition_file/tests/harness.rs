@@ -41,7 +41,7 @@ impl Completions for Sink {
 
 /// The directory and configuration of a test partition. Each copy that simulates a crash gets its own directory.
 #[derive(Clone)]
-pub(super) struct Bench {
+pub(super) struct PartitionFixture {
     root: PathBuf,
     config: PartitionConfig,
     sink: Rc<Sink>,
@@ -49,7 +49,7 @@ pub(super) struct Bench {
 }
 
 /// Runs a test on its own core.
-pub(super) fn on_core<F>(test: impl FnOnce(Bench) -> F + Clone + Send + 'static)
+pub(super) fn on_core<F>(test: impl FnOnce(PartitionFixture) -> F + Clone + Send + 'static)
 where
     F: Future<Output = ()> + 'static,
 {
@@ -60,7 +60,7 @@ where
     let machine = start(&MachineConfig::default(), move |_core| {
         let (test, root, flag) = (test.clone(), root.clone(), Arc::clone(&flag));
         async move {
-            test(Bench::new(root)).await;
+            test(PartitionFixture::new(root)).await;
             flag.store(true, Ordering::SeqCst);
         }
     });
@@ -68,7 +68,7 @@ where
     assert!(passed.load(Ordering::SeqCst));
 }
 
-impl Bench {
+impl PartitionFixture {
     pub(super) fn new(root: PathBuf) -> Self {
         let (dir, recycle) = (root.join("partition"), root.join("recycle"));
         let storage = Storage::Durable { dir, recycle };
@@ -83,10 +83,10 @@ impl Bench {
     }
 
     /// Returns the settings of the configuration that can be changed at run time.
-    pub(super) fn changes(&self) -> Changes {
+    pub(super) fn changes(&self) -> PartitionConfigChanges {
         let PartitionConfig { durability, segment_bytes, life, tiering, .. } = self.config;
         let memory = settings_of(&self.config).memory;
-        Changes { durability, segment_bytes, memory, life, tiering }
+        PartitionConfigChanges { durability, segment_bytes, memory, life, tiering }
     }
 
     pub(super) fn with(&self, change: impl FnOnce(&mut PartitionConfig)) -> Self {
@@ -112,7 +112,11 @@ impl Bench {
     }
 
     /// Returns a fixture with its own directory, for one of several cases in a test.
-    pub(super) fn place(&self, name: &str, change: impl FnOnce(&mut PartitionConfig)) -> Self {
+    pub(super) fn in_subdirectory(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut PartitionConfig),
+    ) -> Self {
         let mut other = self.clone();
         other.root = self.root.join(name);
         change(&mut other.config);
@@ -121,7 +125,7 @@ impl Bench {
     }
 
     /// Turns simulated memory pressure on or off. While it is on, the tail is shrunk after every write.
-    pub(super) fn short(&self, is_short: bool) {
+    pub(super) fn set_memory_pressure(&self, is_short: bool) {
         self.sink.is_short.set(is_short);
     }
 
@@ -188,9 +192,9 @@ impl Bench {
         level: Durability,
     ) -> Result<Appended, AppendError> {
         match self.submit(partition, batches, level) {
-            (AppendNow::Pending, receiver) => receiver.await.unwrap(),
-            (AppendNow::Done(appended), _) => Ok(appended),
-            (AppendNow::Refused(error), _) => Err(error),
+            (ImmediateAppendResult::Pending, receiver) => receiver.await.unwrap(),
+            (ImmediateAppendResult::Done(appended), _) => Ok(appended),
+            (ImmediateAppendResult::Refused(error), _) => Err(error),
         }
     }
 
@@ -200,7 +204,7 @@ impl Bench {
         partition: &Partition,
         batches: &[u8],
         level: Durability,
-    ) -> (AppendNow, OnceReceiver<Result<Appended, AppendError>>) {
+    ) -> (ImmediateAppendResult, OnceReceiver<Result<Appended, AppendError>>) {
         let number = self.sink.next.get();
         self.sink.next.set(number + 1);
         let (sender, receiver) = oneshot();
@@ -225,7 +229,10 @@ impl Bench {
 }
 
 /// Checks that the batches of a read are valid and contiguous from `next`, and returns them unsealed.
-pub(super) fn unsealed_batches(read: &crate::partition::Read, mut next: Offset) -> Vec<Vec<u8>> {
+pub(super) fn unsealed_batches(
+    read: &crate::partition::PartitionReadResult,
+    mut next: Offset,
+) -> Vec<Vec<u8>> {
     let mut batches = Vec::new();
     for slice in &read.slices {
         for batch in Items::new(slice).batches() {

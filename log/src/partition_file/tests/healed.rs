@@ -1,37 +1,37 @@
 //! Tests that a segment that is corrupt on disk is read from the object store, if it has a copy there.
 
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::simulated::append_until;
 use super::tiering::{RECORDS, check, settle, tier_of, tiered};
 use super::*;
-use crate::pace::Pace;
+use crate::pace::BackgroundRateLimiter;
 use crate::remote::Operation;
-use crate::remote::memory::{Fate, MemoryStore};
+use crate::remote::memory::{CallBehaviour, MemoryStore};
 use crate::segment::segment_name;
 
 /// The fault that is injected into the file of the first segment.
 #[derive(Clone, Copy, Debug)]
-enum Blow {
+enum SegmentFault {
     /// One byte of the first batch is changed.
     Flip,
     /// The file is deleted.
     Lose,
 }
 
-async fn strike(path: PathBuf, blow: Blow) {
+async fn inject_segment_fault(path: PathBuf, blow: SegmentFault) {
     let struck = pyralog_runtime::spawn_blocking(move || match blow {
-        Blow::Flip => {
+        SegmentFault::Flip => {
             let mut bytes = std::fs::read(&path).unwrap();
             bytes[4096 + 64 + 128 + 300] ^= 1;
             std::fs::write(&path, bytes).unwrap();
         }
-        Blow::Lose => std::fs::remove_file(&path).unwrap(),
+        SegmentFault::Lose => std::fs::remove_file(&path).unwrap(),
     });
     struck.await.unwrap();
 }
 
 /// Returns a partition without a tail whose closed segments are both on disk and in the object store.
-async fn stored(bench: &Bench, store: &MemoryStore) -> Partition {
+async fn stored(bench: &PartitionFixture, store: &MemoryStore) -> Partition {
     let (partition, _) = bench.open_in(&tier_of(store)).await;
     append_until(bench, &partition, Durability::Synced, RECORDS).await;
     settle(&partition).await.unwrap();
@@ -42,19 +42,22 @@ async fn stored(bench: &Bench, store: &MemoryStore) -> Partition {
 
 #[test]
 fn a_local_file_that_rots_gives_way_to_the_object_of_the_store() {
-    on_core(async |bench: Bench| {
-        for (blow, scrubs) in
-            [(Blow::Flip, false), (Blow::Flip, true), (Blow::Lose, false), (Blow::Lose, true)]
-        {
-            let bench = tiered(&bench.place(&format!("{blow:?}-{scrubs}"), |_| ()), 0);
+    on_core(async |bench: PartitionFixture| {
+        for (blow, scrubs) in [
+            (SegmentFault::Flip, false),
+            (SegmentFault::Flip, true),
+            (SegmentFault::Lose, false),
+            (SegmentFault::Lose, true),
+        ] {
+            let bench = tiered(&bench.in_subdirectory(&format!("{blow:?}-{scrubs}"), |_| ()), 0);
             let store = MemoryStore::new();
             let partition = stored(&bench, &store).await;
             let path = bench.dir().join(segment_name(Offset::ZERO));
-            strike(path.clone(), blow).await;
+            inject_segment_fault(path.clone(), blow).await;
             // Close the readers' handle, because a deleted file stays readable while it is open.
             partition.shell.files.as_ref().unwrap().readers.forget(Offset::ZERO);
             if scrubs {
-                let found = partition.scrub(&Pace::new(1 << 40)).await.unwrap();
+                let found = partition.scrub(&BackgroundRateLimiter::new(1 << 40)).await.unwrap();
                 assert_eq!(found.damaged.len(), 1, "{blow:?}: it is told");
             }
             check(&bench, &partition).await;
@@ -72,7 +75,7 @@ fn a_local_file_that_rots_gives_way_to_the_object_of_the_store() {
 
 #[test]
 fn damage_that_was_read_ahead_is_none_once_the_store_has_taken_the_place_of_the_file() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 0), MemoryStore::new());
         let partition = stored(&bench, &store).await;
         let third = partition.read(Offset::new(2), 1).await.unwrap().slices[0].to_vec();
@@ -99,15 +102,15 @@ fn damage_that_was_read_ahead_is_none_once_the_store_has_taken_the_place_of_the_
 
 #[test]
 fn a_local_file_that_rots_stays_while_the_store_does_not_have_it() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 0), MemoryStore::new());
         let partition = stored(&bench, &store).await;
         let path = bench.dir().join(segment_name(Offset::ZERO));
-        strike(path.clone(), Blow::Flip).await;
+        inject_segment_fault(path.clone(), SegmentFault::Flip).await;
         // Simulate a bucket that was emptied externally.
         store.set_faults(|_, operation, _| match operation {
-            Operation::Length => Fate::Lies,
-            _ => Fate::Done,
+            Operation::Length => CallBehaviour::Lies,
+            _ => CallBehaviour::Done,
         });
         let read = partition.read(Offset::ZERO, 1).await;
         let Err(ReadError::Damaged { offsets }) = read else { panic!("{read:?}") };
@@ -117,8 +120,8 @@ fn a_local_file_that_rots_stays_while_the_store_does_not_have_it() {
         );
         assert!(partition.read(offsets.end, 1).await.is_ok());
         // The next tiering round repairs the recorded corruption, so it is not reported after a restart either.
-        store.heal();
-        partition.tier(&Pace::new(1 << 40)).await.unwrap();
+        store.clear_injected_faults();
+        partition.tier(&BackgroundRateLimiter::new(1 << 40)).await.unwrap();
         assert_eq!(partition.damaged_ranges(), vec![]);
         check(&bench, &partition).await;
         partition.close().await;

@@ -10,7 +10,7 @@ use pyralog_runtime::yield_now;
 use quickcheck::{Arbitrary, Gen, seeded};
 
 use super::compaction::{policy, unpaced};
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::simulated::Host;
 use super::*;
 use crate::batch::{BuilderConfig, Codec, Decoder, Items, Record, RowsBuilder};
@@ -39,20 +39,25 @@ pub(super) fn key(number: u64) -> Vec<u8> {
 }
 
 /// Returns a fixture for a partition with a key index.
-fn indexed(bench: &Bench, name: &str) -> Bench {
-    bench.place(name, |config| {
+fn indexed(bench: &PartitionFixture, name: &str) -> PartitionFixture {
+    bench.in_subdirectory(name, |config| {
         config.key_index = true;
         config.tail_bytes = 0;
     })
 }
 
 /// Appends a batch with these keys and records their offsets in the model.
-async fn append(bench: &Bench, partition: &Partition, keys: &[Vec<u8>], model: &mut Model) {
+async fn append(
+    bench: &PartitionFixture,
+    partition: &Partition,
+    keys: &[Vec<u8>],
+    model: &mut Model,
+) {
     append_with(bench, partition, keys, (40_000, Codec::None), model).await;
 }
 
 async fn append_with(
-    bench: &Bench,
+    bench: &PartitionFixture,
     partition: &Partition,
     keys: &[Vec<u8>],
     (value_bytes, codec): (usize, Codec),
@@ -74,7 +79,7 @@ async fn append_with(
 
 /// Looks up the latest offset of a key, and checks that the returned record has that key.
 pub(super) async fn latest(partition: &Partition, key: &[u8]) -> Result<Option<Offset>, ReadError> {
-    let Some(Latest { offset, read }) = partition.latest_by_key(key).await? else {
+    let Some(LatestKeyRecord { offset, read }) = partition.latest_by_key(key).await? else {
         return Ok(None);
     };
     let mut decoder = Decoder::new();
@@ -100,7 +105,7 @@ async fn check(partition: &Partition, model: &Model) {
 }
 
 /// Waits until every closed segment has a key index file.
-async fn indexes_are_there(bench: &Bench, partition: &Partition) {
+async fn wait_for_key_files(bench: &PartitionFixture, partition: &Partition) {
     let closed = partition.shell.machine.borrow().closed().to_vec();
     for closed in closed {
         while !file::exists(bench.dir().join(keys_name(closed.base))).await.unwrap() {
@@ -111,7 +116,7 @@ async fn indexes_are_there(bench: &Bench, partition: &Partition) {
 
 #[test]
 fn the_latest_record_of_a_key_is_found_in_every_segment_without_a_scan() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = indexed(&bench, "found");
         let (partition, _) = bench.open().await;
         let mut model = Model::new();
@@ -126,7 +131,7 @@ fn the_latest_record_of_a_key_is_found_in_every_segment_without_a_scan() {
         }
         append_with(&bench, &partition, &[key(5)], (0, Codec::None), &mut model).await;
         check(&partition, &model).await;
-        indexes_are_there(&bench, &partition).await;
+        wait_for_key_files(&bench, &partition).await;
         let before = partition.key_index_stats();
         check(&partition, &model).await;
         let after = partition.key_index_stats();
@@ -144,14 +149,14 @@ fn the_latest_record_of_a_key_is_found_in_every_segment_without_a_scan() {
 
 #[test]
 fn what_compaction_has_written_is_indexed_before_anybody_asks() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = indexed(&bench, "compacted");
         let (partition, _) = bench.open().await;
         let mut model = Model::new();
         for at in 0..120_u64 {
             append(&bench, &partition, &[key(at % 40), key(at)], &mut model).await;
         }
-        indexes_are_there(&bench, &partition).await;
+        wait_for_key_files(&bench, &partition).await;
         let closed = || partition.shell.machine.borrow().closed().to_vec();
         let (before, stats) = (closed(), partition.key_index_stats());
         partition.compact(&policy(1000, Duration::ZERO), &unpaced()).await.unwrap();
@@ -170,7 +175,7 @@ fn what_compaction_has_written_is_indexed_before_anybody_asks() {
 }
 
 /// Runs a lookup that starts before the key is written again, and ends after compaction has removed the old record.
-async fn look_up_while_it_is_compacted(bench: Bench, polls: u64) {
+async fn look_up_while_it_is_compacted(bench: PartitionFixture, polls: u64) {
     let bench = indexed(&bench, "raced");
     let (partition, _) = bench.open().await;
     let (mut model, wanted) = (Model::new(), key(0));
@@ -203,14 +208,17 @@ async fn look_up_while_it_is_compacted(bench: Bench, polls: u64) {
 fn a_key_is_found_while_compaction_moves_it() {
     for polls in 0..40 {
         let host = Host::new(polls);
-        assert!(host.live(|bench, _| look_up_while_it_is_compacted(bench, polls)), "{polls} polls");
+        assert!(
+            host.run_process(|bench, _| look_up_while_it_is_compacted(bench, polls)),
+            "{polls} polls"
+        );
     }
 }
 
 #[test]
 fn without_an_index_nobody_asks_for_keys_and_it_can_be_switched_on_and_off() {
-    on_core(async |bench: Bench| {
-        let bench = bench.place("off", |_| {});
+    on_core(async |bench: PartitionFixture| {
+        let bench = bench.in_subdirectory("off", |_| {});
         let (partition, _) = bench.open().await;
         let mut model = Model::new();
         for at in 0..40 {
@@ -232,12 +240,12 @@ fn without_an_index_nobody_asks_for_keys_and_it_can_be_switched_on_and_off() {
 
 #[test]
 fn a_record_is_found_when_readers_see_it_and_not_before() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = indexed(&bench, "seen");
         let (partition, _) = bench.open().await;
         let batch = keyed(&[key(1)], 100, Codec::None);
         let answer = partition.append(&batch, Durability::Memory, Ticket::default());
-        assert!(matches!(answer, AppendNow::Done(_)), "{answer:?}");
+        assert!(matches!(answer, ImmediateAppendResult::Done(_)), "{answer:?}");
         assert_eq!(partition.watermarks().high.get(), 0);
         assert_eq!(latest(&partition, &key(1)).await.unwrap(), None);
         partition.wait_beyond(Offset::ZERO, 1).await;
@@ -248,9 +256,9 @@ fn a_record_is_found_when_readers_see_it_and_not_before() {
 
 #[test]
 fn more_keys_than_memory_may_hold_are_indexed_in_passes() {
-    on_core(async |bench: Bench| {
-        let bench =
-            indexed(&bench, "passes").place("narrow", |config| config.key_index_keys_max = 100);
+    on_core(async |bench: PartitionFixture| {
+        let bench = indexed(&bench, "passes")
+            .in_subdirectory("narrow", |config| config.key_index_keys_max = 100);
         let (partition, _) = bench.open().await;
         let mut model = Model::new();
         for at in 0..20 {
@@ -259,7 +267,7 @@ fn more_keys_than_memory_may_hold_are_indexed_in_passes() {
         }
         let held = partition.key_index_stats().keys_held;
         assert!(held <= 200, "{held} keys held");
-        indexes_are_there(&bench, &partition).await;
+        wait_for_key_files(&bench, &partition).await;
         let before = partition.key_index_stats().scans;
         let first = partition.shell.machine.borrow().closed()[0].end;
         for (key, offset) in model.iter().filter(|(_, offset)| **offset < first) {
@@ -277,10 +285,10 @@ fn more_keys_than_memory_may_hold_are_indexed_in_passes() {
 
 #[test]
 fn a_log_in_memory_knows_the_latest_records_of_what_it_holds() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         for keys_max in [1 << 20, 40] {
             let mut bench = bench.in_memory(MEMORY_BYTES_MIN, None);
-            bench = bench.place("memory", |config| {
+            bench = bench.in_subdirectory("memory", |config| {
                 (config.key_index, config.key_index_keys_max) = (true, keys_max);
             });
             let (partition, _) = bench.open().await;
@@ -311,20 +319,20 @@ fn a_log_in_memory_knows_the_latest_records_of_what_it_holds() {
 }
 
 /// Creates and closes a partition with several segments, and returns the expected lookup results.
-async fn filled(bench: &Bench) -> Model {
+async fn filled(bench: &PartitionFixture) -> Model {
     let (partition, _) = bench.open().await;
     let mut model = Model::new();
     for at in 0..60 {
         append(bench, &partition, &[key(at), key(at % 4)], &mut model).await;
     }
-    indexes_are_there(bench, &partition).await;
+    wait_for_key_files(bench, &partition).await;
     partition.close().await;
     model
 }
 
 #[test]
 fn an_index_file_that_is_wrong_is_noticed_and_made_again() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = indexed(&bench, "wrong");
         let model = filled(&bench).await;
         let (first, second) = {
@@ -367,7 +375,7 @@ fn an_index_file_that_is_wrong_is_noticed_and_made_again() {
 
 #[test]
 fn an_index_that_points_to_another_key_is_not_believed() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = indexed(&bench, "collision");
         let model = filled(&bench).await;
         let path = bench.dir().join(keys_name(Offset::ZERO));
@@ -401,7 +409,7 @@ fn an_index_that_points_to_another_key_is_not_believed() {
 
 #[test]
 fn whoever_asks_for_a_key_behind_damage_is_told_of_it() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         for blow in ["rotten", "lost", "rotten head"] {
             let bench = indexed(&bench, blow);
             let model = filled(&bench).await;
@@ -424,7 +432,7 @@ fn whoever_asks_for_a_key_behind_damage_is_told_of_it() {
                 bytes[usize::try_from(middle).unwrap()] ^= 1;
                 std::fs::write(&segment, bytes).unwrap();
                 // Delete the key index file, because it would still list the keys of the corrupt records.
-                segment_file::remove_if_there(&bench.dir().join(keys_name(base))).await.unwrap();
+                segment_file::remove_if_exists(&bench.dir().join(keys_name(base))).await.unwrap();
             }
             let (partition, _) = bench.open().await;
             let (mut before, mut behind) = (0, 0);
@@ -454,7 +462,7 @@ fn whoever_asks_for_a_key_behind_damage_is_told_of_it() {
 }
 
 /// Checks that no index file is written for a segment with corrupt records.
-async fn a_closed_segment_goes_on_being_damaged(bench: &Bench, partition: &Partition) {
+async fn a_closed_segment_goes_on_being_damaged(bench: &PartitionFixture, partition: &Partition) {
     for at in 0..40 {
         append(bench, partition, &[key(1000 + at)], &mut Model::new()).await;
     }
@@ -505,8 +513,8 @@ impl Arbitrary for Case {
     }
 }
 
-async fn run_case(bench: Bench, Case(level, keys_max, steps): Case, number: usize) {
-    let mut bench = indexed(&bench, "model").place(&format!("case {number}"), |config| {
+async fn run_case(bench: PartitionFixture, Case(level, keys_max, steps): Case, number: usize) {
+    let mut bench = indexed(&bench, "model").in_subdirectory(&format!("case {number}"), |config| {
         config.durability = level;
         config.key_index_keys_max = usize::from(keys_max) + 1;
     });
@@ -555,12 +563,12 @@ async fn run_case(bench: Bench, Case(level, keys_max, steps): Case, number: usiz
 
 #[test]
 fn lookups_agree_with_a_model_over_appends_rolls_kills_and_lost_files() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let mut random = seeded(60);
         for number in 0..30 {
             let case = Case::arbitrary(&mut random);
             let shown = format!("{case:?}");
-            let guard = Shown(shown);
+            let guard = PrintCaseOnFailure(shown);
             run_case(bench.clone(), case, number).await;
             std::mem::forget(guard);
         }
@@ -568,9 +576,9 @@ fn lookups_agree_with_a_model_over_appends_rolls_kills_and_lost_files() {
 }
 
 /// A guard that prints the test case if it fails.
-struct Shown(String);
+struct PrintCaseOnFailure(String);
 
-impl Drop for Shown {
+impl Drop for PrintCaseOnFailure {
     fn drop(&mut self) {
         eprintln!("{}", self.0);
     }
@@ -578,12 +586,12 @@ impl Drop for Shown {
 
 #[test]
 fn the_power_may_fail_at_any_call_while_an_index_is_made() {
-    let place = |bench: Bench| indexed(&bench, "power");
+    let place = |bench: PartitionFixture| indexed(&bench, "power");
     for calls in 0.. {
         let host = Host::new(calls);
         // A run without a key index leaves closed segments that have no index files.
-        assert!(host.live(|bench, _| async move {
-            let bench = bench.place("power", |config| config.tail_bytes = 0);
+        assert!(host.run_process(|bench, _| async move {
+            let bench = bench.in_subdirectory("power", |config| config.tail_bytes = 0);
             let (partition, _) = bench.open().await;
             for at in 0..60 {
                 append(&bench, &partition, &[key(at), key(at % 4)], &mut Model::new()).await;
@@ -591,14 +599,14 @@ fn the_power_may_fail_at_any_call_while_an_index_is_made() {
             partition.close().await;
         }));
         host.sim.crash_after_calls(host.node, calls + 1, Crash::Power);
-        let survived = host.live(|bench, _| async move {
+        let survived = host.run_process(|bench, _| async move {
             let bench = place(bench);
             let (partition, _) = bench.open().await;
-            indexes_are_there(&bench, &partition).await;
+            wait_for_key_files(&bench, &partition).await;
             partition.close().await;
         });
         host.lose_power();
-        assert!(host.live(|bench, _| async move {
+        assert!(host.run_process(|bench, _| async move {
             let bench = place(bench);
             let (partition, _) = bench.open().await;
             let mut model = Model::new();
@@ -607,7 +615,7 @@ fn the_power_may_fail_at_any_call_while_an_index_is_made() {
                 model.insert(key(at % 4), Offset::new(2 * at + 1));
             }
             check(&partition, &model).await;
-            indexes_are_there(&bench, &partition).await;
+            wait_for_key_files(&bench, &partition).await;
             let before = partition.key_index_stats().scans;
             check(&partition, &model).await;
             assert_eq!(partition.key_index_stats().scans, before, "the indexes serve");

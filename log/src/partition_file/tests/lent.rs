@@ -20,7 +20,7 @@ fn rows() -> Vec<u8> {
 
 #[test]
 fn arrow_columns_of_another_thread_lie_in_the_buffers_of_the_core() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         bench.append(&partition, &rows(), Durability::Synced).await.unwrap();
         partition.close().await;

@@ -1,6 +1,6 @@
 //! Tests of batches with explicit offsets, as sent by mirrors of other logs.
 
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::*;
 use crate::batch::{Codec, Placer, Record};
 
@@ -18,7 +18,7 @@ fn placed(end: u64, offsets: &[u64], until: u64) -> Vec<u8> {
 
 #[test]
 fn batches_that_name_their_offsets_get_them_once_and_in_order() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (mut partition, _) = bench.open().await;
         let first = placed(0, &[7, 9, 3_000_000], 3_000_010);
         let second = placed(3_000_010, &[3_000_010, 3_000_011], 0);

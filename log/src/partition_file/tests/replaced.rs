@@ -6,24 +6,24 @@ use std::ops::Range;
 use pyralog_runtime::file::DirectFile;
 
 use super::compaction::{fill, policy, unpaced};
-use super::harness::{Bench, copy_dir, on_core};
+use super::harness::{PartitionFixture, copy_dir, on_core};
 use super::simulated::{Host, append_until};
 use super::*;
 use crate::limits::SMALL_FILE_BYTES_MAX;
-use crate::recovery::Extent;
+use crate::recovery::RecoveryExtent;
 use crate::recovery_file::QUARANTINE_NAME;
 use crate::segment::{parse_segment_name, segment_name};
 
 /// A compacted, closed partition, with copies of its directory from before and after compaction.
 struct Compacted {
-    bench: Bench,
+    bench: PartitionFixture,
     old: PathBuf,
     new: PathBuf,
 }
 
 impl Compacted {
-    async fn make(bench: &Bench) -> Self {
-        let bench = bench.place("here", |config| config.tail_bytes = 0);
+    async fn make(bench: &PartitionFixture) -> Self {
+        let bench = bench.in_subdirectory("here", |config| config.tail_bytes = 0);
         let (partition, _) = bench.open().await;
         let (old, new) = (bench.dir().with_extension("old"), bench.dir().with_extension("new"));
         // The second compaction run merges the segments that the first run left.
@@ -81,7 +81,7 @@ async fn read_through(partition: &Partition) -> (Vec<u8>, Vec<Range<Offset>>) {
 
 #[test]
 fn a_file_that_is_not_the_segment_is_damage_until_the_right_one_is_back() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let here = Compacted::make(&bench).await;
         let (partition, _) = here.bench.open().await;
         let (expected, nothing) = read_through(&partition).await;
@@ -110,7 +110,7 @@ fn a_file_that_is_not_the_segment_is_damage_until_the_right_one_is_back() {
 
 #[test]
 fn an_older_file_that_is_put_back_while_the_server_is_off_brings_no_record_back() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let here = Compacted::make(&bench).await;
         let first = Offset::ZERO;
         here.put(here.old.join(segment_name(first)), first).await;
@@ -119,7 +119,8 @@ fn an_older_file_that_is_put_back_while_the_server_is_off_brings_no_record_back(
         assert_eq!(damaged.first().map(|range| range.start), Some(first));
         partition.close().await;
         // A recovery that scans everything reports the same ranges.
-        let careful = bench.place("here", |config| config.extent = Extent::Everything);
+        let careful =
+            bench.in_subdirectory("here", |config| config.extent = RecoveryExtent::Everything);
         let (partition, report) = careful.open().await;
         let listed: Vec<_> = report.damaged.iter().map(|damage| damage.offsets.clone()).collect();
         assert_eq!(listed, damaged);
@@ -129,7 +130,7 @@ fn an_older_file_that_is_put_back_while_the_server_is_off_brings_no_record_back(
 
 #[test]
 fn files_that_compaction_had_merged_away_have_no_say_when_they_are_put_back() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let here = Compacted::make(&bench).await;
         let (partition, _) = here.bench.open().await;
         let expected = read_through(&partition).await;
@@ -153,10 +154,10 @@ fn files_that_compaction_had_merged_away_have_no_say_when_they_are_put_back() {
 fn a_copy_of_a_segment_that_rested_is_read_like_the_segment() {
     let host = Host::new(1);
     let (sim, node) = (Rc::clone(&host.sim), host.node);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let sim = Rc::clone(&sim);
         async move {
-            let bench = bench.place("here", |config| config.tail_bytes = 0);
+            let bench = bench.in_subdirectory("here", |config| config.tail_bytes = 0);
             let (partition, _) = bench.open().await;
             append_until(&bench, &partition, Durability::Synced, 120).await;
             let expected = read_through(&partition).await;

@@ -1,12 +1,12 @@
 //! Tests a follower against its leaders' logs, which are modelled as plain bytes. After an interruption at any point,
 //! the follower must have the leader's records at the same offsets, and truncated records must never reappear.
 
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::simulated::{Host, at_level};
 use super::*;
 use crate::batch::{Items, Owner, seal};
 use crate::limits::SMALL_FILE_BYTES_MAX;
-use crate::manifest::{EndCut, EpochStart, Manifest};
+use crate::manifest::{EpochStart, Manifest, PendingTruncation};
 use crate::mark::Incarnation;
 use crate::partition::History;
 use pyralog_runtime::rng::Rng;
@@ -72,7 +72,7 @@ impl Leader {
         while partition.watermarks().end.get() < until {
             let end = partition.watermarks().end.get();
             let bytes = self.bytes(end..until.min(end + 3));
-            partition.take(self.epoch(), &bytes, Durability::Memory).unwrap();
+            partition.append_replicated(self.epoch(), &bytes, Durability::Memory).unwrap();
             partition.flush(Durability::Synced).await.unwrap();
         }
     }
@@ -94,13 +94,13 @@ pub(super) async fn held(partition: &Partition) -> Vec<u8> {
 }
 
 /// Returns whether the replica has only records of this leader.
-async fn is_of(partition: &Partition, leader: &Leader) -> bool {
+async fn matches_leader_log(partition: &Partition, leader: &Leader) -> bool {
     let Watermarks { low, end, .. } = partition.watermarks();
     end.get() <= leader.end() && held(partition).await == leader.bytes(low.get()..end.get())
 }
 
-pub(super) async fn forget_checkpoint(bench: &Bench) {
-    segment_file::remove_if_there(&bench.dir().join(CHECKPOINT_NAME)).await.unwrap();
+pub(super) async fn forget_checkpoint(bench: &PartitionFixture) {
+    segment_file::remove_if_exists(&bench.dir().join(CHECKPOINT_NAME)).await.unwrap();
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_cut_may_be_broken_off_at_any_call() {
         for calls in 0.. {
             let (host, [old, new]) =
                 (Host::new(calls), [&old, &new].map(|log| Rc::new(log.clone())));
-            assert!(host.live(|bench, _| {
+            assert!(host.run_process(|bench, _| {
                 let old = Rc::clone(&old);
                 async move {
                     let (partition, _) = bench.open().await;
@@ -126,7 +126,7 @@ fn a_cut_may_be_broken_off_at_any_call() {
             }));
             host.sim.crash_after_calls(host.node, calls + 1, Crash::Power);
             let is_cut = Rc::new(Cell::new(false));
-            let survived = host.live(|bench, _| {
+            let survived = host.run_process(|bench, _| {
                 let (new, is_cut) = (Rc::clone(&new), Rc::clone(&is_cut));
                 async move {
                     let (partition, _) = bench.open().await;
@@ -138,20 +138,24 @@ fn a_cut_may_be_broken_off_at_any_call() {
             });
             host.lose_power();
             for forgets in [true, false] {
-                assert!(host.live(|bench, _| {
+                assert!(host.run_process(|bench, _| {
                     let (old, new, is_cut) = (Rc::clone(&old), Rc::clone(&new), is_cut.get());
                     async move {
                         let (partition, report) = bench.open().await;
                         assert_eq!(report.damaged, vec![], "cut at {at}, call {calls}");
-                        let (end, is_new) = (report.end.get(), is_of(&partition, &new).await);
-                        let is_old = end == old.end() && is_of(&partition, &old).await;
+                        let (end, is_new) =
+                            (report.end.get(), matches_leader_log(&partition, &new).await);
+                        let is_old = end == old.end() && matches_leader_log(&partition, &old).await;
                         assert!(is_new || is_old && !is_cut, "{end}, cut at {at}, call {calls}");
                         let least = if survived { new.end() } else { at.min(old.end()) };
                         assert!(end >= least, "{report:?}");
                         let partition =
                             partition.follow(new.epoch(), &new.history()).await.unwrap();
                         new.send(&partition, new.end()).await;
-                        assert!(is_of(&partition, &new).await, "cut at {at}, call {calls}");
+                        assert!(
+                            matches_leader_log(&partition, &new).await,
+                            "cut at {at}, call {calls}"
+                        );
                         if forgets {
                             forget_checkpoint(&bench).await;
                         }
@@ -168,27 +172,30 @@ fn a_cut_may_be_broken_off_at_any_call() {
 
 /// Records a pending truncation in the manifest of a closed partition, as if the truncation had been interrupted at its
 /// start.
-async fn name_cut(bench: &Bench, at: u64, incarnation: Incarnation) {
+async fn record_pending_truncation(bench: &PartitionFixture, at: u64, incarnation: Incarnation) {
     let path = bench.dir().join(MANIFEST_NAME);
     let bytes = file::read_small(&path, SMALL_FILE_BYTES_MAX).await.unwrap();
     let mut manifest = Manifest::read(&bytes).unwrap();
-    manifest.replica.as_mut().unwrap().cut = Some(EndCut { at: Offset::new(at), incarnation });
+    manifest.replica.as_mut().unwrap().cut =
+        Some(PendingTruncation { at: Offset::new(at), incarnation });
     file::write_small_atomic(&path, manifest.encode()).await.unwrap();
 }
 
 #[test]
 fn a_cut_near_the_end_of_a_long_segment_reads_little_of_it() {
-    on_core(async |bench: Bench| {
-        let bench = bench.place("long", |config| config.segment_bytes = 16 << 20);
+    on_core(async |bench: PartitionFixture| {
+        let bench = bench.in_subdirectory("long", |config| config.segment_bytes = 16 << 20);
         let (old, (partition, opened)) = (Leader::default().next(0, 100), bench.open().await);
         let partition = partition.follow(old.epoch(), &old.history()).await.unwrap();
         old.send(&partition, old.end()).await;
         partition.close().await;
-        name_cut(&bench, 98, opened.incarnation).await;
+        record_pending_truncation(&bench, 98, opened.incarnation).await;
         let (partition, report) = bench.open().await;
         assert_eq!((report.end.get(), report.damaged), (98, vec![]));
         assert!(report.scanned_bytes < 4 << 20, "{}", report.scanned_bytes);
-        assert!(partition.stats().file_bytes > 8 << 20 && is_of(&partition, &old).await);
+        assert!(
+            partition.stats().file_bytes > 8 << 20 && matches_leader_log(&partition, &old).await
+        );
         partition.close().await;
     });
 }
@@ -205,14 +212,14 @@ fn marks_behind_a_cut_are_older_than_those_that_come_up_to_them() {
     }
     let old = Rc::new(old);
     for until in [2, 4, 6] {
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, old) = (at_level(Durability::Memory)(bench), Rc::clone(&old));
             async move {
                 let (partition, opened) = bench.open().await;
                 let partition = partition.follow(old.epoch(), &old.history()).await.unwrap();
                 old.send(&partition, until).await;
                 if until == old.end() {
-                    name_cut(&bench, 2, opened.incarnation).await;
+                    record_pending_truncation(&bench, 2, opened.incarnation).await;
                     forget_checkpoint(&bench).await;
                 }
             }
@@ -220,7 +227,7 @@ fn marks_behind_a_cut_are_older_than_those_that_come_up_to_them() {
     }
     let mut new = old.next(2, 1);
     new.push(93_696 - 64); // The new incarnation starts with one extra mark of 64 bytes.
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let (bench, new) = (at_level(Durability::Memory)(bench), new.clone());
         async move {
             let (partition, _) = bench.open().await;
@@ -229,12 +236,12 @@ fn marks_behind_a_cut_are_older_than_those_that_come_up_to_them() {
             forget_checkpoint(&bench).await;
         }
     }));
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let (bench, new) = (at_level(Durability::Memory)(bench), new.clone());
         async move {
             let (partition, report) = bench.open().await;
             assert_eq!((report.end.get(), report.damaged), (new.end(), vec![]));
-            assert!(is_of(&partition, &new).await);
+            assert!(matches_leader_log(&partition, &new).await);
         }
     }));
 }
@@ -281,7 +288,7 @@ async fn change(partition: &Partition, model: &RefCell<Model>) -> Partition {
 }
 
 /// Runs one incarnation of a follower, which may or may not end cleanly.
-async fn live(bench: Bench, model: Rc<RefCell<Model>>) {
+async fn run_follower_once(bench: PartitionFixture, model: Rc<RefCell<Model>>) {
     if model.borrow_mut().random.below(3) == 0 {
         forget_checkpoint(&bench).await;
     }
@@ -290,7 +297,7 @@ async fn live(bench: Bench, model: Rc<RefCell<Model>>) {
     let (leaders, synced) = (model.borrow().leaders.clone(), model.borrow().synced);
     let mut is_known = false;
     for leader in &leaders {
-        is_known |= is_of(&partition, leader).await;
+        is_known |= matches_leader_log(&partition, leader).await;
     }
     assert!(is_known && report.end.get() >= synced, "synced to {synced}: {report:?}");
     assert!(partition.committed().get() <= model.borrow().committed);
@@ -320,7 +327,9 @@ async fn live(bench: Bench, model: Rc<RefCell<Model>>) {
                 let (end, leader) = (partition.watermarks().end.get(), model.leader());
                 let bytes = leader.bytes(end..leader.end().min(end + 6));
                 if !bytes.is_empty() {
-                    partition.take(leader.epoch(), &bytes, Durability::Memory).unwrap();
+                    partition
+                        .append_replicated(leader.epoch(), &bytes, Durability::Memory)
+                        .unwrap();
                 }
             }
         }
@@ -340,7 +349,7 @@ fn whatever_happens_a_follower_has_the_records_of_its_leader() {
             if number % 2 == 1 {
                 host.sim.crash_after_calls(host.node, 1 + seed + 5 * number, Crash::Power);
             }
-            host.live(|bench, _| live(bench, Rc::clone(&model)));
+            host.run_process(|bench, _| run_follower_once(bench, Rc::clone(&model)));
             if number % 3 == 0 {
                 host.lose_power();
             }

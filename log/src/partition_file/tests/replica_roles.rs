@@ -1,6 +1,6 @@
 //! Tests which operations a replica allows as a leader, as a follower, and while it is idle.
 
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::replica::{Leader, forget_checkpoint, held};
 use super::simulated::{Host, at_level};
 use super::tiering::{settle, tier_of};
@@ -11,11 +11,11 @@ use crate::batch::{BatchHeader, seal_behind_gap};
 use crate::manifest::EpochStart;
 use crate::partition::{History, ReplicaError, TruncateError};
 use crate::remote::memory::MemoryStore;
-use crate::retention::{Bounds, Life};
+use crate::retention::{RetentionLimits, SegmentLifecycle};
 
 #[test]
 fn an_append_may_be_found_at_the_next_leader_if_this_one_closes_before_it_is_final() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         partition.lead(Epoch::new(2)).await.unwrap();
         let batch = unsealed(1, 100, 1, None);
@@ -27,13 +27,13 @@ fn an_append_may_be_found_at_the_next_leader_if_this_one_closes_before_it_is_fin
 
 #[test]
 fn a_leader_answers_what_is_final_and_leads_an_epoch_once() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         partition.lead(Epoch::new(2)).await.unwrap();
         let (batch, epoch) = (unsealed(1, 100, 1, None), Epoch::new(2));
         for level in Durability::ALL {
             let (answer, answered) = bench.submit(&partition, &batch, level);
-            assert_eq!(answer, AppendNow::Pending);
+            assert_eq!(answer, ImmediateAppendResult::Pending);
             partition.flush(Durability::Synced).await.unwrap();
             let end = partition.watermarks().end;
             assert!(partition.committed() < end, "no other replica has the record");
@@ -63,7 +63,7 @@ fn a_leader_answers_what_is_final_and_leads_an_epoch_once() {
 
 #[test]
 fn a_leader_does_not_take_for_final_what_never_came_to_it() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let leader = Leader::default().next(0, 5);
         let (partition, _) = bench.open().await;
         let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
@@ -72,7 +72,7 @@ fn a_leader_does_not_take_for_final_what_never_came_to_it() {
         partition.lead(Epoch::new(2)).await.unwrap();
         let batch = unsealed(1, 100, 1, None);
         let (answer, _) = bench.submit(&partition, &batch, Durability::Synced);
-        assert_eq!(answer, AppendNow::Pending);
+        assert_eq!(answer, ImmediateAppendResult::Pending);
         partition.flush(Durability::Synced).await.unwrap();
         assert_eq!((partition.committed().get(), partition.watermarks().end.get()), (2, 3));
         partition.close().await;
@@ -81,13 +81,13 @@ fn a_leader_does_not_take_for_final_what_never_came_to_it() {
 
 #[test]
 fn a_retry_of_what_was_cut_is_new_and_of_what_stayed_is_none() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         partition.lead(Epoch::new(1)).await.unwrap();
         let batch = |at| unsealed(at, 100, 1, session(9, at));
         for at in 0..3 {
             let (answer, _) = bench.submit(&partition, &batch(at), Durability::Synced);
-            assert_eq!(answer, AppendNow::Pending);
+            assert_eq!(answer, ImmediateAppendResult::Pending);
         }
         let mut other = partition.history();
         other.end = Offset::new(1);
@@ -107,11 +107,11 @@ fn a_retry_of_what_was_cut_is_new_and_of_what_stayed_is_none() {
 
 #[test]
 fn a_follower_takes_what_comes_next_from_its_leader_alone() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let leader = Leader::default().next(0, 5).next(5, 4);
         let (partition, _) = bench.open().await;
         let take = |partition: &Partition, offsets| {
-            partition.take(leader.epoch(), &leader.bytes(offsets), Durability::Memory)
+            partition.append_replicated(leader.epoch(), &leader.bytes(offsets), Durability::Memory)
         };
         let early = take(&partition, 0..1);
         assert!(matches!(early, Err(ReplicaError::Epoch { .. })), "it follows nobody");
@@ -127,7 +127,7 @@ fn a_follower_takes_what_comes_next_from_its_leader_alone() {
         }
         let mut rotten = leader.bytes(3..4);
         rotten[5000] ^= 1;
-        let refused = partition.take(leader.epoch(), &rotten, Durability::Memory);
+        let refused = partition.append_replicated(leader.epoch(), &rotten, Durability::Memory);
         assert!(matches!(refused, Err(ReplicaError::Append(AppendError::Invalid(_)))));
         let refused = bench.append(&partition, &unsealed(1, 9, 1, None), Durability::Memory).await;
         assert_eq!(refused, Err(AppendError::NotLeader));
@@ -161,18 +161,20 @@ fn a_follower_takes_what_comes_next_from_its_leader_alone() {
 #[test]
 fn what_a_sealed_replica_says_that_it_has_survives_a_loss_of_power() {
     let host = Host::new(1);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = at_level(Durability::Memory)(bench);
         async move {
             let (leader, (partition, _)) = (Leader::default().next(0, 3), bench.open().await);
             let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
-            partition.take(leader.epoch(), &leader.bytes(0..3), Durability::Memory).unwrap();
+            partition
+                .append_replicated(leader.epoch(), &leader.bytes(0..3), Durability::Memory)
+                .unwrap();
             partition.seal(leader.epoch()).await.unwrap();
             assert_eq!(partition.history().end.get(), 3);
         }
     }));
     host.lose_power();
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = at_level(Durability::Memory)(bench);
         async move { assert_eq!(bench.open().await.1.end.get(), 3) }
     }));
@@ -180,7 +182,7 @@ fn what_a_sealed_replica_says_that_it_has_survives_a_loss_of_power() {
 
 #[test]
 fn a_follower_that_lags_may_lead_without_the_epoch_that_it_has_not_reached() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let leader = Leader::default().next(0, 5).next(5, 4);
         let (partition, _) = bench.open().await;
         let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
@@ -195,12 +197,15 @@ fn a_follower_that_lags_may_lead_without_the_epoch_that_it_has_not_reached() {
 
 #[test]
 fn nothing_is_signed_uploaded_or_removed_before_it_is_final() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (store, leader) = (MemoryStore::new(), Leader::default().next(0, 35));
         let mut bench = provable(&bench, "here");
         bench = bench.with(|config| {
             config.tiering.is_on = true;
-            config.life = Life { retention: Bounds { age: None, bytes: Some(1) }, ..config.life };
+            config.life = SegmentLifecycle {
+                retention: RetentionLimits { age: None, bytes: Some(1) },
+                ..config.life
+            };
         });
         let (partition, _) = bench.open_in(&tier_of(&store)).await;
         let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
@@ -210,7 +215,7 @@ fn nothing_is_signed_uploaded_or_removed_before_it_is_final() {
         let stated = stated(&partition, final_until, leader.epoch()).await;
         partition.keep_checkpoint(leader.epoch(), &stated).await.unwrap();
         settle(&partition).await.unwrap();
-        partition.retain(Timestamp::new(time::unix_us())).await.unwrap();
+        partition.apply_retention(Timestamp::new(time::unix_us())).await.unwrap();
         let signed = partition.proven_until().unwrap();
         assert_eq!((signed, partition.watermarks().high), (final_until, final_until));
         let stored = partition.shell.files.as_ref().unwrap().manifest.get().remote.last().copied();
@@ -224,7 +229,7 @@ fn nothing_is_signed_uploaded_or_removed_before_it_is_final() {
 
 #[test]
 fn a_partition_with_replicas_waits_for_its_role_from_the_start() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let batch = unsealed(1, 100, 1, None);
         let with_replicas = bench.with(|config| config.is_replica = true);
         for records in [0, 2] {
@@ -262,7 +267,7 @@ fn a_partition_with_replicas_waits_for_its_role_from_the_start() {
 
 #[test]
 fn a_leader_learns_which_level_its_appends_wait_for() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = bench.with(|config| config.durability = Durability::Written);
         let ((partition, _), epoch) = (bench.open().await, Epoch::new(1));
         partition.lead(epoch).await.unwrap();
@@ -275,10 +280,13 @@ fn a_leader_learns_which_level_its_appends_wait_for() {
             let batch = unsealed(1, 100, 1, session(1, partition.watermarks().end.get()));
             let (first, answered) = bench.submit(&partition, &batch, level);
             let (again, answered_again) = bench.submit(&partition, &batch, level);
-            assert_eq!((first, again), (AppendNow::Pending, AppendNow::Pending));
+            assert_eq!(
+                (first, again),
+                (ImmediateAppendResult::Pending, ImmediateAppendResult::Pending)
+            );
             assert_eq!(partition.level_wanted(), wanted);
             let end = partition.watermarks().end;
-            assert_eq!(partition.reach(end, wanted).await.unwrap(), end);
+            assert_eq!(partition.wait_for_durability(end, wanted).await.unwrap(), end);
             partition.commit(epoch, end).unwrap();
             answered.await.unwrap().unwrap();
             answered_again.await.unwrap().unwrap();
@@ -292,18 +300,22 @@ fn after_a_crash_a_replica_below_synced_lacks_records_until_it_has_what_its_lead
     for level in [Durability::Written, Durability::Synced] {
         let (host, leader) = (Host::new(1), Rc::new(Leader::default().next(0, 6)));
         for (life, has_all) in [true, level == Durability::Synced, true].into_iter().enumerate() {
-            assert!(host.live(|bench, _| {
+            assert!(host.run_process(|bench, _| {
                 let (bench, leader) = (at_level(level)(bench), Rc::clone(&leader));
                 async move {
                     let (partition, _) = bench.open().await;
-                    assert_eq!(partition.has_all(), has_all, "life {life} at {level}");
+                    assert_eq!(
+                        partition.has_all_acknowledged_records(),
+                        has_all,
+                        "life {life} at {level}"
+                    );
                     let partition =
                         partition.follow(leader.epoch(), &leader.history()).await.unwrap();
-                    assert_eq!(partition.has_all(), has_all);
+                    assert_eq!(partition.has_all_acknowledged_records(), has_all);
                     let all = leader.bytes(0..leader.end());
-                    let end = partition.take(leader.epoch(), &all, level).unwrap();
-                    assert_eq!(partition.reach(end, level).await.unwrap(), end);
-                    assert!(partition.has_all());
+                    let end = partition.append_replicated(leader.epoch(), &all, level).unwrap();
+                    assert_eq!(partition.wait_for_durability(end, level).await.unwrap(), end);
+                    assert!(partition.has_all_acknowledged_records());
                     if life == 1 {
                         partition.close().await;
                     }
@@ -316,16 +328,16 @@ fn after_a_crash_a_replica_below_synced_lacks_records_until_it_has_what_its_lead
 
 #[test]
 fn a_follower_removes_what_its_leader_removed_and_nothing_else() {
-    on_core(async |bench: Bench| {
-        let bench = bench.place("removes", |config| {
-            config.life.retention = Bounds { age: None, bytes: Some(1) };
+    on_core(async |bench: PartitionFixture| {
+        let bench = bench.in_subdirectory("removes", |config| {
+            config.life.retention = RetentionLimits { age: None, bytes: Some(1) };
         });
         let (leader, (partition, _)) = (Leader::default().next(0, 35), bench.open().await);
         let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
         leader.send(&partition, leader.end()).await;
         partition.commit(leader.epoch(), Offset::new(20)).unwrap();
         let now = Timestamp::new(time::unix_us());
-        assert_eq!(partition.retain(now).await.unwrap(), 0);
+        assert_eq!(partition.apply_retention(now).await.unwrap(), 0);
         let low = async |low| partition.follow_low(leader.epoch(), Offset::new(low)).await.unwrap();
         assert_eq!((low(10).await.get(), low(5).await.get(), low(30).await.get()), (10, 10, 20));
         let refused = partition.follow_low(Epoch::new(9), Offset::new(20)).await;
@@ -336,7 +348,7 @@ fn a_follower_removes_what_its_leader_removed_and_nothing_else() {
 
 #[test]
 fn a_follower_may_have_records_that_its_leader_has_compacted_away() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (mut leader, (partition, _)) = (Leader::default().next(0, 8), bench.open().await);
         let partition = partition.follow(leader.epoch(), &leader.history()).await.unwrap();
         leader.send(&partition, 5).await;
@@ -345,7 +357,8 @@ fn a_follower_may_have_records_that_its_leader_has_compacted_away() {
         let owner = BatchHeader::parse(&last).unwrap().owner;
         let mut behind_gap = last.clone();
         seal_behind_gap(&mut behind_gap, owner, 5);
-        let end = partition.take(leader.epoch(), &behind_gap, Durability::Synced).unwrap();
+        let end =
+            partition.append_replicated(leader.epoch(), &behind_gap, Durability::Synced).unwrap();
         partition.flush(Durability::Synced).await.unwrap();
         assert_eq!(end.get(), 8);
         let rest = leader.batches.split_off(5);
@@ -366,11 +379,11 @@ fn a_follower_may_have_records_that_its_leader_has_compacted_away() {
 fn a_replica_that_lacks_records_does_so_after_an_orderly_restart_too() {
     let (host, leader) = (Host::new(1), Rc::new(Leader::default().next(0, 6)));
     for (life, has_all) in [true, false, false].into_iter().enumerate() {
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, leader) = (at_level(Durability::Written)(bench), Rc::clone(&leader));
             async move {
                 let (partition, _) = bench.open().await;
-                assert_eq!(partition.has_all(), has_all, "life {life}");
+                assert_eq!(partition.has_all_acknowledged_records(), has_all, "life {life}");
                 if life == 0 {
                     let partition =
                         partition.follow(leader.epoch(), &leader.history()).await.unwrap();

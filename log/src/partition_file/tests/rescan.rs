@@ -1,14 +1,14 @@
 //! Tests that a recovery with a full scan finds corruption below the checkpoint, and loses no state.
 
 use super::*;
-use crate::recovery::Extent;
+use crate::recovery::RecoveryExtent;
 use crate::segment::segment_name;
 
 const BATCH_BYTES: usize = 60_000;
 const BATCHES: u64 = 40;
 
 /// Creates and closes a partition of three segments. Its first five batches belong to a producer session.
-async fn closed(bench: &Bench) {
+async fn closed(bench: &PartitionFixture) {
     let (partition, _) = bench.open().await;
     for at in 0..BATCHES {
         let session = if at < 5 { session(9, at * 2) } else { None };
@@ -29,7 +29,7 @@ async fn flip(path: PathBuf, at: usize) {
 
 #[test]
 fn a_recovery_of_everything_finds_what_the_checkpoint_vouches_for_and_is_rotten() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = bench.with(|_| {});
         closed(&bench).await;
         // Flip a byte in the body of the first batch, after the header block, the mark and the batch header.
@@ -39,7 +39,7 @@ fn a_recovery_of_everything_finds_what_the_checkpoint_vouches_for_and_is_rotten(
         assert!(report.segments > 2, "{report:?}");
         partition.close().await;
 
-        let everything = bench.with(|config| config.extent = Extent::Everything);
+        let everything = bench.with(|config| config.extent = RecoveryExtent::Everything);
         let (partition, report) = everything.open().await;
         let [damage] = &report.damaged[..] else { panic!("{report:?}") };
         assert_eq!(damage.offsets, Offset::ZERO..Offset::new(2));
@@ -62,13 +62,13 @@ fn a_recovery_of_everything_finds_what_the_checkpoint_vouches_for_and_is_rotten(
 
 #[test]
 fn a_recovery_of_everything_changes_nothing_that_is_sound() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = bench.with(|_| {});
         closed(&bench).await;
         let (partition, _) = bench.open().await;
         let before = bench.read_all(&partition).await;
         partition.close().await;
-        let everything = bench.with(|config| config.extent = Extent::Everything);
+        let everything = bench.with(|config| config.extent = RecoveryExtent::Everything);
         let (partition, report) = everything.open().await;
         assert_eq!((report.damaged.len(), report.cut), (0, None));
         assert!(report.scanned_bytes > BATCHES * BATCH_BYTES as u64);

@@ -7,7 +7,7 @@ use crate::batch::{BatchHeader, Items, Owner, seal_behind_gap};
 use crate::restore::{PartitionRestore, RestoreError, RestoredPartition};
 
 /// Returns `count` sealed batches of two records each, starting at offset zero.
-async fn kept(bench: &Bench, count: u64) -> Vec<Vec<u8>> {
+async fn kept(bench: &PartitionFixture, count: u64) -> Vec<Vec<u8>> {
     let (partition, _) = bench.open().await;
     for at in 0..count {
         let batch = unsealed(at, 40_000, 2, session(9, at * 2));
@@ -28,11 +28,11 @@ async fn kept(bench: &Bench, count: u64) -> Vec<Vec<u8>> {
 
 /// Restores the partition from these batches into a new directory.
 async fn restored(
-    bench: &Bench,
+    bench: &PartitionFixture,
     batches: &[Vec<u8>],
     (low, high): (u64, u64),
-) -> Result<Bench, RestoreError> {
-    let other = bench.place("restored", |_| {});
+) -> Result<PartitionFixture, RestoreError> {
+    let other = bench.in_subdirectory("restored", |_| {});
     let mut restore = PartitionRestore::begin(RestoredPartition {
         log: other.config().log,
         partition: other.config().partition,
@@ -53,7 +53,7 @@ fn base(batch: &[u8]) -> u64 {
 
 #[test]
 fn batches_come_back_byte_for_byte_over_several_segments_with_their_sessions() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let batches = kept(&bench, 60).await;
         let other = restored(&bench, &batches, (0, 120)).await.unwrap();
         let (partition, report) = other.open().await;
@@ -79,7 +79,7 @@ fn batches_come_back_byte_for_byte_over_several_segments_with_their_sessions() {
 
 #[test]
 fn a_log_that_begins_inside_a_batch_keeps_its_low_watermark() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let batches = kept(&bench, 10).await;
         let other = restored(&bench, &batches[3..], (7, 20)).await.unwrap();
         let (partition, report) = other.open().await;
@@ -92,7 +92,7 @@ fn a_log_that_begins_inside_a_batch_keeps_its_low_watermark() {
 
 #[test]
 fn an_empty_partition_goes_on_at_its_offset() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let other = restored(&bench, &[], (77, 77)).await.unwrap();
         let (partition, report) = other.open().await;
         let marks = partition.watermarks();
@@ -106,7 +106,7 @@ fn an_empty_partition_goes_on_at_its_offset() {
 
 #[test]
 fn what_is_missing_is_told_as_damaged_and_read_around() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let batches = kept(&bench, 10).await;
         let with_hole = [&batches[..3], &batches[5..8]].concat();
         let other = restored(&bench, &with_hole, (0, 20)).await.unwrap();
@@ -126,7 +126,7 @@ fn what_is_missing_is_told_as_damaged_and_read_around() {
 
 #[test]
 fn a_gap_that_reaches_back_over_what_is_there_is_made_shorter() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let mut batches = kept(&bench, 10).await;
         // Compaction removed the batches at offsets 4, 6 and 8, but the batches at 4 and 6 had already been copied.
         let owner: Owner = BatchHeader::parse(&batches[5]).unwrap().owner;
@@ -138,7 +138,7 @@ fn a_gap_that_reaches_back_over_what_is_there_is_made_shorter() {
         assert!(report.damaged.is_empty(), "{report:?}");
         assert_eq!(partition.watermarks().high.get(), 20);
         let again = restored(
-            &bench.place("again", |_| {}),
+            &bench.in_subdirectory("again", |_| {}),
             &[batches[1].clone(), batches[0].clone()],
             (0, 20),
         )

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use pyralog_runtime::sim::Crash;
 
-use super::harness::{Bench, on_core};
-use super::simulated::{Broken, Host, append_until, record};
+use super::harness::{PartitionFixture, on_core};
+use super::simulated::{Host, SyncFaultSwitch, append_until, record};
 use super::*;
 use crate::limits::SMALL_FILE_BYTES_MAX;
-use crate::manifest::{Manifest, SWAP_NAME, Swap};
+use crate::manifest::{Manifest, SWAP_NAME, SegmentSwap};
 use crate::partition::TruncateError;
 use crate::segment::segment_name;
 
@@ -25,14 +25,14 @@ async fn bases(dir: &Path) -> Vec<u64> {
 }
 
 /// Opens a partition and appends `RECORDS` records.
-async fn filled(bench: &Bench) -> Partition {
+async fn filled(bench: &PartitionFixture) -> Partition {
     let (partition, _) = bench.open().await;
     append_until(bench, &partition, Durability::Synced, RECORDS).await;
     partition
 }
 
 /// Checks that all records from the low watermark onwards are readable, and that no earlier record is.
-async fn check_from(bench: &Bench, partition: &Partition, low: u64) {
+async fn check_from(bench: &PartitionFixture, partition: &Partition, low: u64) {
     let marks = partition.watermarks();
     assert_eq!((marks.low.get(), marks.high.get()), (low, RECORDS));
     let read = partition.read(marks.low, 1).await.unwrap();
@@ -49,7 +49,7 @@ async fn check_from(bench: &Bench, partition: &Partition, low: u64) {
 
 #[test]
 fn truncation_removes_whole_segments_and_hides_what_is_left_before_it() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let partition = filled(&bench).await;
         let before = bases(bench.dir()).await;
         assert!(before.len() > 3, "{before:?}");
@@ -83,7 +83,7 @@ fn truncation_removes_whole_segments_and_hides_what_is_left_before_it() {
 
 #[test]
 fn a_log_that_is_truncated_to_its_end_goes_on_there_after_a_restart() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         for level in Durability::ALL {
             let bench = bench.with(|config| config.durability = level);
             let (partition, _) = bench.open().await;
@@ -110,7 +110,7 @@ fn a_log_that_is_truncated_to_its_end_goes_on_there_after_a_restart() {
 
 #[test]
 fn no_offset_below_the_low_watermark_is_dealt_again_though_the_disk_loses_the_end() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let partition = filled(&bench).await;
         partition.truncate_before(Offset::new(RECORDS)).await.unwrap();
         let newest = bases(bench.dir()).await.pop().unwrap();
@@ -134,7 +134,7 @@ fn no_offset_below_the_low_watermark_is_dealt_again_though_the_disk_loses_the_en
 
 #[test]
 fn a_segment_that_is_read_when_it_goes_is_not_recycled_under_the_reader() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let partition = filled(&bench).await;
         let all = bases(bench.dir()).await;
         let files = partition.shell.files.as_ref().unwrap();
@@ -149,7 +149,7 @@ fn a_segment_that_is_read_when_it_goes_is_not_recycled_under_the_reader() {
 
 #[test]
 fn a_manifest_with_one_sound_copy_is_mended_and_one_with_none_says_what_to_do() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let partition = filled(&bench).await;
         partition.truncate_before(Offset::new(60)).await.unwrap();
         partition.close().await;
@@ -172,7 +172,7 @@ fn a_manifest_with_one_sound_copy_is_mended_and_one_with_none_says_what_to_do() 
 
 #[test]
 fn truncation_of_a_log_in_memory_may_end_inside_a_group() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let bench = bench.in_memory(4 << 20, None);
         let (partition, _) = bench.open().await;
         append_until(&bench, &partition, Durability::Memory, 60).await;
@@ -190,7 +190,7 @@ fn truncation_of_a_log_in_memory_may_end_inside_a_group() {
 }
 
 /// Truncates an existing partition to an offset inside its third segment.
-async fn truncate(bench: Bench, done: Rc<Cell<bool>>) {
+async fn truncate(bench: PartitionFixture, done: Rc<Cell<bool>>) {
     let (partition, _) = bench.open().await;
     let third = bases(bench.dir()).await[2];
     partition.truncate_before(Offset::new(third + 1)).await.unwrap();
@@ -202,7 +202,7 @@ fn the_power_may_fail_at_any_call_of_a_truncation() {
     for calls in 0.. {
         let host = Host::new(calls);
         let third = Rc::new(Cell::new(0));
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let third = Rc::clone(&third);
             async move {
                 filled(&bench).await.close().await;
@@ -211,10 +211,10 @@ fn the_power_may_fail_at_any_call_of_a_truncation() {
         }));
         let done = Rc::new(Cell::new(false));
         host.sim.crash_after_calls(host.node, calls + 1, Crash::Power);
-        let survived = host.live(|bench, _| truncate(bench, Rc::clone(&done)));
+        let survived = host.run_process(|bench, _| truncate(bench, Rc::clone(&done)));
         host.lose_power();
         let low = third.get() + 1;
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let done = done.get();
             async move {
                 let (partition, report) = bench.open().await;
@@ -235,18 +235,18 @@ fn the_power_may_fail_at_any_call_of_a_truncation() {
 }
 
 /// Prepares a swap that replaces the first three segments with one, and stops once the manifest records it.
-async fn begin_swap(bench: Bench, _broken: Broken) {
+async fn begin_swap(bench: PartitionFixture, _broken: SyncFaultSwitch) {
     filled(&bench).await.close().await;
     let all = bases(bench.dir()).await;
     // Write the same records to a partition with larger segments. Its first segment is the replacement.
-    let other = bench.place("long", |config| config.segment_bytes = 8 << 20);
+    let other = bench.in_subdirectory("long", |config| config.segment_bytes = 8 << 20);
     let (partition, _) = other.open().await;
     append_until(&other, &partition, Durability::Synced, all[3]).await;
     let generation = partition.shell.machine.borrow().generation();
     partition.close().await;
     let replacement = other.dir().join(segment_name(Offset::ZERO));
     file::rename(replacement, bench.dir().join(SWAP_NAME)).await.unwrap();
-    let swap = Swap { first: Offset::ZERO, end: Offset::new(all[3]), generation };
+    let swap = SegmentSwap { first: Offset::ZERO, end: Offset::new(all[3]), generation };
     let PartitionConfig { log, partition, .. } = *bench.config();
     let manifest = Manifest { swap: Some(swap), ..Manifest::new(log, partition) };
     let path = bench.dir().join(MANIFEST_NAME);
@@ -257,11 +257,11 @@ async fn begin_swap(bench: Bench, _broken: Broken) {
 fn the_power_may_fail_at_any_call_of_a_recovery_that_finishes_a_swap() {
     for calls in 0.. {
         let host = Host::new(calls);
-        assert!(host.live(begin_swap));
+        assert!(host.run_process(begin_swap));
         host.sim.crash_after_calls(host.node, calls + 1, Crash::Power);
-        let survived = host.live(|bench, _| async move { drop(bench.open().await) });
+        let survived = host.run_process(|bench, _| async move { drop(bench.open().await) });
         host.lose_power();
-        assert!(host.live(|bench, _| async move {
+        assert!(host.run_process(|bench, _| async move {
             let (partition, report) = bench.open().await;
             assert_eq!(report.damaged, vec![], "nothing was damaged");
             let first = partition.shell.machine.borrow().closed()[0].end.get();
@@ -282,10 +282,10 @@ fn the_power_may_fail_at_any_call_of_a_recovery_that_finishes_a_swap() {
 
 #[test]
 fn a_swap_whose_segment_is_not_there_is_undone() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         for is_named in [true, false] {
-            let bench = bench.place(&is_named.to_string(), |_| {});
-            begin_swap(bench.clone(), Broken::default()).await;
+            let bench = bench.in_subdirectory(&is_named.to_string(), |_| {});
+            begin_swap(bench.clone(), SyncFaultSwitch::default()).await;
             let before = bases(bench.dir()).await;
             let name = if is_named { SWAP_NAME } else { MANIFEST_NAME };
             file::remove_file(bench.dir().join(name)).await.unwrap();
@@ -301,7 +301,7 @@ fn a_swap_whose_segment_is_not_there_is_undone() {
 
 #[test]
 fn a_segment_that_is_in_the_object_store_is_not_missing() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         filled(&bench).await.close().await;
         let all = bases(bench.dir()).await;
         let remote = |at: usize, is_local| crate::manifest::RemoteSegment {
@@ -339,8 +339,8 @@ fn later(seconds: u64) -> Timestamp {
 
 #[test]
 fn an_idle_log_is_rolled_and_goes_by_age_whatever_its_clients_say_about_time() {
-    on_core(async |bench: Bench| {
-        let bench = bench.place("aged", |config| {
+    on_core(async |bench: PartitionFixture| {
+        let bench = bench.in_subdirectory("aged", |config| {
             config.life.retention.age = Some(Duration::from_mins(1));
         });
         // The create times of these records are far from the wall clock.
@@ -348,10 +348,10 @@ fn an_idle_log_is_rolled_and_goes_by_age_whatever_its_clients_say_about_time() {
         let head = partition.removable_until();
         partition.roll_if_older(later(30)).await;
         assert_eq!(partition.removable_until(), head, "too young");
-        assert_eq!(partition.retain(later(30)).await.unwrap(), 0);
+        assert_eq!(partition.apply_retention(later(30)).await.unwrap(), 0);
         partition.roll_if_older(later(61)).await;
         assert_eq!(partition.removable_until().get(), RECORDS);
-        assert_eq!(partition.retain(later(61)).await.unwrap(), RECORDS);
+        assert_eq!(partition.apply_retention(later(61)).await.unwrap(), RECORDS);
         let marks = partition.watermarks();
         assert_eq!((marks.low.get(), marks.end.get()), (RECORDS, RECORDS));
         assert_eq!(bases(bench.dir()).await, [RECORDS]);
@@ -370,8 +370,8 @@ fn an_idle_log_is_rolled_and_goes_by_age_whatever_its_clients_say_about_time() {
 
 #[test]
 fn a_log_that_was_rolled_while_it_was_idle_is_closed_cleanly() {
-    on_core(async |bench: Bench| {
-        let bench = bench.place("idle", |config| {
+    on_core(async |bench: PartitionFixture| {
+        let bench = bench.in_subdirectory("idle", |config| {
             config.life.segment_age = Some(Duration::from_secs(1));
         });
         let partition = filled(&bench).await;
@@ -387,19 +387,19 @@ fn a_log_that_was_rolled_while_it_was_idle_is_closed_cleanly() {
 
 #[test]
 fn a_log_beyond_its_size_loses_its_oldest_segments_and_a_new_bound_counts_at_once() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let partition = filled(&bench).await;
-        assert_eq!(partition.retain(later(0)).await.unwrap(), 0, "no bound");
+        assert_eq!(partition.apply_retention(later(0)).await.unwrap(), 0, "no bound");
         let mut changes = bench.changes();
         let before = partition.stats().file_bytes;
         changes.life.retention.bytes = Some(before - 1);
         partition.alter(changes).await.unwrap();
         let all = bases(bench.dir()).await;
-        assert_eq!(partition.retain(later(0)).await.unwrap(), all[1]);
+        assert_eq!(partition.apply_retention(later(0)).await.unwrap(), all[1]);
         assert_eq!(bases(bench.dir()).await, all[1..]);
         changes.life.retention.bytes = Some(1);
         partition.alter(changes).await.unwrap();
-        partition.retain(later(0)).await.unwrap();
+        partition.apply_retention(later(0)).await.unwrap();
         let head = *all.last().unwrap();
         assert_eq!(bases(bench.dir()).await, [head], "the one that is written stays");
         check_from(&bench, &partition, head).await;
@@ -410,7 +410,7 @@ fn a_log_beyond_its_size_loses_its_oldest_segments_and_a_new_bound_counts_at_onc
 
 #[test]
 fn appends_that_race_with_a_roll_all_arrive_in_order() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         for level in Durability::ALL {
             let bench = bench.with(|config| {
                 config.durability = level;

@@ -4,16 +4,16 @@
 use pyralog_runtime::sim::{NodeId, Simulation};
 use quickcheck::{Arbitrary, Gen, QuickCheck, seeded};
 
-use super::harness::{Bench, unsealed_batches};
+use super::harness::{PartitionFixture, unsealed_batches};
 use super::simulated::Host;
 use super::*;
-use crate::partition::{Closed, TruncateError};
-use crate::retention::Life;
+use crate::partition::{ClosedSegment, TruncateError};
+use crate::retention::SegmentLifecycle;
 use crate::segment::segment_name;
 
 /// A batch as it was sent, with its append time.
 #[derive(Clone, Debug)]
-struct Sent {
+struct SentBatch {
     base: u64,
     end: u64,
     bytes: Vec<u8>,
@@ -31,7 +31,7 @@ struct Segment {
 /// The model of a log: its batches, its low watermark and its segments.
 #[derive(Clone, Debug, Default)]
 struct Model {
-    batches: Vec<Sent>,
+    batches: Vec<SentBatch>,
     low: u64,
     closed: Vec<Segment>,
     /// The base offset of the active segment.
@@ -39,7 +39,7 @@ struct Model {
     /// The newest append time. The log may remember only an earlier time, but at least `known_us`.
     append_us: i64,
     known_us: i64,
-    life: Life,
+    life: SegmentLifecycle,
 }
 
 /// A retention limit in the model. It has few possible values, so that ages often coincide with clock steps.
@@ -74,7 +74,7 @@ impl Model {
 
     /// Returns the append time of a segment's newest record, which is the only time that retention uses.
     fn newest_us(&self, segment: &Segment) -> i64 {
-        let inside = |batch: &&Sent| segment.base <= batch.base && batch.end <= segment.end;
+        let inside = |batch: &&SentBatch| segment.base <= batch.base && batch.end <= segment.end;
         self.batches.iter().rfind(inside).map_or(i64::MIN, |batch| batch.append_us)
     }
 
@@ -82,7 +82,7 @@ impl Model {
     fn rolls(&self, now_us: i64) -> bool {
         let ages = [self.life.segment_age, self.life.retention.age];
         let first = self.batches.iter().find(|batch| batch.base >= self.head);
-        let passed = |first: &Sent| u64::try_from(now_us - first.append_us).unwrap_or(0);
+        let passed = |first: &SentBatch| u64::try_from(now_us - first.append_us).unwrap_or(0);
         let is_older =
             |age: &Duration| first.is_some_and(|first| Duration::from_micros(passed(first)) > *age);
         ages.iter().flatten().any(is_older)
@@ -129,7 +129,7 @@ impl Model {
     fn learn(&mut self, partition: &Partition) {
         let (closed, head) = {
             let machine = partition.shell.machine.borrow();
-            let segment = |closed: &Closed| Segment {
+            let segment = |closed: &ClosedSegment| Segment {
                 base: closed.base.get(),
                 end: closed.end.get(),
                 bytes: closed.end_position.get(),
@@ -151,7 +151,7 @@ impl Model {
     }
 
     /// Checks that every query of the log returns the same result as the model.
-    async fn check(&self, bench: &Bench, partition: &Partition) {
+    async fn check(&self, bench: &PartitionFixture, partition: &Partition) {
         let marks = partition.watermarks();
         let found = [marks.low, marks.high, marks.end].map(Offset::get);
         assert_eq!(found, [self.low, self.end(), self.end()]);
@@ -181,7 +181,8 @@ impl Model {
 
     /// Checks batch by batch that the records from the low watermark onwards are stored as they were sent.
     async fn check_records(&self, partition: &Partition) {
-        let kept: Vec<&Sent> = self.batches.iter().filter(|batch| batch.end > self.low).collect();
+        let kept: Vec<&SentBatch> =
+            self.batches.iter().filter(|batch| batch.end > self.low).collect();
         let mut read_batches = Vec::new();
         let mut next = Offset::new(self.low);
         while next.get() < self.end() {
@@ -227,7 +228,7 @@ impl Arbitrary for Step {
 
 /// One run of the process, with its fixture, its model and its simulation.
 struct Process {
-    bench: Bench,
+    bench: PartitionFixture,
     model: Model,
     sim: Rc<Simulation>,
     node: NodeId,
@@ -235,7 +236,7 @@ struct Process {
 
 impl Process {
     async fn live(mut self, steps: &[Step]) -> Model {
-        self.bench = self.bench.place("here", |config| config.life = self.model.life);
+        self.bench = self.bench.in_subdirectory("here", |config| config.life = self.model.life);
         let (partition, report) = self.bench.open().await;
         assert_eq!(report.damaged, vec![]);
         assert_eq!(report.low.get(), self.model.low);
@@ -249,7 +250,7 @@ impl Process {
                 }
                 if *forgetful {
                     let path = self.bench.dir().join(CHECKPOINT_NAME);
-                    segment_file::remove_if_there(&path).await.unwrap();
+                    segment_file::remove_if_exists(&path).await.unwrap();
                     self.model.forget();
                 }
                 break;
@@ -278,7 +279,8 @@ impl Process {
                 self.model.life.segment_age = seconds(segment_age);
                 self.model.life.retention.age = seconds(age);
                 self.model.life.retention.bytes = bytes.0.map(|units| units * UNIT_BYTES);
-                let changes = Changes { life: self.model.life, ..self.bench.changes() };
+                let changes =
+                    PartitionConfigChanges { life: self.model.life, ..self.bench.changes() };
                 partition.alter(changes).await.unwrap();
             }
             Step::Housekeeping => self.housekeep(partition).await,
@@ -298,7 +300,7 @@ impl Process {
         let expected = now_us.max(model.known_us)..=now_us.max(model.append_us);
         assert!(expected.contains(&append_us), "{append_us} should be of {expected:?}");
         (model.append_us, model.known_us) = (append_us, append_us);
-        model.batches.push(Sent { base, end, bytes, append_us });
+        model.batches.push(SentBatch { base, end, bytes, append_us });
     }
 
     async fn housekeep(&mut self, partition: &Partition) {
@@ -312,7 +314,7 @@ impl Process {
         let head_bytes = partition.shell.machine.borrow().head().position.get();
         let before = self.model.low;
         self.model.retain(head_bytes, now_us);
-        let went = partition.retain(Timestamp::new(now_us)).await.unwrap();
+        let went = partition.apply_retention(Timestamp::new(now_us)).await.unwrap();
         assert_eq!(went, self.model.low - before);
     }
 
@@ -343,7 +345,7 @@ fn run_steps(seed: u64, steps: &[Step]) -> Model {
     let host = Host::new(seed);
     let model = Rc::new(RefCell::new(Model::default()));
     for steps in steps.split_inclusive(|step| matches!(step, Step::Restart { .. })) {
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (sim, node) = (Rc::clone(&host.sim), host.node);
             let process = Process { bench, model: model.borrow().clone(), sim, node };
             let (steps, model) = (steps.to_vec(), Rc::clone(&model));

@@ -1,8 +1,8 @@
 //! Tests that scrubbing finds corruption in closed segments, logs it once, and reports it to readers.
 
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::*;
-use crate::pace::Pace;
+use crate::pace::BackgroundRateLimiter;
 use crate::segment::segment_name;
 
 const BATCH_BYTES: usize = 60_000;
@@ -10,7 +10,7 @@ const BATCHES: u64 = 40;
 
 /// Returns an open partition of three segments with two records per batch. It has been reopened, so no read is served
 /// from memory.
-async fn filled(bench: &Bench) -> Partition {
+async fn filled(bench: &PartitionFixture) -> Partition {
     let (partition, _) = bench.open().await;
     for at in 0..BATCHES {
         let batch = unsealed(at, BATCH_BYTES, 2, None);
@@ -32,8 +32,8 @@ pub(super) fn flip(path: &Path, at: usize) {
 
 #[test]
 fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_is_new_once() {
-    on_core(async |bench: Bench| {
-        let (partition, pace) = (filled(&bench).await, Pace::new(1 << 40));
+    on_core(async |bench: PartitionFixture| {
+        let (partition, pace) = (filled(&bench).await, BackgroundRateLimiter::new(1 << 40));
         let sound = partition.scrub(&pace).await.unwrap();
         assert!(sound.segments > 1 && sound.bytes > 1 << 20, "{sound:?}");
         assert!(sound.damaged.is_empty() && sound.new_records == 0, "{sound:?}");
@@ -73,8 +73,8 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_is_new_once(
 
 #[test]
 fn a_segment_whose_file_is_gone_is_damaged_as_a_whole_and_the_others_are_read() {
-    on_core(async |bench: Bench| {
-        let (partition, pace) = (filled(&bench).await, Pace::new(1 << 40));
+    on_core(async |bench: PartitionFixture| {
+        let (partition, pace) = (filled(&bench).await, BackgroundRateLimiter::new(1 << 40));
         let sound = partition.scrub(&pace).await.unwrap();
         let path = bench.dir().join(segment_name(Offset::ZERO));
         spoil(path, |path| std::fs::remove_file(path).unwrap()).await;
@@ -87,7 +87,7 @@ fn a_segment_whose_file_is_gone_is_damaged_as_a_whole_and_the_others_are_read() 
 }
 
 /// Returns a mock replica that serves a snapshot of the partition's current records.
-pub(super) async fn replica_of(partition: &Partition) -> Box<super::ReadElsewhere> {
+pub(super) async fn replica_of(partition: &Partition) -> Box<super::ReplicaReadFn> {
     let (marks, mut batches) = (partition.watermarks(), Vec::new());
     let mut next = marks.low;
     while next < marks.high {
@@ -104,23 +104,23 @@ pub(super) async fn replica_of(partition: &Partition) -> Box<super::ReadElsewher
 
 #[test]
 fn damaged_records_come_back_from_another_replica_and_lost_segments_too() {
-    on_core(async |bench: Bench| {
-        let (partition, pace) = (filled(&bench).await, Pace::new(1 << 40));
+    on_core(async |bench: PartitionFixture| {
+        let (partition, pace) = (filled(&bench).await, BackgroundRateLimiter::new(1 << 40));
         let (others, content) = (replica_of(&partition).await, bench.read_all(&partition).await);
         let second = partition.shell.machine.borrow().closed()[1].base;
         let first = bench.dir().join(segment_name(Offset::ZERO));
         spoil(first.clone(), |path| flip(path, 4096 + 64 + 128 + 1000)).await;
         assert_eq!(partition.scrub(&pace).await.unwrap().new_records, 2);
-        let nobody: Box<super::ReadElsewhere> = Box::new(|_| Box::pin(async { None }));
-        assert_eq!(partition.heal_from(&*nobody, &[], &pace).await.unwrap(), 0);
+        let nobody: Box<super::ReplicaReadFn> = Box::new(|_| Box::pin(async { None }));
+        assert_eq!(partition.repair_from_replicas(&*nobody, &[], &pace).await.unwrap(), 0);
         assert_eq!(partition.stats().damaged_records, 2, "no other replica responds");
-        assert_eq!(partition.heal_from(&*others, &[], &pace).await.unwrap(), 2);
+        assert_eq!(partition.repair_from_replicas(&*others, &[], &pace).await.unwrap(), 2);
         assert_eq!(partition.damaged_ranges(), []);
         assert_eq!(bench.read_all(&partition).await, content);
 
         spoil(first, |path| std::fs::remove_file(path).unwrap()).await;
         let found = partition.scrub(&pace).await.unwrap().damaged;
-        partition.heal_from(&*others, &found, &pace).await.unwrap();
+        partition.repair_from_replicas(&*others, &found, &pace).await.unwrap();
         assert_eq!(partition.scrub(&pace).await.unwrap().damaged, []);
         partition.close().await;
 
@@ -128,7 +128,7 @@ fn damaged_records_come_back_from_another_replica_and_lost_segments_too() {
         spoil(second, |path| std::fs::remove_file(path).unwrap()).await;
         let (partition, report) = bench.open().await;
         assert_eq!(report.damaged.len(), 1);
-        partition.heal_from(&*others, &[], &pace).await.unwrap();
+        partition.repair_from_replicas(&*others, &[], &pace).await.unwrap();
         partition.close().await;
         let (partition, report) = bench.open().await;
         assert_eq!(report.damaged, []);
@@ -139,8 +139,9 @@ fn damaged_records_come_back_from_another_replica_and_lost_segments_too() {
 
 #[test]
 fn a_segment_is_healed_at_its_end_if_segments_are_shorter_by_now() {
-    on_core(async |bench: Bench| {
-        let (long, pace) = (bench.with(|config| config.segment_bytes *= 2), Pace::new(1 << 40));
+    on_core(async |bench: PartitionFixture| {
+        let (long, pace) =
+            (bench.with(|config| config.segment_bytes *= 2), BackgroundRateLimiter::new(1 << 40));
         let partition = filled(&long).await;
         let others = replica_of(&partition).await;
         let end = partition.shell.machine.borrow().closed()[0].end_position.get();
@@ -149,7 +150,7 @@ fn a_segment_is_healed_at_its_end_if_segments_are_shorter_by_now() {
         spoil(path, move |path| flip(path, usize::try_from(end).unwrap() - 10_000)).await;
         let (partition, _) = long.with(|config| config.segment_bytes /= 2).open().await;
         assert_eq!(partition.scrub(&pace).await.unwrap().new_records, 2);
-        assert_eq!(partition.heal_from(&*others, &[], &pace).await.unwrap(), 2);
+        assert_eq!(partition.repair_from_replicas(&*others, &[], &pace).await.unwrap(), 2);
         assert_eq!(partition.scrub(&pace).await.unwrap().damaged, []);
         partition.close().await;
     });

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use pyralog_runtime::MachineConfig;
 use pyralog_runtime::sim::{Crash, DiskFaults, NodeId, Simulation};
 
-use super::harness::Bench;
+use super::harness::PartitionFixture;
 use super::*;
 use crate::checkpoint::Checkpoint;
 use crate::limits::{MEMORY_BYTES_MIN, SMALL_FILE_BYTES_MAX, UNSYNCED_AGE_MAX};
@@ -16,9 +16,9 @@ const ROOT: &str = "/data";
 
 /// A fault switch: syncs fail for the files and directories whose path contains the stored string.
 #[derive(Clone, Default)]
-pub(super) struct Broken(Rc<Cell<Option<&'static str>>>);
+pub(super) struct SyncFaultSwitch(Rc<Cell<Option<&'static str>>>);
 
-impl Broken {
+impl SyncFaultSwitch {
     pub(super) fn at(&self, place: &'static str) {
         self.0.set(Some(place));
     }
@@ -36,27 +36,30 @@ impl Broken {
 pub(super) struct Host {
     pub(super) sim: Rc<Simulation>,
     pub(super) node: NodeId,
-    broken: Broken,
+    broken: SyncFaultSwitch,
 }
 
 impl Host {
     pub(super) fn new(seed: u64) -> Self {
         let sim = Rc::new(Simulation::new(seed));
-        let (node, broken) = (sim.add_node("host"), Broken::default());
+        let (node, broken) = (sim.add_node("host"), SyncFaultSwitch::default());
         sim.set_disk_faults(node, DiskFaults { sync_error: 1_000_000, ..DiskFaults::default() });
         let strikes = broken.clone();
-        sim.set_shield(node, Rc::new(move |path, _| strikes.strikes(path)));
+        sim.set_fault_filter(node, Rc::new(move |path, _| strikes.strikes(path)));
         Self { sim, node, broken }
     }
 
     /// Runs the process until `life` completes or the node crashes. Returns whether `life` completed.
-    pub(super) fn live<F>(&self, life: impl Fn(Bench, Broken) -> F) -> bool
+    pub(super) fn run_process<F>(
+        &self,
+        life: impl Fn(PartitionFixture, SyncFaultSwitch) -> F,
+    ) -> bool
     where
         F: Future<Output = ()> + 'static,
     {
         self.broken.0.set(None);
         let ended = Rc::new(Cell::new(false));
-        let bench = Bench::new(PathBuf::from(ROOT));
+        let bench = PartitionFixture::new(PathBuf::from(ROOT));
         self.sim.boot(self.node, &MachineConfig::default(), |_core| {
             let (life, ended) = (life(bench.clone(), self.broken.clone()), Rc::clone(&ended));
             async move {
@@ -81,7 +84,7 @@ pub(super) fn record(offset: u64) -> Vec<u8> {
 
 /// Appends records with durability `level` until one is rejected or the log has `until` records.
 pub(super) async fn append_until(
-    bench: &Bench,
+    bench: &PartitionFixture,
     partition: &Partition,
     level: Durability,
     until: u64,
@@ -94,14 +97,14 @@ pub(super) async fn append_until(
 }
 
 /// Checks that a recovered log of test records has no corruption and is fully readable.
-async fn check(bench: &Bench, partition: &Partition, report: &RecoveryReport) {
+async fn check(bench: &PartitionFixture, partition: &Partition, report: &RecoveryReport) {
     assert_eq!(report.damaged, vec![], "nothing was damaged");
     let expected: Vec<_> = (0..report.end.get()).map(record).collect();
     assert!(bench.read_all(partition).await == expected);
 }
 
 /// Appends three synced records and two whose sync fails or never happens, then closes the partition.
-async fn live_until_a_sync_fails(bench: Bench, broken: Broken) {
+async fn live_until_a_sync_fails(bench: PartitionFixture, broken: SyncFaultSwitch) {
     let (partition, _) = bench.open().await;
     append_until(&bench, &partition, Durability::Synced, 3).await;
     broken.at(".seg");
@@ -120,17 +123,17 @@ async fn live_until_a_sync_fails(bench: Bench, broken: Broken) {
     );
 }
 
-pub(super) fn at_level(level: Durability) -> impl Fn(Bench) -> Bench + Copy {
-    move |bench| bench.place("here", |config| config.durability = level)
+pub(super) fn at_level(level: Durability) -> impl Fn(PartitionFixture) -> PartitionFixture + Copy {
+    move |bench| bench.in_subdirectory("here", |config| config.durability = level)
 }
 
 #[test]
 fn what_a_failed_sync_left_is_written_again_before_it_is_promised() {
     for (seed, level) in (0..16).flat_map(|seed| Durability::ALL.map(|level| (seed, level))) {
         let (host, place) = (Host::new(seed), at_level(level));
-        assert!(host.live(|bench, broken| live_until_a_sync_fails(place(bench), broken)));
+        assert!(host.run_process(|bench, broken| live_until_a_sync_fails(place(bench), broken)));
         let found = Rc::new(Cell::new(0));
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, found) = (place(bench), Rc::clone(&found));
             async move {
                 let (partition, report) = bench.open().await;
@@ -141,7 +144,7 @@ fn what_a_failed_sync_left_is_written_again_before_it_is_promised() {
             }
         }));
         host.lose_power();
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, found) = (place(bench), found.get());
             async move {
                 let (partition, report) = bench.open().await;
@@ -157,14 +160,14 @@ fn what_a_failed_sync_left_is_written_again_before_it_is_promised() {
 fn the_power_may_fail_at_any_call_of_a_recovery() {
     for calls in 0.. {
         let (host, place) = (Host::new(calls), at_level(Durability::Written));
-        assert!(host.live(|bench, broken| live_until_a_sync_fails(place(bench), broken)));
+        assert!(host.run_process(|bench, broken| live_until_a_sync_fails(place(bench), broken)));
         host.sim.crash_after_calls(host.node, calls + 1, Crash::Power);
-        let survived = host.live(|bench, _| {
+        let survived = host.run_process(|bench, _| {
             let bench = place(bench);
             async move { drop(bench.open().await) }
         });
         host.lose_power();
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let bench = place(bench);
             async move {
                 let (partition, report) = bench.open().await;
@@ -187,9 +190,9 @@ fn the_power_may_fail_at_any_call_of_a_recovery() {
 fn a_recovery_whose_own_sync_fails_promises_nothing_and_the_next_begins_anew() {
     for seed in 0..16 {
         let (host, place) = (Host::new(seed), at_level(Durability::Synced));
-        assert!(host.live(|bench, broken| live_until_a_sync_fails(place(bench), broken)));
+        assert!(host.run_process(|bench, broken| live_until_a_sync_fails(place(bench), broken)));
         for _ in 0..2 {
-            assert!(host.live(|bench, broken| {
+            assert!(host.run_process(|bench, broken| {
                 let bench = place(bench);
                 async move {
                     broken.at(".seg");
@@ -201,7 +204,7 @@ fn a_recovery_whose_own_sync_fails_promises_nothing_and_the_next_begins_anew() {
             host.lose_power();
         }
         for power in [true, false] {
-            assert!(host.live(|bench, _| {
+            assert!(host.run_process(|bench, _| {
                 let bench = place(bench);
                 async move {
                     let (partition, report) = bench.open().await;
@@ -223,7 +226,7 @@ fn a_recovery_whose_own_sync_fails_promises_nothing_and_the_next_begins_anew() {
 fn a_killed_synced_log_writes_one_group_again_and_a_closed_one_nothing() {
     let host = Host::new(1);
     for (begin, close, rewritten) in [(0, false, 0), (20, true, 2 * 4096), (20, false, 0)] {
-        assert!(host.live(|bench, _| async move {
+        assert!(host.run_process(|bench, _| async move {
             let (partition, report) = bench.open().await;
             assert_eq!((report.end.get(), report.rewritten_bytes), (begin, rewritten));
             for _ in begin..20 {
@@ -241,12 +244,12 @@ fn a_killed_synced_log_writes_one_group_again_and_a_closed_one_nothing() {
 fn what_is_written_again_is_written_in_bounded_pieces() {
     const RECORDS: u64 = 5;
     let host = Host::new(1);
-    let place = |bench: Bench| {
-        bench.place("here", |config| {
+    let place = |bench: PartitionFixture| {
+        bench.in_subdirectory("here", |config| {
             (config.durability, config.segment_bytes) = (Durability::Written, 64 << 20);
         })
     };
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = place(bench);
         async move {
             let (partition, _) = bench.open().await;
@@ -257,7 +260,7 @@ fn what_is_written_again_is_written_in_bounded_pieces() {
         }
     }));
     host.sim.keep_trace();
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = place(bench);
         async move {
             let (partition, report) = bench.open().await;
@@ -272,7 +275,7 @@ fn what_is_written_again_is_written_in_bounded_pieces() {
     });
     assert!(lens.max().unwrap() <= 1 << 20);
     host.lose_power();
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = place(bench);
         async move {
             let (partition, report) = bench.open().await;
@@ -286,7 +289,7 @@ fn what_is_written_again_is_written_in_bounded_pieces() {
 fn a_directory_whose_name_was_not_durable_is_made_so_before_anything_is_in_it() {
     for seed in 0..16 {
         let (host, place) = (Host::new(seed), at_level(Durability::Synced));
-        assert!(host.live(|bench, broken| {
+        assert!(host.run_process(|bench, broken| {
             let bench = place(bench);
             async move {
                 broken.at("here"); // Fail the sync of the parent directory.
@@ -297,7 +300,7 @@ fn a_directory_whose_name_was_not_durable_is_made_so_before_anything_is_in_it() 
                 );
             }
         }));
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let bench = place(bench);
             async move {
                 let (partition, _) = bench.open().await;
@@ -305,7 +308,7 @@ fn a_directory_whose_name_was_not_durable_is_made_so_before_anything_is_in_it() 
             }
         }));
         host.lose_power();
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let bench = place(bench);
             async move {
                 let (partition, report) = bench.open().await;
@@ -321,7 +324,7 @@ fn a_directory_whose_name_was_not_durable_is_made_so_before_anything_is_in_it() 
 fn closing_ends_when_the_last_sync_fails_and_says_nothing_on_disk() {
     for (seed, level) in (0..8).flat_map(|seed| Durability::ALL.map(|level| (seed, level))) {
         let (host, place) = (Host::new(seed), at_level(level));
-        assert!(host.live(|bench, broken| {
+        assert!(host.run_process(|bench, broken| {
             let bench = place(bench);
             async move {
                 let (partition, _) = bench.open().await;
@@ -332,7 +335,7 @@ fn closing_ends_when_the_last_sync_fails_and_says_nothing_on_disk() {
             }
         }));
         for _ in 0..2 {
-            assert!(host.live(|bench, _| {
+            assert!(host.run_process(|bench, _| {
                 let bench = place(bench);
                 async move {
                     let (partition, report) = bench.open().await;
@@ -348,7 +351,7 @@ fn closing_ends_when_the_last_sync_fails_and_says_nothing_on_disk() {
 #[test]
 fn a_sync_that_fails_under_blocks_initialised_ahead_poisons() {
     let host = Host::new(1);
-    assert!(host.live(|bench, broken| {
+    assert!(host.run_process(|bench, broken| {
         let bench = at_level(Durability::Written)(bench);
         async move {
             let (partition, _) = bench.open().await;
@@ -372,7 +375,7 @@ fn a_sync_that_fails_under_blocks_initialised_ahead_poisons() {
 fn records_in_memory_live_as_long_as_they_should_whatever_the_wall_clock_does() {
     let host = Host::new(1);
     let (sim, node) = (Rc::clone(&host.sim), host.node);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let ttl = Duration::from_secs(10);
         let (bench, sim) = (bench.in_memory(MEMORY_BYTES_MIN, Some(ttl)), Rc::clone(&sim));
         async move {
@@ -400,7 +403,7 @@ fn a_new_partition_may_be_broken_off_at_any_call_and_keeps_its_first_record() {
     for calls in 0.. {
         let (host, acked) = (Host::new(calls), Rc::new(Cell::new(0)));
         host.sim.crash_after_calls(host.node, calls + 1, Crash::Power);
-        let survived = host.live(|bench, _| {
+        let survived = host.run_process(|bench, _| {
             let acked = Rc::clone(&acked);
             async move {
                 let (partition, _) = bench.open().await;
@@ -409,7 +412,7 @@ fn a_new_partition_may_be_broken_off_at_any_call_and_keeps_its_first_record() {
             }
         });
         host.lose_power();
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let acked = acked.get();
             async move {
                 let (partition, report) = bench.open().await;
@@ -430,7 +433,7 @@ fn a_new_partition_may_be_broken_off_at_any_call_and_keeps_its_first_record() {
 fn a_partition_takes_no_space_and_has_no_file_open_before_its_first_record() {
     for records in [0, 1] {
         let host = Host::new(records);
-        assert!(host.live(|bench, _| async move {
+        assert!(host.run_process(|bench, _| async move {
             let (partition, _) = bench.open().await;
             let segment = bench.dir().join(segment_name(Offset::ZERO));
             let len = async || {

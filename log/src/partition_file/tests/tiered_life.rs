@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 
 use super::compaction::{fill, policy, unpaced};
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::keys::{key, keyed};
 use super::simulated::{Host, append_until};
 use super::tiering::{RECORDS, settle, tier_of, tiered};
 use super::*;
 use crate::batch::{Codec, Decoder, Items};
 use crate::manifest::SWAP_NAME;
-use crate::pace::Pace;
-use crate::remote::memory::{Fate, MemoryStore};
+use crate::pace::BackgroundRateLimiter;
+use crate::remote::memory::{CallBehaviour, MemoryStore};
 use crate::remote::{Operation, RemoteErrorKind};
 
 #[test]
 fn what_is_in_the_store_only_counts_once_for_the_size_of_a_log() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let (partition, _) = bench.open_in(&tier_of(&store)).await;
         append_until(&bench, &partition, Durability::Synced, RECORDS).await;
@@ -28,10 +28,14 @@ fn what_is_in_the_store_only_counts_once_for_the_size_of_a_log() {
         let mut changes = bench.changes();
         changes.life.retention.bytes = Some(bytes);
         partition.alter(changes).await.unwrap();
-        assert_eq!(partition.retain(Timestamp::ZERO).await.unwrap(), 0, "it is not too large");
+        assert_eq!(
+            partition.apply_retention(Timestamp::ZERO).await.unwrap(),
+            0,
+            "it is not too large"
+        );
         changes.life.retention.bytes = Some(bytes - 1);
         partition.alter(changes).await.unwrap();
-        assert_eq!(partition.retain(Timestamp::ZERO).await.unwrap(), first.end.get());
+        assert_eq!(partition.apply_retention(Timestamp::ZERO).await.unwrap(), first.end.get());
         partition.close().await;
     });
 }
@@ -55,7 +59,11 @@ async fn newest(partition: &Partition) -> BTreeMap<Vec<u8>, bool> {
 
 /// Appends batches with one key each, nine per segment. Key 1 has its value at offset `value` and its tombstone at
 /// offset `tombstone`.
-async fn append_keys(bench: &Bench, partition: &Partition, (value, tombstone): (u64, u64)) {
+async fn append_keys(
+    bench: &PartitionFixture,
+    partition: &Partition,
+    (value, tombstone): (u64, u64),
+) {
     for number in 0..30 {
         let batch = match number {
             _ if number == value => keyed(&[key(1)], 120_000, Codec::None),
@@ -71,21 +79,23 @@ async fn append_keys(bench: &Bench, partition: &Partition, (value, tombstone): (
 #[test]
 fn a_value_that_went_to_the_store_during_a_compaction_does_not_come_back() {
     let (host, store) = (Host::new(3), MemoryStore::new());
-    let place = |bench: &Bench| {
-        bench.place("here", |config| {
+    let place = |bench: &PartitionFixture| {
+        bench.in_subdirectory("here", |config| {
             config.tail_bytes = 0;
             config.tiering.is_on = true;
             config.tiering.local_bytes = 1;
         })
     };
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let (bench, store) = (place(&bench), store.clone());
         async move {
             let (partition, _) = bench.open_in(&tier_of(&store)).await;
             append_keys(&bench, &partition, (1, 12)).await;
             let compacting = partition.clone();
             let compacting = pyralog_runtime::spawn(async move {
-                compacting.compact(&policy(1000, Duration::ZERO), &Pace::new(1 << 20)).await
+                compacting
+                    .compact(&policy(1000, Duration::ZERO), &BackgroundRateLimiter::new(1 << 20))
+                    .await
             });
             while partition.compaction_stats().read_bytes == 0 {
                 time::sleep(Duration::from_millis(1)).await;
@@ -96,7 +106,7 @@ fn a_value_that_went_to_the_store_during_a_compaction_does_not_come_back() {
             assert_ne!(newest(&partition).await.get(&key(1)), Some(&true));
         }
     }));
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let (bench, store) = (place(&bench), store.clone());
         async move {
             let (partition, report) = bench.open_in(&tier_of(&store)).await;
@@ -111,13 +121,15 @@ fn a_value_that_went_to_the_store_during_a_compaction_does_not_come_back() {
 fn a_swap_that_broke_off_is_finished_before_it_is_forgotten() {
     for seed in 0..16 {
         let host = Host::new(seed);
-        let place = |bench: &Bench| bench.place("here", |config| config.tail_bytes = 0);
-        assert!(host.live(|bench, broken| {
+        let place = |bench: &PartitionFixture| {
+            bench.in_subdirectory("here", |config| config.tail_bytes = 0)
+        };
+        assert!(host.run_process(|bench, broken| {
             let bench = place(&bench);
             async move {
                 let (partition, _) = bench.open().await;
                 append_keys(&bench, &partition, (10, 20)).await;
-                let changes = Changes { segment_bytes: 64 << 20, ..bench.changes() };
+                let changes = PartitionConfigChanges { segment_bytes: 64 << 20, ..bench.changes() };
                 partition.alter(changes).await.unwrap();
                 broken.at("recycle");
                 let failed = partition.compact(&policy(1000, Duration::ZERO), &unpaced()).await;
@@ -129,7 +141,7 @@ fn a_swap_that_broke_off_is_finished_before_it_is_forgotten() {
             }
         }));
         host.lose_power();
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let bench = place(&bench);
             async move {
                 let (partition, report) = bench.open().await;
@@ -148,8 +160,9 @@ fn a_swap_that_broke_off_is_finished_before_it_is_forgotten() {
 fn a_run_of_compaction_takes_no_space_that_appends_need_and_gives_back_what_it_took() {
     let host = Host::new(9);
     let (sim, node) = (Rc::clone(&host.sim), host.node);
-    assert!(host.live(|bench, broken| {
-        let (bench, sim) = (bench.place("here", |config| config.tail_bytes = 0), Rc::clone(&sim));
+    assert!(host.run_process(|bench, broken| {
+        let (bench, sim) =
+            (bench.in_subdirectory("here", |config| config.tail_bytes = 0), Rc::clone(&sim));
         async move {
             let (partition, _) = bench.open().await;
             let model = fill(&bench, &partition).await;
@@ -177,15 +190,15 @@ fn a_run_of_compaction_takes_no_space_that_appends_need_and_gives_back_what_it_t
 
 #[test]
 fn whoever_may_not_delete_objects_goes_on_writing_them() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let tier = tier_of(&store);
         let (partition, _) = bench.open_in(&tier).await;
         append_until(&bench, &partition, Durability::Synced, RECORDS).await;
         settle(&partition).await.unwrap();
         store.set_faults(|_, operation, _| match operation {
-            Operation::Delete => Fate::Fails(RemoteErrorKind::Denied),
-            _ => Fate::Done,
+            Operation::Delete => CallBehaviour::Fails(RemoteErrorKind::Denied),
+            _ => CallBehaviour::Done,
         });
         let first = partition.shell.machine.borrow().closed()[0];
         partition.truncate_before(first.end).await.unwrap();
@@ -195,7 +208,7 @@ fn whoever_may_not_delete_objects_goes_on_writing_them() {
         assert!(tier.is_ready() && tier.stats().errors > 0);
         assert_eq!(partition.tier_use().waiting, 0, "all of it went there");
         let before = store.keys().len();
-        store.heal();
+        store.clear_injected_faults();
         settle(&partition).await.unwrap();
         assert_eq!(store.keys().len(), before - 2, "a segment and its index");
         partition.close().await;

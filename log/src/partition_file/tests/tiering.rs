@@ -1,13 +1,13 @@
 //! Tests that segments are uploaded to the object store once, are read like files, and are always verified.
 
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::keys::{key, keyed, latest};
 use super::simulated::{Host, append_until, record};
 use super::*;
 use crate::batch::{Codec, Items};
 use crate::limits::{FETCH_READ_BYTES_MAX, ORPHAN_AGE_MIN, REMOTE_BLOCK_BYTES};
-use crate::pace::Pace;
-use crate::remote::memory::{Fate, MemoryStore};
+use crate::pace::BackgroundRateLimiter;
+use crate::remote::memory::{CallBehaviour, MemoryStore};
 use crate::remote::{Operation, RemoteErrorKind};
 use crate::segment::{index_name, segment_name};
 use crate::tier::Tier;
@@ -22,8 +22,8 @@ pub(super) fn tier_of(store: &MemoryStore) -> Tier {
 }
 
 /// Returns a fixture whose closed segments are uploaded to the object store. Local copies are kept up to `local_bytes`.
-pub(super) fn tiered(bench: &Bench, local_bytes: u64) -> Bench {
-    bench.place("tiered", |config| {
+pub(super) fn tiered(bench: &PartitionFixture, local_bytes: u64) -> PartitionFixture {
+    bench.in_subdirectory("tiered", |config| {
         config.tiering.is_on = true;
         config.tiering.local_bytes = local_bytes;
         config.tail_bytes = 0;
@@ -32,25 +32,25 @@ pub(super) fn tiered(bench: &Bench, local_bytes: u64) -> Bench {
 
 /// Runs tiering rounds until nothing is left to upload.
 pub(super) async fn settle(partition: &Partition) -> Result<(), TierError> {
-    while partition.tier(&Pace::new(1 << 40)).await? {}
+    while partition.tier(&BackgroundRateLimiter::new(1 << 40)).await? {}
     // One more round can delete the local file of the last upload.
-    partition.tier(&Pace::new(1 << 40)).await.map(drop)
+    partition.tier(&BackgroundRateLimiter::new(1 << 40)).await.map(drop)
 }
 
-async fn filled(bench: &Bench, store: &MemoryStore) -> Partition {
+async fn filled(bench: &PartitionFixture, store: &MemoryStore) -> Partition {
     let (partition, _) = bench.open_in(&tier_of(store)).await;
     append_until(bench, &partition, Durability::Synced, RECORDS).await;
     partition
 }
 
 /// Checks that every record is readable, whether it is on disk or in the object store.
-pub(super) async fn check(bench: &Bench, partition: &Partition) {
+pub(super) async fn check(bench: &PartitionFixture, partition: &Partition) {
     let marks = partition.watermarks();
     let expected: Vec<_> = (marks.low.get()..marks.high.get()).map(record).collect();
     assert!(bench.read_all(partition).await == expected);
 }
 
-async fn local_segments(bench: &Bench) -> Vec<Offset> {
+async fn local_segments(bench: &PartitionFixture) -> Vec<Offset> {
     let entries = file::list_dir(bench.dir()).await.unwrap();
     let names = entries.iter().filter_map(|entry| parse_segment_name(&entry.name));
     let mut bases: Vec<_> = names.collect();
@@ -60,7 +60,7 @@ async fn local_segments(bench: &Bench) -> Vec<Offset> {
 
 #[test]
 fn segments_go_to_the_store_out_of_the_directory_and_are_read_like_files() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let partition = filled(&bench, &store).await;
         let closed = local_segments(&bench).await.len() - 1;
@@ -98,7 +98,7 @@ fn segments_go_to_the_store_out_of_the_directory_and_are_read_like_files() {
 
 #[test]
 fn a_segment_stays_local_until_local_retention_lets_it_go_and_nothing_is_uploaded_twice() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 0), MemoryStore::new());
         let partition = filled(&bench, &store).await;
         let before = local_segments(&bench).await;
@@ -110,7 +110,7 @@ fn a_segment_stays_local_until_local_retention_lets_it_go_and_nothing_is_uploade
         assert_eq!(store.stats().gets, 0, "local segments are read from disk");
 
         let tiering = crate::partition::Tiering { local_bytes: 2 << 20, ..bench.config().tiering };
-        partition.alter(Changes { tiering, ..bench.changes() }).await.unwrap();
+        partition.alter(PartitionConfigChanges { tiering, ..bench.changes() }).await.unwrap();
         settle(&partition).await.unwrap();
         let left = local_segments(&bench).await;
         assert!(left.len() < before.len() && left.len() >= 2, "{left:?}");
@@ -122,9 +122,9 @@ fn a_segment_stays_local_until_local_retention_lets_it_go_and_nothing_is_uploade
 
 #[test]
 fn the_latest_record_of_a_key_is_found_in_the_store() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let store = MemoryStore::new();
-        let bench = tiered(&bench, 1).place("keys", |config| config.key_index = true);
+        let bench = tiered(&bench, 1).in_subdirectory("keys", |config| config.key_index = true);
         let (partition, _) = bench.open_in(&tier_of(&store)).await;
         for number in 0..40u64 {
             let batch = keyed(&[key(number % 30)], 100_000, Codec::None);
@@ -157,9 +157,9 @@ fn the_latest_record_of_a_key_is_found_in_the_store() {
 
 #[test]
 fn a_point_read_fetches_far_less_than_a_twentieth_of_a_segment() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
-        let bench = bench.place("large", |config| config.segment_bytes = 128 << 20);
+        let bench = bench.in_subdirectory("large", |config| config.segment_bytes = 128 << 20);
         let (partition, _) = bench.open_in(&tier_of(&store)).await;
         for offset in 0..132 {
             let batch = unsealed(offset, 1 << 20, 1, None);
@@ -187,9 +187,9 @@ fn a_point_read_fetches_far_less_than_a_twentieth_of_a_segment() {
 fn whoever_goes_on_finds_the_next_blocks_on_their_way() {
     // The test uses simulated time, which advances only while a task waits for the object store.
     let host = Host::new(21);
-    assert!(host.live(|bench, _| async move {
+    assert!(host.run_process(|bench, _| async move {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
-        let bench = bench.place("large", |config| config.segment_bytes = 24 << 20);
+        let bench = bench.in_subdirectory("large", |config| config.segment_bytes = 24 << 20);
         let tier = tier_of(&store);
         let (partition, _) = bench.open_in(&tier).await;
         for offset in 0..30 {
@@ -200,8 +200,8 @@ fn whoever_goes_on_finds_the_next_blocks_on_their_way() {
         let started = time::now();
         let latency = Duration::from_millis(50);
         store.set_faults(move |_, operation, _| match operation {
-            Operation::Get => Fate::Late(latency),
-            _ => Fate::Done,
+            Operation::Get => CallBehaviour::Late(latency),
+            _ => CallBehaviour::Done,
         });
         let mut next = Offset::ZERO;
         while next.get() < 20 {
@@ -218,9 +218,9 @@ fn whoever_goes_on_finds_the_next_blocks_on_their_way() {
 
 #[test]
 fn readers_get_what_lies_in_memory_and_nothing_is_fetched_twice_or_copied() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
-        let bench = bench.place("large", |config| config.segment_bytes = 24 << 20);
+        let bench = bench.in_subdirectory("large", |config| config.segment_bytes = 24 << 20);
         let tier = tier_of(&store);
         let (partition, _) = bench.open_in(&tier).await;
         // The batch lengths range from small to more than one cache block.
@@ -263,9 +263,9 @@ fn readers_get_what_lies_in_memory_and_nothing_is_fetched_twice_or_copied() {
 
 #[test]
 fn a_batch_that_is_longer_than_its_blocks_is_put_together() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
-        let bench = bench.place("large", |config| config.segment_bytes = 24 << 20);
+        let bench = bench.in_subdirectory("large", |config| config.segment_bytes = 24 << 20);
         let (partition, _) = bench.open_in(&tier_of(&store)).await;
         let mut last = 0;
         while partition.tier_use().waiting == 0 {
@@ -288,9 +288,9 @@ fn a_batch_that_is_longer_than_its_blocks_is_put_together() {
 
 #[test]
 fn the_store_is_busy_with_what_comes_next_before_a_reader_has_what_it_asked_for() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
-        let bench = bench.place("large", |config| config.segment_bytes = 40 << 20);
+        let bench = bench.in_subdirectory("large", |config| config.segment_bytes = 40 << 20);
         let (partition, _) = bench.open_in(&tier_of(&store)).await;
         let mut last = 0;
         while partition.tier_use().waiting == 0 {
@@ -313,13 +313,13 @@ fn the_store_is_busy_with_what_comes_next_before_a_reader_has_what_it_asked_for(
 
 #[test]
 fn a_store_that_is_away_costs_remote_reads_a_clear_error_and_local_ones_nothing() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let partition = filled(&bench, &store).await;
         settle(&partition).await.unwrap();
         store.set_faults(|_, operation, _| match operation {
-            Operation::Get => Fate::Fails(RemoteErrorKind::Away),
-            _ => Fate::Done,
+            Operation::Get => CallBehaviour::Fails(RemoteErrorKind::Away),
+            _ => CallBehaviour::Done,
         });
         let Err(ReadError::Remote(error)) = partition.read(Offset::ZERO, 1).await else {
             panic!("read from a store that is away")
@@ -327,7 +327,7 @@ fn a_store_that_is_away_costs_remote_reads_a_clear_error_and_local_ones_nothing(
         assert!(error.is_retryable() && error.to_string().contains(PREFIX), "{error}");
         let head = partition.shell.machine.borrow().head().segment;
         assert_eq!(partition.read(head, 1).await.unwrap().first_offset, head);
-        store.heal();
+        store.clear_injected_faults();
         check(&bench, &partition).await;
         partition.close().await;
 
@@ -340,24 +340,31 @@ fn a_store_that_is_away_costs_remote_reads_a_clear_error_and_local_ones_nothing(
 
 #[test]
 fn an_upload_that_fails_is_tried_again_and_holds_up_nobody_for_longer_than_a_call() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         for operation in [Operation::Put, Operation::Write, Operation::Finish, Operation::Length] {
-            let bench = bench.place(&format!("{operation:?}"), |config| {
+            let bench = bench.in_subdirectory(&format!("{operation:?}"), |config| {
                 config.tiering.is_on = true;
             });
             let store = MemoryStore::new();
             let (partition, _) = bench.open_in(&tier_of(&store)).await;
             append_until(&bench, &partition, Durability::Synced, RECORDS).await;
             store.set_faults(move |_, asked, _| {
-                if asked == operation { Fate::Fails(RemoteErrorKind::Away) } else { Fate::Done }
+                if asked == operation {
+                    CallBehaviour::Fails(RemoteErrorKind::Away)
+                } else {
+                    CallBehaviour::Done
+                }
             });
-            let failed = partition.tier(&Pace::new(1 << 40)).await;
+            let failed = partition.tier(&BackgroundRateLimiter::new(1 << 40)).await;
             assert!(matches!(failed, Err(TierError::Remote(_))), "{operation:?}: {failed:?}");
             assert_eq!(partition.tier_use().segments, 0);
             let calls = store.stats().calls;
-            assert!(!partition.tier(&Pace::new(1 << 40)).await.unwrap(), "a pause");
+            assert!(
+                !partition.tier(&BackgroundRateLimiter::new(1 << 40)).await.unwrap(),
+                "a pause"
+            );
             assert_eq!(store.stats().calls, calls, "no request is sent during the backoff");
-            store.heal();
+            store.clear_injected_faults();
             partition.close().await;
             let (partition, _) = bench.open_in(&tier_of(&store)).await;
             settle(&partition).await.unwrap();
@@ -369,14 +376,14 @@ fn an_upload_that_fails_is_tried_again_and_holds_up_nobody_for_longer_than_a_cal
 
 #[test]
 fn an_object_that_is_shorter_than_what_was_sent_is_not_named() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let partition = filled(&bench, &store).await;
         store.set_faults(|_, operation, _| match operation {
-            Operation::Finish => Fate::Lies,
-            _ => Fate::Done,
+            Operation::Finish => CallBehaviour::Lies,
+            _ => CallBehaviour::Done,
         });
-        let failed = partition.tier(&Pace::new(1 << 40)).await;
+        let failed = partition.tier(&BackgroundRateLimiter::new(1 << 40)).await;
         assert!(matches!(failed, Err(TierError::Unsound { .. })), "{failed:?}");
         assert_eq!(partition.tier_use().segments, 0);
         check(&bench, &partition).await;
@@ -386,15 +393,15 @@ fn an_object_that_is_shorter_than_what_was_sent_is_not_named() {
 
 #[test]
 fn the_last_copy_never_goes_when_somebody_has_emptied_the_store() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 0), MemoryStore::new());
         let partition = filled(&bench, &store).await;
         settle(&partition).await.unwrap();
         let before = local_segments(&bench).await;
-        store.rot(&store.keys()[1], Vec::clear);
+        store.corrupt_object(&store.keys()[1], Vec::clear);
         let tiering = crate::partition::Tiering { local_bytes: 1, ..bench.config().tiering };
-        partition.alter(Changes { tiering, ..bench.changes() }).await.unwrap();
-        let kept = partition.tier(&Pace::new(1 << 40)).await;
+        partition.alter(PartitionConfigChanges { tiering, ..bench.changes() }).await.unwrap();
+        let kept = partition.tier(&BackgroundRateLimiter::new(1 << 40)).await;
         assert!(matches!(kept, Err(TierError::Unsound { .. })), "{kept:?}");
         assert_eq!(local_segments(&bench).await, before);
         check(&bench, &partition).await;
@@ -404,7 +411,7 @@ fn the_last_copy_never_goes_when_somebody_has_emptied_the_store() {
 
 #[test]
 fn rot_is_not_uploaded_and_the_rest_is() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let partition = filled(&bench, &store).await;
         let bases = local_segments(&bench).await;
@@ -429,7 +436,7 @@ fn rot_is_not_uploaded_and_the_rest_is() {
 #[test]
 fn bytes_that_came_wrong_once_are_fetched_again_and_those_that_stay_wrong_are_damage_of_their_range()
  {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let partition = filled(&bench, &store).await;
         settle(&partition).await.unwrap();
@@ -437,14 +444,18 @@ fn bytes_that_came_wrong_once_are_fetched_again_and_those_that_stay_wrong_are_da
         let once = Rc::clone(&lied);
         store.set_faults(move |_, operation, key| {
             let is_segment = operation == Operation::Get && !key.contains(".idx");
-            if is_segment && !once.replace(true) { Fate::Lies } else { Fate::Done }
+            if is_segment && !once.replace(true) {
+                CallBehaviour::Lies
+            } else {
+                CallBehaviour::Done
+            }
         });
         check(&bench, &partition).await;
         assert!(lied.get());
         partition.close().await;
 
         let keys = store.keys();
-        store.rot(&keys[1], |bytes| bytes[300_000] ^= 1);
+        store.corrupt_object(&keys[1], |bytes| bytes[300_000] ^= 1);
         let tier = tier_of(&store);
         let (partition, _) = bench.open_in(&tier).await;
         let (mut next, mut damaged, high) = (Offset::ZERO, Vec::new(), partition.watermarks().high);
@@ -468,14 +479,14 @@ fn bytes_that_came_wrong_once_are_fetched_again_and_those_that_stay_wrong_are_da
 
 #[test]
 fn truncation_deletes_objects_and_the_sweep_those_that_no_manifest_names() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let partition = filled(&bench, &store).await;
         settle(&partition).await.unwrap();
         let keys = store.keys();
         let bases: Vec<_> = partition.shell.machine.borrow().closed().to_vec();
         partition.truncate_before(bases[1].end).await.unwrap();
-        partition.tier(&Pace::new(1 << 40)).await.unwrap();
+        partition.tier(&BackgroundRateLimiter::new(1 << 40)).await.unwrap();
         assert_eq!(store.keys(), keys[4..], "two segments and their indexes are gone");
         check(&bench, &partition).await;
         partition.close().await;
@@ -486,13 +497,13 @@ fn truncation_deletes_objects_and_the_sweep_those_that_no_manifest_names() {
         };
         let orphan =
             |number: u64| format!("{PREFIX}{number:020}-{:020}-{number:016x}.seg", number + 1);
-        store.place(&orphan(1), vec![1], old(ORPHAN_AGE_MIN * 2));
-        store.place(&format!("{}#1", keys[5]), vec![1], old(ORPHAN_AGE_MIN * 2));
-        store.place(&orphan(2), vec![1], old(ORPHAN_AGE_MIN / 2));
-        store.place(&format!("{PREFIX}notes.txt"), vec![1], old(ORPHAN_AGE_MIN * 2));
+        store.insert_object(&orphan(1), vec![1], old(ORPHAN_AGE_MIN * 2));
+        store.insert_object(&format!("{}#1", keys[5]), vec![1], old(ORPHAN_AGE_MIN * 2));
+        store.insert_object(&orphan(2), vec![1], old(ORPHAN_AGE_MIN / 2));
+        store.insert_object(&format!("{PREFIX}notes.txt"), vec![1], old(ORPHAN_AGE_MIN * 2));
         let other =
             "00000000000000c1/7/10/00000000000000000000-00000000000000000001-0000000000000001.seg";
-        store.place(other, vec![1], old(ORPHAN_AGE_MIN * 2));
+        store.insert_object(other, vec![1], old(ORPHAN_AGE_MIN * 2));
         let tier = tier_of(&store);
         let (partition, _) = bench.open_in(&tier).await;
         settle(&partition).await.unwrap();
@@ -509,12 +520,12 @@ fn truncation_deletes_objects_and_the_sweep_those_that_no_manifest_names() {
 
 #[test]
 fn what_a_log_had_in_the_store_goes_though_it_is_tiered_no_more_when_the_server_starts() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let store = MemoryStore::new();
-        let bench = bench.place("untiered", |config| config.tail_bytes = 0);
+        let bench = bench.in_subdirectory("untiered", |config| config.tail_bytes = 0);
         let partition = filled(&bench, &store).await;
         let tiering = crate::partition::Tiering { is_on: true, ..bench.config().tiering };
-        partition.alter(Changes { tiering, ..bench.changes() }).await.unwrap();
+        partition.alter(PartitionConfigChanges { tiering, ..bench.changes() }).await.unwrap();
         settle(&partition).await.unwrap();
         partition.alter(bench.changes()).await.unwrap();
         // The manifest no longer lists any object, and the server stops before the objects are deleted.
@@ -525,7 +536,7 @@ fn what_a_log_had_in_the_store_goes_though_it_is_tiered_no_more_when_the_server_
 
         let old = i64::try_from((ORPHAN_AGE_MIN * 2).as_micros()).unwrap();
         for key in left {
-            store.place(&key, vec![1], Timestamp::new(time::unix_us() - old));
+            store.insert_object(&key, vec![1], Timestamp::new(time::unix_us() - old));
         }
         let (partition, _) = bench.open_in(&tier_of(&store)).await;
         settle(&partition).await.unwrap();
@@ -536,7 +547,7 @@ fn what_a_log_had_in_the_store_goes_though_it_is_tiered_no_more_when_the_server_
 
 #[test]
 fn closing_does_not_wait_for_a_store_that_does_not_answer() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let partition = filled(&bench, &store).await;
         let asked = Rc::new(Cell::new(false));
@@ -544,12 +555,14 @@ fn closing_does_not_wait_for_a_store_that_does_not_answer() {
         store.set_faults(move |_, operation, _| match operation {
             Operation::Finish => {
                 flag.set(true);
-                Fate::Silent
+                CallBehaviour::Silent
             }
-            _ => Fate::Done,
+            _ => CallBehaviour::Done,
         });
         let round = partition.clone();
-        let round = pyralog_runtime::spawn(async move { round.tier(&Pace::new(1 << 40)).await });
+        let round = pyralog_runtime::spawn(async move {
+            round.tier(&BackgroundRateLimiter::new(1 << 40)).await
+        });
         while !asked.get() {
             pyralog_runtime::yield_now().await;
         }

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use pyralog_runtime::MachineConfig;
 use pyralog_runtime::sim::Crash;
 
-use super::harness::Bench;
+use super::harness::PartitionFixture;
 use super::simulated::{Host, append_until};
 use super::tiering::{RECORDS, check, settle, tier_of, tiered};
 use super::*;
-use crate::remote::memory::{Fate, MemoryStore};
+use crate::remote::memory::{CallBehaviour, MemoryStore};
 
 /// Appends records, uploads as many segments as possible and truncates the log, without closing the partition.
-async fn live(bench: Bench, store: MemoryStore) {
+async fn run_tiering_workload(bench: PartitionFixture, store: MemoryStore) {
     let bench = tiered(&bench, 1);
     let (partition, _) = bench.open_in(&tier_of(&store)).await;
     append_until(&bench, &partition, Durability::Synced, RECORDS).await;
@@ -29,8 +29,8 @@ async fn live(bench: Bench, store: MemoryStore) {
 
 /// Restarts and checks that every expected record is readable, and that after a few rounds the object store matches the
 /// manifest.
-async fn look(bench: Bench, store: MemoryStore) {
-    store.heal();
+async fn check_after_restart(bench: PartitionFixture, store: MemoryStore) {
+    store.clear_injected_faults();
     let bench = tiered(&bench, 1);
     let (partition, report) = bench.open_in(&tier_of(&store)).await;
     assert_eq!(report.damaged, vec![]);
@@ -44,41 +44,44 @@ async fn look(bench: Bench, store: MemoryStore) {
 }
 
 /// Runs the workload with the crash that `arm` configures, then restarts and checks the result.
-fn die(arm: impl Fn(&Host, &MemoryStore), crash: Crash) -> (u64, bool) {
+fn crash_and_check(arm: impl Fn(&Host, &MemoryStore), crash: Crash) -> (u64, bool) {
     let (host, store) = (Host::new(7), MemoryStore::new());
     arm(&host, &store);
-    let bench = Bench::new(PathBuf::from("/data"));
+    let bench = PartitionFixture::new(PathBuf::from("/data"));
     let (first, kept) = (bench.clone(), store.clone());
-    host.sim
-        .boot(host.node, &MachineConfig::default(), move |_core| live(first.clone(), kept.clone()));
+    host.sim.boot(host.node, &MachineConfig::default(), move |_core| {
+        run_tiering_workload(first.clone(), kept.clone())
+    });
     let over = || !host.sim.is_running(host.node);
     let ended = host.sim.run_until(Duration::from_secs(30), over);
     if !ended {
         host.sim.crash(host.node, crash);
     }
     let calls = store.stats().calls;
-    store.heal();
+    store.clear_injected_faults();
     let kept = store.clone();
-    assert!(host.live(move |bench, _| look(bench, kept.clone())), "it is looked at");
+    assert!(
+        host.run_process(move |bench, _| check_after_restart(bench, kept.clone())),
+        "it is looked at"
+    );
     (calls, ended)
 }
 
 #[test]
 fn whoever_dies_at_any_call_to_the_store_loses_nothing() {
-    let (calls, ended) = die(|_, _| {}, Crash::Power);
+    let (calls, ended) = crash_and_check(|_, _| {}, Crash::Power);
     assert!(ended && calls > 30, "{calls} calls");
     for crash in [Crash::Process, Crash::Power] {
-        for fate in [Fate::Silent, Fate::Mute] {
+        for fate in [CallBehaviour::Silent, CallBehaviour::Mute] {
             for at in 0..calls {
-                let arm = |_: &Host, store: &MemoryStore| {
-                    let fate = fate.clone();
-                    store.set_faults(
-                        move |number, _, _| {
-                            if number == at { fate.clone() } else { Fate::Done }
-                        },
-                    );
-                };
-                let (_, ended) = die(arm, crash);
+                let arm =
+                    |_: &Host, store: &MemoryStore| {
+                        let fate = fate.clone();
+                        store.set_faults(move |number, _, _| {
+                            if number == at { fate.clone() } else { CallBehaviour::Done }
+                        });
+                    };
+                let (_, ended) = crash_and_check(arm, crash);
                 assert!(!ended, "call {at} was not met");
             }
         }
@@ -95,21 +98,24 @@ fn whoever_dies_at_any_call_to_the_disk_loses_nothing() {
             host.sim.crash_after_calls(host.node, at, crash);
         };
         let (host, store) = (Host::new(at), MemoryStore::new());
-        let bench = Bench::new(PathBuf::from("/data"));
+        let bench = PartitionFixture::new(PathBuf::from("/data"));
         let (first, kept) = (bench.clone(), store.clone());
         let ended = Rc::new(Cell::new(false));
         let flag = Rc::clone(&ended);
         host.sim.boot(host.node, &MachineConfig::default(), move |_core| {
             let (bench, store, flag) = (first.clone(), kept.clone(), Rc::clone(&flag));
             async move {
-                live(bench, store).await;
+                run_tiering_workload(bench, store).await;
                 flag.set(true);
             }
         });
         arm(&host, &store);
         let over = || !host.sim.is_running(host.node);
         assert!(host.sim.run_until(Duration::from_mins(1), over), "it does not end");
-        assert!(host.live(move |bench, _| look(bench, store.clone())), "it is looked at");
+        assert!(
+            host.run_process(move |bench, _| check_after_restart(bench, store.clone())),
+            "it is looked at"
+        );
         if ended.get() {
             break;
         }

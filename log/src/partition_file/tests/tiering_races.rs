@@ -1,21 +1,21 @@
 //! Tests of races between tiering and retention, truncation, compaction and restarts.
 
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::keys::{key, keyed};
 use super::simulated::append_until;
 use super::tiering::{RECORDS, check, settle, tier_of, tiered};
 use super::*;
 use crate::batch::Codec;
-use crate::compaction::Policy;
+use crate::compaction::CompactionPolicy;
 use crate::manifest::SWAP_NAME;
-use crate::pace::Pace;
-use crate::partition::{Closed, Tiering};
+use crate::pace::BackgroundRateLimiter;
+use crate::partition::{ClosedSegment, Tiering};
 use crate::remote::Operation;
-use crate::remote::memory::{Fate, MemoryStore};
+use crate::remote::memory::{CallBehaviour, MemoryStore};
 use crate::segment::segment_name;
 
 /// Returns a partition with several segments, of which all but the last are only in the object store.
-async fn emptied(bench: &Bench, store: &MemoryStore) -> Partition {
+async fn emptied(bench: &PartitionFixture, store: &MemoryStore) -> Partition {
     let (partition, _) = bench.open_in(&tier_of(store)).await;
     append_until(bench, &partition, Durability::Synced, RECORDS).await;
     settle(&partition).await.unwrap();
@@ -24,7 +24,7 @@ async fn emptied(bench: &Bench, store: &MemoryStore) -> Partition {
 
 #[test]
 fn what_is_in_the_store_only_counts_once_against_the_bytes_that_retention_keeps() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let partition = emptied(&bench, &store).await;
         let head = partition.shell.machine.borrow().head().position.get();
@@ -32,8 +32,8 @@ fn what_is_in_the_store_only_counts_once_against_the_bytes_that_retention_keeps(
         for (bytes, is_kept) in [(stored, true), (stored - 1, false)] {
             let mut life = bench.changes().life;
             life.retention.bytes = Some(bytes);
-            partition.alter(Changes { life, ..bench.changes() }).await.unwrap();
-            partition.retain(Timestamp::new(time::unix_us())).await.unwrap();
+            partition.alter(PartitionConfigChanges { life, ..bench.changes() }).await.unwrap();
+            partition.apply_retention(Timestamp::new(time::unix_us())).await.unwrap();
             let low = partition.watermarks().low;
             assert_eq!(
                 low == Offset::ZERO,
@@ -47,7 +47,7 @@ fn what_is_in_the_store_only_counts_once_against_the_bytes_that_retention_keeps(
 
 #[test]
 fn a_file_that_comes_back_below_what_is_only_in_the_store_goes_again() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 1), MemoryStore::new());
         let (partition, _) = bench.open_in(&tier_of(&store)).await;
         append_until(&bench, &partition, Durability::Synced, RECORDS).await;
@@ -82,7 +82,7 @@ async fn all(partition: &Partition) -> Vec<u8> {
 
 #[test]
 fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (bench, store) = (tiered(&bench, 0), MemoryStore::new());
         let (partition, _) = bench.open_in(&tier_of(&store)).await;
         for number in 0..40 {
@@ -90,7 +90,7 @@ fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
             bench.append(&partition, &batch, Durability::Synced).await.unwrap();
         }
         let tiering = Tiering { local_bytes: 1, ..bench.config().tiering };
-        partition.alter(Changes { tiering, ..bench.changes() }).await.unwrap();
+        partition.alter(PartitionConfigChanges { tiering, ..bench.changes() }).await.unwrap();
         let files = partition.shell.files.as_ref().unwrap();
 
         // Compaction selects its segments and writes the new one, then waits for this lock before it swaps.
@@ -98,13 +98,13 @@ fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
         let compacting = partition.clone();
         let compacting = pyralog_runtime::spawn(async move {
             let memory_bytes = crate::limits::COMPACTION_MEMORY_BYTES_DEFAULT;
-            let policy = Policy {
+            let policy = CompactionPolicy {
                 lag: Duration::ZERO,
                 tombstones: Duration::ZERO,
                 dirty_percent: 0,
                 memory_bytes,
             };
-            compacting.compact(&policy, &Pace::new(1 << 40)).await
+            compacting.compact(&policy, &BackgroundRateLimiter::new(1 << 40)).await
         });
         while !file::exists(bench.dir().join(SWAP_NAME)).await.unwrap() {
             pyralog_runtime::yield_now().await;
@@ -115,11 +115,16 @@ fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
         store.set_faults(move |_, operation, _| {
             count.set(count.get() + u32::from(operation == Operation::Length));
             let is_second = operation == Operation::Length && count.get() == 2;
-            if is_second { Fate::Late(Duration::from_millis(300)) } else { Fate::Done }
+            if is_second {
+                CallBehaviour::Late(Duration::from_millis(300))
+            } else {
+                CallBehaviour::Done
+            }
         });
         let tiering = partition.clone();
-        let tiering =
-            pyralog_runtime::spawn(async move { tiering.tier(&Pace::new(1 << 40)).await });
+        let tiering = pyralog_runtime::spawn(async move {
+            tiering.tier(&BackgroundRateLimiter::new(1 << 40)).await
+        });
         while asked.get() < 2 {
             pyralog_runtime::yield_now().await;
         }
@@ -131,7 +136,7 @@ fn a_swap_that_meets_an_upload_leaves_no_object_of_a_segment_that_is_no_more() {
         let manifest = files.manifest.get().clone();
         let closed = partition.shell.machine.borrow().closed().to_vec();
         for remote in &manifest.remote {
-            let is_of = |closed: &Closed| closed.generation == remote.generation;
+            let is_of = |closed: &ClosedSegment| closed.generation == remote.generation;
             assert!(
                 closed.iter().any(is_of),
                 "the object of a segment that is no more: {remote:?}"

@@ -6,18 +6,18 @@ use std::path::PathBuf;
 use pyralog_runtime::MachineConfig;
 use pyralog_runtime::sim::Crash;
 
-use super::harness::Bench;
+use super::harness::PartitionFixture;
 use super::simulated::{Host, record};
 use super::tiering::{check, settle, tier_of};
 use super::*;
 use crate::batch::Items;
 use crate::limits::{ORPHAN_AGE_MIN, SWEEP_INTERVAL};
-use crate::pace::Pace;
-use crate::partition::{History, Read, ReplicaError, Tiering};
+use crate::pace::BackgroundRateLimiter;
+use crate::partition::{History, PartitionReadResult, ReplicaError, Tiering};
 use crate::remote::memory::MemoryStore;
 use crate::tier::AgreedObjects;
 
-fn bytes_of(read: &Read) -> Vec<u8> {
+fn bytes_of(read: &PartitionReadResult) -> Vec<u8> {
     read.slices.iter().flat_map(|slice| slice.to_vec()).collect()
 }
 
@@ -28,13 +28,13 @@ struct Replicas {
     store: MemoryStore,
     agreed: Rc<AgreedObjects>,
     epoch: u64,
-    all: Vec<(Bench, Partition)>,
+    all: Vec<(PartitionFixture, Partition)>,
 }
 
 impl Replicas {
-    async fn join(&mut self, bench: &Bench) -> usize {
+    async fn join(&mut self, bench: &PartitionFixture) -> usize {
         let number = self.all.len();
-        let place = bench.place(&number.to_string(), |config| {
+        let place = bench.in_subdirectory(&number.to_string(), |config| {
             config.segment_bytes += number as u64 * (256 << 10);
             config.tail_bytes = 0;
             config.tiering = Tiering { is_on: true, local_bytes: 1, ..config.tiering };
@@ -51,14 +51,14 @@ impl Replicas {
     /// Starts the next epoch with `leader` as its leader.
     async fn lead(&mut self, leader: usize) {
         self.epoch += 1;
-        self.tell(&[leader]);
+        self.send_agreed_objects(&[leader]);
         self.partition(leader).lead(Epoch::new(self.epoch)).await.unwrap();
     }
 
     async fn follow(&mut self, follower: usize, leader: usize) -> Result<(), ReplicaError> {
         let (epoch, history) = (Epoch::new(self.epoch), self.partition(leader).history());
         self.all[follower].1 = self.partition(follower).follow(epoch, &history).await?;
-        self.tell(&[follower]);
+        self.send_agreed_objects(&[follower]);
         Ok(())
     }
 
@@ -67,14 +67,14 @@ impl Replicas {
         let (epoch, (bench, leader)) = (Epoch::new(self.epoch), &self.all[leader]);
         for offset in leader.watermarks().end.get()..until {
             let (answer, _) = bench.submit(leader, &record(offset), Durability::Synced);
-            assert_eq!(answer, AppendNow::Pending);
+            assert_eq!(answer, ImmediateAppendResult::Pending);
             leader.flush(Durability::Synced).await.unwrap();
         }
         let end = leader.watermarks().end;
         for follower in followers.iter().map(|at| self.partition(*at)) {
             while follower.watermarks().end < end {
                 let read = leader.read_appended(follower.watermarks().end, 400_000).await.unwrap();
-                follower.take(epoch, &bytes_of(&read), Durability::Synced).unwrap();
+                follower.append_replicated(epoch, &bytes_of(&read), Durability::Synced).unwrap();
                 follower.flush(Durability::Synced).await.unwrap();
             }
             follower.commit(epoch, end).unwrap();
@@ -82,9 +82,9 @@ impl Replicas {
         leader.commit(epoch, end).unwrap();
     }
 
-    fn tell(&self, members: &[usize]) {
+    fn send_agreed_objects(&self, members: &[usize]) {
         for at in members {
-            self.partition(*at).take_agreed(&self.agreed);
+            self.partition(*at).apply_agreed_objects(&self.agreed);
         }
     }
 
@@ -101,7 +101,7 @@ impl Replicas {
                     let mut agreed = (*self.agreed).clone();
                     agreed.change(wanted.low, &wanted.objects);
                     self.agreed = Rc::new(agreed);
-                    self.tell(members);
+                    self.send_agreed_objects(members);
                     is_settled = false;
                 }
             }
@@ -126,13 +126,14 @@ impl Replicas {
 }
 
 /// Runs a test on a simulated core, where days of simulated time pass quickly.
-fn for_days<F>(test: impl Fn(Bench) -> F)
+fn for_days<F>(test: impl Fn(PartitionFixture) -> F)
 where
     F: Future<Output = ()> + 'static,
 {
     let (host, ended) = (Host::new(1), Rc::new(Cell::new(false)));
     host.sim.boot(host.node, &MachineConfig::default(), |_core| {
-        let (test, ended) = (test(Bench::new(PathBuf::from("/data"))), Rc::clone(&ended));
+        let (test, ended) =
+            (test(PartitionFixture::new(PathBuf::from("/data"))), Rc::clone(&ended));
         async move {
             test.await;
             ended.set(true);
@@ -158,14 +159,14 @@ fn whichever_replica_leads_next_has_the_oldest_record() {
         }
         // The leader is halted before the replicas agree on its next object.
         replicas.append(halted, 130, &[next]).await;
-        replicas.partition(halted).tier(&Pace::new(1 << 40)).await.unwrap();
+        replicas.partition(halted).tier(&BackgroundRateLimiter::new(1 << 40)).await.unwrap();
         assert!(!replicas.is_tidy());
 
         replicas.lead(next).await;
         replicas.append(next, 160, &[]).await;
         replicas.tier(&[next]).await;
         let new = replicas.join(&bench).await;
-        replicas.tell(&[new]);
+        replicas.send_agreed_objects(&[new]);
         replicas.follow(new, next).await.unwrap();
         let marks = replicas.partition(new).watermarks();
         let stored = replicas.agreed.objects.last().unwrap().end;
@@ -253,7 +254,7 @@ fn a_log_that_was_tiered_before_it_had_replicas_keeps_its_objects() {
 
 /// The data that a follower receives from its leader.
 #[derive(Clone, Default)]
-struct Sent {
+struct LeaderData {
     history: Option<History>,
     agreed: Rc<AgreedObjects>,
     batches: Vec<Vec<u8>>,
@@ -261,8 +262,12 @@ struct Sent {
 
 /// Lets a replica that was offline follow again. It restarts its log after the records in the object store, and deletes
 /// its old files.
-async fn catch_up(bench: Bench, store: MemoryStore, sent: Sent) -> (Bench, Partition) {
-    let bench = bench.place("follower", |config| {
+async fn catch_up(
+    bench: PartitionFixture,
+    store: MemoryStore,
+    sent: LeaderData,
+) -> (PartitionFixture, Partition) {
+    let bench = bench.in_subdirectory("follower", |config| {
         config.segment_bytes += 256 << 10;
         config.tail_bytes = 0;
         config.tiering = Tiering { is_on: true, local_bytes: 1, ..config.tiering };
@@ -274,16 +279,18 @@ async fn catch_up(bench: Bench, store: MemoryStore, sent: Sent) -> (Bench, Parti
         // The follower has not been informed of any object yet.
         let early = History { stored: Offset::ZERO, ..history.clone() };
         let partition = partition.follow(epoch, &early).await.unwrap();
-        partition.take(epoch, &sent.batches[..60].concat(), Durability::Synced).unwrap();
+        partition
+            .append_replicated(epoch, &sent.batches[..60].concat(), Durability::Synced)
+            .unwrap();
         partition.close().await;
         return (bench, partition);
     }
-    partition.take_agreed(&sent.agreed);
+    partition.apply_agreed_objects(&sent.agreed);
     let partition = partition.follow(epoch, &history).await.unwrap();
     while let Some(next) =
         sent.batches.get(usize::try_from(partition.watermarks().end.get()).unwrap())
     {
-        partition.take(epoch, next, Durability::Synced).unwrap();
+        partition.append_replicated(epoch, next, Durability::Synced).unwrap();
         partition.flush(Durability::Synced).await.unwrap();
     }
     partition.commit(epoch, partition.watermarks().end).unwrap();
@@ -293,8 +300,8 @@ async fn catch_up(bench: Bench, store: MemoryStore, sent: Sent) -> (Bench, Parti
 
 #[test]
 fn a_replica_may_die_at_any_call_while_it_begins_anew_and_lets_go_of_files() {
-    let (store, sent) = (MemoryStore::new(), Rc::new(RefCell::new(Sent::default())));
-    assert!(Host::new(3).live(|bench, _| {
+    let (store, sent) = (MemoryStore::new(), Rc::new(RefCell::new(LeaderData::default())));
+    assert!(Host::new(3).run_process(|bench, _| {
         let (store, sent) = (store.clone(), Rc::clone(&sent));
         async move {
             let mut replicas = Replicas { store, ..Replicas::default() };
@@ -312,14 +319,14 @@ fn a_replica_may_die_at_any_call_while_it_begins_anew_and_lets_go_of_files() {
                     .extend(Items::new(&slices).batches().map(|it| it.unwrap().bytes().to_vec()));
             }
             let history = Some(partition.history());
-            sent.replace(Sent { history, agreed: Rc::clone(&replicas.agreed), batches });
+            sent.replace(LeaderData { history, agreed: Rc::clone(&replicas.agreed), batches });
         }
     }));
     let sent = sent.take();
     for at in (1..).step_by(5) {
         let host = Host::new(at);
-        let begin = |bench: Bench| catch_up(bench, store.clone(), sent.clone());
-        assert!(host.live(|bench, _| {
+        let begin = |bench: PartitionFixture| catch_up(bench, store.clone(), sent.clone());
+        assert!(host.run_process(|bench, _| {
             let life = begin(bench);
             async { drop(life.await) }
         }));
@@ -328,12 +335,12 @@ fn a_replica_may_die_at_any_call_while_it_begins_anew_and_lets_go_of_files() {
             at,
             if at % 2 == 0 { Crash::Process } else { Crash::Power },
         );
-        let survived = host.live(|bench, _| {
+        let survived = host.run_process(|bench, _| {
             let life = begin(bench);
             async { drop(life.await) }
         });
         assert!(
-            host.live(|bench, _| {
+            host.run_process(|bench, _| {
                 let life = begin(bench);
                 async {
                     let (bench, partition) = life.await;
@@ -371,7 +378,7 @@ fn a_replica_that_hears_again_of_what_was_agreed_first_forgets_no_object() {
         // finished.
         let (bench, tier) = (&replicas.all[leader].0, tier_of(&replicas.store));
         let (partition, _) = bench.open_in(&tier).await;
-        partition.take_agreed(&Rc::default());
+        partition.apply_agreed_objects(&Rc::default());
         settle(&partition).await.unwrap();
         let (partition, _) = bench.open_in(&tier).await;
         assert_eq!(partition.watermarks().low, Offset::ZERO);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use super::compaction::{policy, unpaced};
-use super::harness::Bench;
+use super::harness::PartitionFixture;
 use super::scrub::{flip, replica_of, spoil};
 use super::simulated::Host;
 use super::*;
@@ -73,7 +73,13 @@ struct Model {
 }
 
 impl Model {
-    async fn append(&mut self, bench: &Bench, partition: &Partition, id: Option<u64>, key: u8) {
+    async fn append(
+        &mut self,
+        bench: &PartitionFixture,
+        partition: &Partition,
+        id: Option<u64>,
+        key: u8,
+    ) {
         let flags = if id.is_some() { Flags::TRANSACTIONAL } else { Flags::NONE };
         let mut builder = RowsBuilder::new(BuilderConfig { flags, ..BuilderConfig::default() });
         let value = vec![key; VALUE_BYTES];
@@ -91,7 +97,13 @@ impl Model {
         }
     }
 
-    async fn end(&mut self, bench: &Bench, partition: &Partition, id: u64, outcome: Outcome) {
+    async fn end(
+        &mut self,
+        bench: &PartitionFixture,
+        partition: &Partition,
+        id: u64,
+        outcome: Outcome,
+    ) {
         let bytes = marker(SessionId::new(id), 0, outcome, (0, Timestamp::new(0)));
         bench.append(partition, &bytes, Durability::Synced).await.unwrap();
         self.end += 1;
@@ -133,7 +145,12 @@ impl Model {
     }
 }
 
-async fn live(bench: &Bench, steps: &[Step], model: &mut Model, is_compacted: &mut bool) {
+async fn live(
+    bench: &PartitionFixture,
+    steps: &[Step],
+    model: &mut Model,
+    is_compacted: &mut bool,
+) {
     let (partition, report) = bench.open().await;
     assert_eq!(report.damaged, vec![]);
     model.check(&partition, *is_compacted).await;
@@ -155,7 +172,7 @@ async fn live(bench: &Bench, steps: &[Step], model: &mut Model, is_compacted: &m
                 let settled = shell.machine.borrow().settled();
                 for closed in closed.into_iter().filter(|closed| closed.end <= settled) {
                     let files = shell.files.as_ref().unwrap();
-                    shell.free_of_aborted(files, closed, &unpaced()).await.unwrap();
+                    shell.rewrite_without_aborted(files, closed, &unpaced()).await.unwrap();
                     let offsets = closed.base..closed.end;
                     assert!(!shell.machine.borrow().transactions().has_aborted(&offsets));
                 }
@@ -166,7 +183,7 @@ async fn live(bench: &Bench, steps: &[Step], model: &mut Model, is_compacted: &m
                 }
                 if *forgetful {
                     for name in [CHECKPOINT_NAME, PROGRESS_NAME] {
-                        segment_file::remove_if_there(&bench.dir().join(name)).await.unwrap();
+                        segment_file::remove_if_exists(&bench.dir().join(name)).await.unwrap();
                     }
                 }
                 return;
@@ -184,9 +201,9 @@ fn readers_get_what_was_committed_and_nothing_that_was_not() {
         let state = Rc::new(RefCell::new((Model::default(), false)));
         for life in steps.split_inclusive(|step| matches!(step, Step::Restart { .. })) {
             let steps = life.to_vec();
-            assert!(host.live(|bench, _| {
+            assert!(host.run_process(|bench, _| {
                 let tail_bytes = if in_memory { 64 << 20 } else { 0 };
-                let bench = bench.place("here", |config| config.tail_bytes = tail_bytes);
+                let bench = bench.in_subdirectory("here", |config| config.tail_bytes = tail_bytes);
                 let (steps, state) = (steps.clone(), Rc::clone(&state));
                 async move {
                     let (mut model, mut is_compacted) = state.borrow().clone();
@@ -203,7 +220,7 @@ fn readers_get_what_was_committed_and_nothing_that_was_not() {
 
 #[test]
 fn a_marker_of_a_higher_epoch_fences_the_producer() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         let batch = |sequence| unsealed(1, 100, 1, session(9, sequence));
         bench.append(&partition, &batch(0), Durability::Synced).await.unwrap();
@@ -225,7 +242,7 @@ fn first_batch(epoch: u32) -> Vec<u8> {
 
 #[test]
 fn a_marker_fences_a_producer_whose_first_batch_has_not_arrived() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         let end = marker(SessionId::new(9), 1, Outcome::Aborted, (0, Timestamp::new(0)));
         bench.append(&partition, &end, Durability::Synced).await.unwrap();
@@ -237,7 +254,7 @@ fn a_marker_fences_a_producer_whose_first_batch_has_not_arrived() {
 
 #[test]
 fn a_transaction_cannot_adopt_the_open_records_of_an_earlier_epoch() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         bench.append(&partition, &first_batch(0), Durability::Synced).await.unwrap();
         let refused = bench.append(&partition, &first_batch(1), Durability::Synced).await;
@@ -251,7 +268,7 @@ fn a_transaction_cannot_adopt_the_open_records_of_an_earlier_epoch() {
 
 #[test]
 fn a_segment_that_is_healed_has_no_aborted_records_either() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let (partition, _) = bench.open().await;
         let mut model = Model::default();
         for key in 0..30 {
@@ -265,11 +282,11 @@ fn a_segment_that_is_healed_has_no_aborted_records_either() {
         let path = bench.dir().join(segment_name(Offset::ZERO));
         spoil(path, |path| flip(path, 4096 + 64 + 128 + 1000)).await;
         assert_eq!(partition.scrub(&pace).await.unwrap().new_records, 1);
-        assert!(partition.heal_from(&*others, &[], &pace).await.unwrap() > 0);
+        assert!(partition.repair_from_replicas(&*others, &[], &pace).await.unwrap() > 0);
         assert_eq!(partition.damaged_ranges(), []);
         model.check(&partition, false).await;
         partition.close().await;
-        segment_file::remove_if_there(&bench.dir().join(CHECKPOINT_NAME)).await.unwrap();
+        segment_file::remove_if_exists(&bench.dir().join(CHECKPOINT_NAME)).await.unwrap();
         let (partition, _) = bench.open().await;
         model.check(&partition, false).await;
         partition.close().await;

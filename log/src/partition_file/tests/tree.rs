@@ -1,20 +1,22 @@
 //! Tests a partition's Merkle tree on disk against a direct computation, across restarts, corruption and tampering.
 
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::*;
 use crate::batch::Items;
 use crate::merkle::{
     Frontier, NODES_START, Node, Root, SegmentRoot, TREE_NAME, batch_hash, leaf, nodes_before,
 };
-use crate::pace::Pace;
-use crate::partition::{Closed, Proofs, Published, TreeError, TreeFault, TruncateError};
+use crate::pace::BackgroundRateLimiter;
+use crate::partition::{
+    ClosedSegment, Proofs, PublishedCheckpoint, TreeError, TreeFault, TruncateError,
+};
 use crate::partition_file::tree::roots::read_root;
 use crate::proof::NodeKey;
 use crate::segment::root_name;
 
 /// Returns a fixture for a partition with proofs.
-pub(super) fn provable(bench: &Bench, name: &str) -> Bench {
-    bench.place(name, |config| {
+pub(super) fn provable(bench: &PartitionFixture, name: &str) -> PartitionFixture {
+    bench.in_subdirectory(name, |config| {
         let key = Some(NodeKey::from_seed(&[5; 32]));
         config.proofs = Some(Proofs { cluster: 9, interval: Duration::from_millis(1), key });
     })
@@ -39,29 +41,32 @@ pub(super) async fn computed(partition: &Partition, end: Offset) -> Root {
 
 /// The maximum number of polls for an expected tree state. This allows about a minute, although milliseconds normally
 /// suffice.
-const LOOKS_MAX: u32 = 3_000;
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const TREE_POLLS_MAX: u32 = 3_000;
+const TREE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits until a checkpoint covers `end` or the tree stops with a fault. Panics if neither happens.
-pub(super) async fn published(partition: &Partition, end: u64) -> Result<Published, TreeFault> {
-    for _ in 0..LOOKS_MAX {
+pub(super) async fn published(
+    partition: &Partition,
+    end: u64,
+) -> Result<PublishedCheckpoint, TreeFault> {
+    for _ in 0..TREE_POLLS_MAX {
         let changed = partition.shell.changed.listen();
         let status = partition.tree_status().unwrap();
         if let Some(fault) = status.fault {
             return Err(fault);
         }
-        let covers = |published: &Published| published.checkpoint.end_offset.get() >= end;
+        let covers = |published: &PublishedCheckpoint| published.checkpoint.end_offset.get() >= end;
         if let Some(published) = status.published.filter(covers) {
             return Ok(published);
         }
         // Poll with a timeout, because a fault does not wake waiting tasks.
-        time::timeout(LOOK_EVERY, changed).await.ok();
+        time::timeout(TREE_POLL_INTERVAL, changed).await.ok();
     }
     panic!("no checkpoint of offset {end} and no alarm: {:?}", partition.tree_status())
 }
 
 /// Appends multi-record batches up to the offset `until`. Some are large enough to cause a roll.
-async fn append_batches(bench: &Bench, partition: &Partition, until: u64) {
+async fn append_batches(bench: &PartitionFixture, partition: &Partition, until: u64) {
     let mut offset = partition.watermarks().end.get();
     while offset < until {
         let count = u32::try_from(1 + offset % 5).unwrap();
@@ -74,12 +79,12 @@ async fn append_batches(bench: &Bench, partition: &Partition, until: u64) {
 
 /// Waits for the root file of a closed segment that a published tree covers. The file is written after the checkpoint
 /// is published.
-async fn root_of(bench: &Bench, closed: &Closed) -> SegmentRoot {
-    for _ in 0..LOOKS_MAX {
+async fn root_of(bench: &PartitionFixture, closed: &ClosedSegment) -> SegmentRoot {
+    for _ in 0..TREE_POLLS_MAX {
         if let Some(root) = read_root(bench.dir(), closed).await {
             return root;
         }
-        time::sleep(LOOK_EVERY).await; // Poll, because writing a root file sends no notification.
+        time::sleep(TREE_POLL_INTERVAL).await; // Poll, because writing a root file sends no notification.
     }
     panic!("{closed:?} has no root")
 }
@@ -88,7 +93,7 @@ async fn root_of(bench: &Bench, closed: &Closed) -> SegmentRoot {
 fn the_tree_is_that_of_the_batches_through_restarts() {
     on_core(|bench| async move {
         let bench = provable(&bench, "here");
-        let mut before: Option<Published> = None;
+        let mut before: Option<PublishedCheckpoint> = None;
         for life in 1..=3 {
             let (partition, _) = bench.open().await;
             append_batches(&bench, &partition, life * 150).await;
@@ -181,13 +186,13 @@ fn a_log_that_does_not_grow_is_stated_again_for_who_asks() {
     on_core(|bench| async move {
         let bench = provable(&bench, "here");
         let (partition, _) = bench.open().await;
-        partition.restate(Duration::ZERO).await;
+        partition.refresh_checkpoint(Duration::ZERO).await;
         assert_eq!(partition.tree_status().unwrap().published, None, "nothing can be stated");
         append_batches(&bench, &partition, 20).await;
         let first = published(&partition, 20).await.unwrap();
-        partition.restate(Duration::from_hours(1)).await;
+        partition.refresh_checkpoint(Duration::from_hours(1)).await;
         assert_eq!(published(&partition, 20).await, Ok(first), "it is young");
-        partition.restate(Duration::ZERO).await;
+        partition.refresh_checkpoint(Duration::ZERO).await;
         let second = published(&partition, 20).await.unwrap();
         assert_eq!(second.checkpoint.tree(), first.checkpoint.tree());
         assert_eq!(second.checkpoint.previous, first.checkpoint.hash());
@@ -213,7 +218,7 @@ fn a_root_that_is_gone_or_wrong_is_made_again() {
         let closed = partition.shell.machine.borrow().closed().to_vec();
         let [gone, wrong, ..] = &closed[..] else { panic!("{closed:?}") };
         let (first, second) = (root_of(&bench, gone).await, root_of(&bench, wrong).await);
-        let damaged = partition.scrub(&Pace::new(1 << 40)).await.unwrap().damaged;
+        let damaged = partition.scrub(&BackgroundRateLimiter::new(1 << 40)).await.unwrap().damaged;
         assert_eq!(damaged, []);
         partition.close().await;
 
@@ -230,7 +235,7 @@ fn a_root_that_is_gone_or_wrong_is_made_again() {
             Some(other),
             "the incorrect root has not been checked yet"
         );
-        let damaged = partition.scrub(&Pace::new(1 << 40)).await.unwrap().damaged;
+        let damaged = partition.scrub(&BackgroundRateLimiter::new(1 << 40)).await.unwrap().damaged;
         assert_eq!(damaged, [], "every batch is that of the tree");
         assert_eq!(read_root(bench.dir(), wrong).await, Some(second));
         partition.close().await;
@@ -300,7 +305,7 @@ fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Creates and closes a partition whose checkpoint covers all records.
-async fn closed(bench: &Bench, until: u64) -> Published {
+async fn closed(bench: &PartitionFixture, until: u64) -> PublishedCheckpoint {
     let (partition, _) = bench.open().await;
     append_batches(bench, &partition, until).await;
     let published = published(&partition, until).await.unwrap();
@@ -376,7 +381,7 @@ fn what_contradicts_a_checkpoint_is_an_alarm_and_nothing_new_is_published() {
 }
 
 /// Deletes all files except those of the tree, so that the log starts empty.
-async fn drop_the_last_records(bench: &Bench) {
+async fn drop_the_last_records(bench: &PartitionFixture) {
     for entry in file::list_dir(bench.dir()).await.unwrap() {
         if !entry.name.starts_with(TREE_NAME) {
             std::fs::remove_file(bench.dir().join(&entry.name)).unwrap();
@@ -385,7 +390,7 @@ async fn drop_the_last_records(bench: &Bench) {
 }
 
 /// Replaces this partition's records with those of another partition.
-async fn replace_segments(bench: &Bench, other: &Bench) {
+async fn replace_segments(bench: &PartitionFixture, other: &PartitionFixture) {
     drop_the_last_records(bench).await;
     for entry in file::list_dir(other.dir()).await.unwrap() {
         if !entry.name.starts_with(TREE_NAME) {
@@ -396,7 +401,7 @@ async fn replace_segments(bench: &Bench, other: &Bench) {
 }
 
 /// Appends four batches (about 240 KB) at a time until the log has `until` records.
-pub(super) async fn append_large(bench: &Bench, partition: &Partition, until: u64) {
+pub(super) async fn append_large(bench: &PartitionFixture, partition: &Partition, until: u64) {
     while partition.watermarks().end.get() < until {
         let first = partition.watermarks().end.get();
         let batches = (first..first + 4).map(|offset| unsealed(offset, 60_000, 1, None));
@@ -414,7 +419,7 @@ fn a_leaf_is_the_same_from_memory_and_read_back() {
         let (partition, _) = bench.open().await;
         let mut before = (0, 0);
         for (until, is_short) in [(40, false), (80, true), (120, false)] {
-            bench.short(is_short);
+            bench.set_memory_pressure(is_short);
             append_large(&bench, &partition, until).await;
             published(&partition, until).await.unwrap();
             let status = partition.tree_status().unwrap();

@@ -8,10 +8,13 @@ use super::simulated::{Host, append_until, record};
 use super::tree::{append_large, computed, provable, published};
 use super::*;
 use crate::limits::{MERKLE_KEPT_BYTES, UNSYNCED_AGE_MAX};
-use crate::partition::{Published, TreeError, TreeFault, TreeStatus};
+use crate::partition::{PublishedCheckpoint, TreeError, TreeFault, TreeStatus};
 
 /// Waits until the tree's status satisfies `is_so`. The harness fails a run that lasts a minute.
-async fn tree_is(partition: &Partition, is_so: impl Fn(&TreeStatus) -> bool) -> TreeStatus {
+async fn wait_for_tree_status(
+    partition: &Partition,
+    is_so: impl Fn(&TreeStatus) -> bool,
+) -> TreeStatus {
     loop {
         let changed = partition.shell.changed.listen();
         let status = partition.tree_status().unwrap();
@@ -25,7 +28,7 @@ async fn tree_is(partition: &Partition, is_so: impl Fn(&TreeStatus) -> bool) -> 
 #[test]
 fn after_calls_that_fail_the_tree_goes_on_and_until_then_nothing_false_is_said() {
     let host = Host::new(2);
-    assert!(host.live(|bench, _| async move {
+    assert!(host.run_process(|bench, _| async move {
         let bench = provable(&bench, "here");
         let (partition, _) = bench.open().await;
         append_until(&bench, &partition, Durability::Synced, 4).await;
@@ -35,27 +38,28 @@ fn after_calls_that_fail_the_tree_goes_on_and_until_then_nothing_false_is_said()
     let rates =
         DiskFaults { read_error: 1_000_000, sync_error: 1_000_000, ..DiskFaults::default() };
     host.sim.set_disk_faults(host.node, rates);
-    assert!(host.live(|bench, broken| async move {
+    assert!(host.run_process(|bench, broken| async move {
         let bench = provable(&bench, "here");
         let is_failed = |status: &TreeStatus| matches!(status.fault, Some(TreeFault::Io(_)));
         broken.at("/tree");
         let (partition, _) = bench.open().await;
-        let unread = tree_is(&partition, is_failed).await;
+        let unread = wait_for_tree_status(&partition, is_failed).await;
         assert!(!unread.is_open, "the published checkpoint is not known yet");
         let early = partition.prove(Offset::ZERO, 4).await;
         assert!(matches!(early, Err(TreeError::Opening)), "{early:?}");
         broken.heal();
-        let read = tree_is(&partition, |status| status.is_open).await.published.unwrap();
+        let read =
+            wait_for_tree_status(&partition, |status| status.is_open).await.published.unwrap();
         assert_eq!(read.checkpoint.end_offset, Offset::new(4));
         partition.prove(Offset::ZERO, 4).await.unwrap();
 
         broken.at("/tree");
         append_until(&bench, &partition, Durability::Synced, 6).await;
-        let unwritten = tree_is(&partition, is_failed).await;
+        let unwritten = wait_for_tree_status(&partition, is_failed).await;
         assert_eq!((unwritten.is_open, unwritten.published), (true, Some(read)));
         broken.heal();
         let is_grown = |status: &TreeStatus| status.published.is_some_and(|it| it != read);
-        let grown = tree_is(&partition, is_grown).await.published.unwrap().checkpoint;
+        let grown = wait_for_tree_status(&partition, is_grown).await.published.unwrap().checkpoint;
         assert_eq!((grown.end_offset, grown.previous), (Offset::new(6), read.checkpoint.hash()));
         partition.close().await;
     }));
@@ -65,8 +69,8 @@ fn after_calls_that_fail_the_tree_goes_on_and_until_then_nothing_false_is_said()
 fn a_checkpoint_whose_name_could_not_be_synced_is_not_told_before_it_is() {
     for seed in 0..16 {
         let host = Host::new(seed);
-        let told: Rc<Cell<Option<Published>>> = Rc::default();
-        assert!(host.live(|bench, broken| {
+        let told: Rc<Cell<Option<PublishedCheckpoint>>> = Rc::default();
+        assert!(host.run_process(|bench, broken| {
             let (bench, told) = (provable(&bench, "here"), Rc::clone(&told));
             async move {
                 let (partition, _) = bench.open().await;
@@ -74,20 +78,20 @@ fn a_checkpoint_whose_name_could_not_be_synced_is_not_told_before_it_is() {
                 let before = published(&partition, 4).await.unwrap();
                 broken.at("/partition-0");
                 append_until(&bench, &partition, Durability::Synced, 5).await;
-                tree_is(&partition, |status| status.fault.is_some()).await;
+                wait_for_tree_status(&partition, |status| status.fault.is_some()).await;
                 broken.heal();
                 let is_newer =
                     |status: &TreeStatus| status.published.is_some_and(|it| it != before);
-                told.set(tree_is(&partition, is_newer).await.published);
+                told.set(wait_for_tree_status(&partition, is_newer).await.published);
                 // The process ends without closing the partition.
             }
         }));
         host.lose_power();
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, told) = (provable(&bench, "here"), Rc::clone(&told));
             async move {
                 let (partition, _) = bench.open().await;
-                let now = tree_is(&partition, |status| status.is_open).await.published;
+                let now = wait_for_tree_status(&partition, |status| status.is_open).await.published;
                 assert_eq!(now, told.get(), "seed {seed}");
                 partition.close().await;
             }
@@ -98,11 +102,11 @@ fn a_checkpoint_whose_name_could_not_be_synced_is_not_told_before_it_is() {
 #[test]
 fn nothing_is_hashed_that_readers_see_and_a_power_cut_may_take() {
     let host = Host::new(2);
-    let at_written = |bench: &Bench| {
+    let at_written = |bench: &PartitionFixture| {
         provable(bench, "here").with(|config| config.durability = Durability::Written)
     };
     let batch = || unsealed(0, 90_000, 1, None);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = at_written(&bench);
         async move {
             let (partition, _) = bench.open().await;
@@ -124,7 +128,7 @@ fn nothing_is_hashed_that_readers_see_and_a_power_cut_may_take() {
         }
     }));
     host.lose_power();
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = at_written(&bench);
         async move {
             let (partition, report) = bench.open().await;
@@ -143,7 +147,7 @@ fn nothing_is_hashed_that_readers_see_and_a_power_cut_may_take() {
 fn what_lags_further_than_the_tail_keeps_is_read_back() {
     // With an even seed, the simulation allows hashing on a thread.
     let host = Host::new(2);
-    assert!(host.live(|bench, _| {
+    assert!(host.run_process(|bench, _| {
         let bench = provable(&bench, "here").with(|config| config.tail_bytes = 1 << 20);
         async move {
             let (partition, _) = bench.open().await;
@@ -177,11 +181,11 @@ fn a_power_cut_while_threads_hash_what_is_kept_or_read_back_changes_no_leaf() {
     for (call, is_short) in (0..60).flat_map(|call| [(call, false), (call, true)]) {
         let host = Host::new(2 * call);
         host.sim.crash_after_calls(host.node, 3 * call + 1, Crash::Power);
-        let seen: Rc<RefCell<Vec<Published>>> = Rc::default();
-        host.live(|bench, _| {
+        let seen: Rc<RefCell<Vec<PublishedCheckpoint>>> = Rc::default();
+        host.run_process(|bench, _| {
             let (bench, seen) = (provable(&bench, "here"), Rc::clone(&seen));
             async move {
-                bench.short(is_short);
+                bench.set_memory_pressure(is_short);
                 let (partition, _) = bench.open().await;
                 for until in (8..=48).step_by(8) {
                     append_large(&bench, &partition, until).await;
@@ -192,7 +196,7 @@ fn a_power_cut_while_threads_hash_what_is_kept_or_read_back_changes_no_leaf() {
             }
         });
         host.lose_power();
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, seen) = (provable(&bench, "here"), Rc::clone(&seen));
             async move {
                 let (partition, report) = bench.open().await;
@@ -202,7 +206,7 @@ fn a_power_cut_while_threads_hash_what_is_kept_or_read_back_changes_no_leaf() {
                 let now = published(&partition, end.get()).await.unwrap().checkpoint;
                 let root = computed(&partition, end).await;
                 assert_eq!(now.root, *root.node.hash.as_bytes(), "call {call}");
-                for Published { checkpoint: before, .. } in seen.take() {
+                for PublishedCheckpoint { checkpoint: before, .. } in seen.take() {
                     let old = partition.root_at(before.tree_size).await.unwrap();
                     assert_eq!(*old.node.hash.as_bytes(), before.root, "call {call}");
                 }
@@ -217,9 +221,9 @@ fn a_checkpoint_that_was_seen_survives_a_power_cut_at_any_call() {
     let mut call = 0;
     loop {
         let host = Host::new(call);
-        let seen: Rc<RefCell<Vec<Published>>> = Rc::default();
+        let seen: Rc<RefCell<Vec<PublishedCheckpoint>>> = Rc::default();
         host.sim.crash_after_calls(host.node, call + 1, Crash::Power);
-        let survived = host.live(|bench, _| {
+        let survived = host.run_process(|bench, _| {
             let (bench, seen) = (provable(&bench, "here"), Rc::clone(&seen));
             async move {
                 let (partition, _) = bench.open().await;
@@ -233,7 +237,7 @@ fn a_checkpoint_that_was_seen_survives_a_power_cut_at_any_call() {
             }
         });
         host.lose_power();
-        assert!(host.live(|bench, _| {
+        assert!(host.run_process(|bench, _| {
             let (bench, seen) = (provable(&bench, "here"), Rc::clone(&seen));
             async move {
                 let (partition, _) = bench.open().await;
@@ -243,7 +247,7 @@ fn a_checkpoint_that_was_seen_survives_a_power_cut_at_any_call() {
                 assert_eq!(now.root, *root.node.hash.as_bytes());
                 let status = partition.tree_status().unwrap();
                 assert!(!status.was_rebuilt, "the nodes were there before the checkpoint");
-                for Published { checkpoint: before, .. } in seen.take() {
+                for PublishedCheckpoint { checkpoint: before, .. } in seen.take() {
                     assert!(before.time < now.time);
                     let old = partition.root_at(before.tree_size).await.unwrap();
                     assert_eq!(*old.node.hash.as_bytes(), before.root, "call {call}");

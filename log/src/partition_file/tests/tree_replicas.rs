@@ -1,7 +1,7 @@
 //! Tests the Merkle checkpoints of replicas on one core. The checkpoints of all leaders form one chain, and no client
 //! sees a checkpoint that a later leader might not have.
 
-use super::harness::{Bench, on_core};
+use super::harness::{PartitionFixture, on_core};
 use super::tree::{computed, provable};
 use super::*;
 use crate::merkle::Node;
@@ -28,7 +28,7 @@ pub(super) async fn stated(partition: &Partition, end: Offset, epoch: Epoch) -> 
     checkpoint.sign(&NodeKey::from_seed(&[5; 32])).into()
 }
 
-async fn replica(bench: &Bench, name: &str) -> (Bench, Partition) {
+async fn replica(bench: &PartitionFixture, name: &str) -> (PartitionFixture, Partition) {
     let mut bench = provable(bench, name);
     bench.set(|config| config.is_replica = true);
     let partition = bench.open().await.0;
@@ -36,10 +36,13 @@ async fn replica(bench: &Bench, name: &str) -> (Bench, Partition) {
 }
 
 /// Appends records to a leader. They are large enough that a few fill a segment.
-async fn append(bench: &Bench, leader: &Partition, until: u64) {
+async fn append(bench: &PartitionFixture, leader: &Partition, until: u64) {
     for number in leader.watermarks().end.get()..until {
         let batch = unsealed(number, 300_000, 1, None);
-        assert_eq!(bench.submit(leader, &batch, Durability::Synced).0, AppendNow::Pending);
+        assert_eq!(
+            bench.submit(leader, &batch, Durability::Synced).0,
+            ImmediateAppendResult::Pending
+        );
         leader.flush(Durability::Synced).await.unwrap();
     }
 }
@@ -50,7 +53,7 @@ async fn ship(leader: &Partition, follower: &Partition, epoch: Epoch) {
     while follower.watermarks().end < end {
         let read = leader.read_appended(follower.watermarks().end, 400_000).await.unwrap();
         let bytes: Vec<u8> = read.slices.iter().flat_map(|slice| slice.to_vec()).collect();
-        follower.take(epoch, &bytes, Durability::Synced).unwrap();
+        follower.append_replicated(epoch, &bytes, Durability::Synced).unwrap();
         follower.flush(Durability::Synced).await.unwrap();
     }
     for replica in [leader, follower] {
@@ -59,20 +62,28 @@ async fn ship(leader: &Partition, follower: &Partition, epoch: Epoch) {
 }
 
 /// Lets the leader create a checkpoint, stores it on the follower, and publishes it to clients.
-async fn tell(leader: &Partition, follower: &Partition, epoch: Epoch) -> Checkpoint {
+async fn publish_next_checkpoint(
+    leader: &Partition,
+    follower: &Partition,
+    epoch: Epoch,
+) -> Checkpoint {
     let made = leader.made_checkpoint(epoch).await;
     assert_ne!(leader.tree_status().unwrap().published.map(|it| it.stated()), Some(made));
     follower.keep_checkpoint(epoch, &made).await.unwrap();
-    leader.tell_checkpoint(epoch, &made);
+    leader.publish_replicated_checkpoint(epoch, &made);
     let status = leader.tree_status().unwrap();
     assert_eq!((status.is_open, status.published.map(|it| it.stated())), (true, Some(made)));
     *made.checkpoint()
 }
 
 /// Publishes checkpoints until one covers all committed records, and returns it.
-async fn tell_all(leader: &Partition, follower: &Partition, epoch: Epoch) -> Checkpoint {
+async fn publish_until_committed(
+    leader: &Partition,
+    follower: &Partition,
+    epoch: Epoch,
+) -> Checkpoint {
     loop {
-        let told = tell(leader, follower, epoch).await;
+        let told = publish_next_checkpoint(leader, follower, epoch).await;
         if told.end_offset == leader.committed() {
             return told;
         }
@@ -81,7 +92,7 @@ async fn tell_all(leader: &Partition, follower: &Partition, epoch: Epoch) -> Che
 
 #[test]
 fn the_next_leader_goes_on_behind_the_newest_checkpoint_in_records_and_time() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let ((here, one), (there, two)) =
             (replica(&bench, "one").await, replica(&bench, "two").await);
         one.lead(FIRST).await.unwrap();
@@ -94,7 +105,7 @@ fn the_next_leader_goes_on_behind_the_newest_checkpoint_in_records_and_time() {
             "the leader has not yet learned which checkpoint was published before"
         );
         one.lead_checkpoints(FIRST, None).unwrap();
-        let before = tell_all(&one, &two, FIRST).await;
+        let before = publish_until_committed(&one, &two, FIRST).await;
         assert_eq!(before.end_offset.get(), 5, "what is final");
 
         two.lead(SECOND).await.unwrap();
@@ -114,12 +125,12 @@ fn the_next_leader_goes_on_behind_the_newest_checkpoint_in_records_and_time() {
         two.lead_checkpoints(SECOND, Some(before)).unwrap();
         append(&there, &two, 9).await;
         ship(&two, &one, SECOND).await;
-        let first = tell(&two, &one, SECOND).await;
+        let first = publish_next_checkpoint(&two, &one, SECOND).await;
         assert_eq!((first.previous, first.epoch), (before.hash(), SECOND));
         assert!(first.time > before.time && first.end_offset >= before.end_offset);
         append(&there, &two, 10).await;
         ship(&two, &one, SECOND).await;
-        let after = tell_all(&two, &one, SECOND).await;
+        let after = publish_until_committed(&two, &one, SECOND).await;
         let sizes = (before.tree_size, after.tree_size);
         let proof = two.prove_consistency(sizes.0, sizes.1).await.unwrap();
         assert_eq!(proof.verify(&before.tree(), &after.tree()), Ok(()));
@@ -137,7 +148,7 @@ fn the_next_leader_goes_on_behind_the_newest_checkpoint_in_records_and_time() {
 
 #[test]
 fn replicas_with_another_tree_keep_and_make_no_checkpoint() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let ((here, one), (_, two)) = (replica(&bench, "one").await, replica(&bench, "two").await);
         one.lead(FIRST).await.unwrap();
         let two = two.follow(FIRST, &one.history()).await.unwrap();
@@ -170,14 +181,14 @@ fn replicas_with_another_tree_keep_and_make_no_checkpoint() {
 
 #[test]
 fn a_replica_without_the_first_records_takes_the_nodes_over_from_another() {
-    on_core(async |bench: Bench| {
+    on_core(async |bench: PartitionFixture| {
         let ((here, one), (_, two)) = (replica(&bench, "one").await, replica(&bench, "two").await);
         one.lead(FIRST).await.unwrap();
         let two = two.follow(FIRST, &one.history()).await.unwrap();
         append(&here, &one, 12).await;
         ship(&one, &two, FIRST).await;
         one.lead_checkpoints(FIRST, None).unwrap();
-        let before = tell_all(&one, &two, FIRST).await;
+        let before = publish_until_committed(&one, &two, FIRST).await;
         assert_eq!(one.truncate_before(Offset::new(10)).await.unwrap().get(), 10);
 
         let (there, three) = replica(&bench, "three").await;
@@ -200,7 +211,7 @@ fn a_replica_without_the_first_records_takes_the_nodes_over_from_another() {
         append(&here, &one, 14).await;
         ship(&one, &two, FIRST).await;
         ship(&one, &three, FIRST).await;
-        let after = tell_all(&one, &three, FIRST).await;
+        let after = publish_until_committed(&one, &three, FIRST).await;
         three.close().await;
         let (three, _) = there.open().await;
         let three = three.follow(FIRST, &one.history()).await.unwrap();

@@ -7,26 +7,33 @@ use std::rc::Rc;
 
 use pyralog_runtime::channel::oneshot;
 
-use super::{Tier, TierError, is_here, is_stored};
+use super::{Tier, TierError, has_local_file, is_stored};
 use crate::ids::Offset;
-use crate::partition::Closed;
-use crate::partition_file::{Files, Shell};
+use crate::partition::ClosedSegment;
+use crate::partition_file::{PartitionFiles, PartitionShell};
 
-impl Shell {
+impl PartitionShell {
     /// Returns whether a corrupt segment, or the segment with base offset `hurt`, can be replaced by its copy in the
     /// object store.
-    pub(in crate::partition_file) fn can_heal(&self, files: &Files, hurt: Option<Offset>) -> bool {
-        files.tier.is_some() && !self.rotten(files, hurt).is_empty()
+    pub(in crate::partition_file) fn can_repair_from_store(
+        &self,
+        files: &PartitionFiles,
+        hurt: Option<Offset>,
+    ) -> bool {
+        files.tier.is_some() && !self.corrupt_uploaded_segments(files, hurt).is_empty()
     }
 
     /// Deletes the local files of corrupt segments and of the segment `hurt`, if the object store has copies. Returns
     /// whether all of them were deleted. The repair continues if the future is dropped.
-    pub(in crate::partition_file) async fn heal(self: &Rc<Self>, hurt: Option<Offset>) -> bool {
+    pub(in crate::partition_file) async fn repair_from_store(
+        self: &Rc<Self>,
+        hurt: Option<Offset>,
+    ) -> bool {
         let (answer, answered) = oneshot();
         let shell = Rc::clone(self);
-        self.start(async move {
+        self.spawn_background_task(async move {
             let healed = match &shell.files {
-                Some(files) => shell.unless_closing(shell.heal_all(files, hurt)).await,
+                Some(files) => shell.unless_closing(shell.repair_all_from_store(files, hurt)).await,
                 None => None,
             };
             answer.send(healed.unwrap_or(false)).ok(); // Sending fails only if the caller was dropped.
@@ -35,12 +42,12 @@ impl Shell {
         answered.await.unwrap_or(false)
     }
 
-    async fn heal_all(&self, files: &Files, hurt: Option<Offset>) -> bool {
+    async fn repair_all_from_store(&self, files: &PartitionFiles, hurt: Option<Offset>) -> bool {
         let Some(tier) = &files.tier else { return false };
         let mut is_healed = true;
-        for closed in self.rotten(files, hurt) {
+        for closed in self.corrupt_uploaded_segments(files, hurt) {
             let segment = closed.base;
-            match self.give_way(files, tier, &closed).await {
+            match self.replace_with_stored_copy(files, tier, &closed).await {
                 Ok(has_gone) => {
                     is_healed &= has_gone;
                     tracing::error!(log = %self.log, partition = %self.partition, %segment, has_gone,
@@ -59,27 +66,31 @@ impl Shell {
 
     /// Deletes the local file of an uploaded segment, and returns whether it was deleted. In a replicated partition,
     /// the files of all earlier segments are deleted too.
-    async fn give_way(
+    async fn replace_with_stored_copy(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         tier: &Tier,
-        closed: &Closed,
+        closed: &ClosedSegment,
     ) -> Result<bool, TierError> {
         if !self.has_replicas() {
-            return self.let_go_of(files, tier, closed, &[closed.base]).await;
+            return self.delete_local_copy(files, tier, closed, &[closed.base]).await;
         }
         let Some(first) = self.first_file(files) else { return Ok(false) };
-        self.let_go_of_oldest(files, tier, first..closed.end).await
+        self.delete_oldest_local_files(files, tier, first..closed.end).await
     }
 
     /// Returns the uploaded segments whose local files are corrupt.
-    fn rotten(&self, files: &Files, hurt: Option<Offset>) -> Vec<Closed> {
+    fn corrupt_uploaded_segments(
+        &self,
+        files: &PartitionFiles,
+        hurt: Option<Offset>,
+    ) -> Vec<ClosedSegment> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let is_hurt = |base: Offset| {
             hurt == Some(base) || machine.damages().iter().any(|damage| damage.segment == base)
         };
         let hurt = machine.closed().iter().filter(|closed| is_hurt(closed.base));
-        let stored = hurt.filter(|it| is_here(&manifest, it) && is_stored(&manifest, it));
+        let stored = hurt.filter(|it| has_local_file(&manifest, it) && is_stored(&manifest, it));
         stored.copied().collect()
     }
 

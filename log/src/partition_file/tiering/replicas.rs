@@ -2,7 +2,7 @@
 //! store.
 //!
 //! The leader uploads a segment and proposes its object to the other replicas ([`Partition::objects_to_agree`]). Once
-//! they agree, each replica lists the object in its manifest ([`Partition::take_agreed`]). A replica deletes its local
+//! they agree, each replica lists the object in its manifest ([`Partition::apply_agreed_objects`]). A replica deletes its local
 //! files when they exceed local retention and the object store has their records. Nothing therefore depends on an
 //! object that is unknown to the next leader.
 //!
@@ -15,19 +15,19 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use super::{Files, Shell, Tier, TierError, is_here, remote_of};
+use super::{PartitionFiles, PartitionShell, Tier, TierError, has_local_file, remote_of};
 use crate::ids::{Epoch, Offset};
 use crate::manifest::{Manifest, RemoteSegment};
 use crate::mark::Incarnation;
-use crate::partition::{Closed, FilePlan, History, ReplicaError, Role};
+use crate::partition::{ClosedSegment, FilePlan, History, ReplicaError, Role};
 use crate::partition_file::Partition;
-use crate::recovery::scan::Opening;
+use crate::recovery::scan::IncarnationStart;
 use crate::segment::FilePosition;
 use crate::tier::{AgreedObjects, ObjectName};
 
 /// The change to the object list that a partition's leader proposes to its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ObjectsWanted {
+pub struct ObjectListProposal {
     /// The leader's epoch. The proposal is invalid in any other epoch.
     pub epoch: Epoch,
     /// The leader's low watermark.
@@ -39,7 +39,7 @@ pub struct ObjectsWanted {
 impl Partition {
     /// Applies the object list that the replicas agreed on. It takes effect in the background, and must be passed again
     /// after a restart.
-    pub fn take_agreed(&self, agreed: &Rc<AgreedObjects>) {
+    pub fn apply_agreed_objects(&self, agreed: &Rc<AgreedObjects>) {
         let shell = &self.shell;
         let Some(files) = &shell.files else { return };
         let tiering = &files.tiering;
@@ -48,13 +48,13 @@ impl Partition {
             return;
         }
         if let Some(before) = before.filter(|_| shell.machine.borrow().role() == Role::Leader) {
-            let forgotten = before.objects.iter().filter(|object| !agreed.names(object));
+            let forgotten = before.objects.iter().filter(|object| !agreed.contains_object(object));
             tiering.gone.borrow_mut().extend(forgotten);
         }
         tiering.is_adopted.set(false);
         shell.stepped.notify_all();
         let partition = self.clone();
-        shell.start(async move {
+        shell.spawn_background_task(async move {
             if let Err(error) = partition.adopt_agreed().await {
                 tracing::warn!(?partition, %error, "cannot record the agreed list of objects; will retry");
             }
@@ -87,7 +87,7 @@ impl Partition {
 
     /// Returns the next change that the replicas should agree on, if this replica is the leader.
     #[must_use]
-    pub fn objects_to_agree(&self) -> Option<ObjectsWanted> {
+    pub fn objects_to_agree(&self) -> Option<ObjectListProposal> {
         let files = self.shell.files.as_ref()?;
         let machine = self.shell.machine.borrow();
         let (epoch, low) = (machine.settings().epoch, machine.watermarks().low);
@@ -108,7 +108,7 @@ impl Partition {
                 (uploaded.into_iter().collect(), is_due)
             }
         };
-        is_due.then_some(ObjectsWanted { epoch, low, objects })
+        is_due.then_some(ObjectListProposal { epoch, low, objects })
     }
 
     /// Stores the agreed object list in the manifest and makes the objects available to readers.
@@ -131,15 +131,15 @@ impl Partition {
         }
         let turn = files.removing.take().await;
         let adopt = |manifest: &mut Manifest| {
-            manifest.adopt(&agreed, |object| shell.is_known(&Closed::of_remote(object)));
+            manifest.adopt(&agreed, |object| shell.is_known(&ClosedSegment::of_remote(object)));
         };
         files.manifest.update(adopt).await?;
-        shell.read_stored(files);
+        shell.redirect_reads_to_store(files);
         drop(turn);
-        let is_decided = |it: &RemoteSegment| agreed.names(it) || it.end <= agreed.low;
+        let is_decided = |it: &RemoteSegment| agreed.contains_object(it) || it.end <= agreed.low;
         if let Some(uploaded) = files.tiering.uploaded.get().filter(is_decided) {
             files.tiering.uploaded.set(None);
-            if !agreed.names(&uploaded) {
+            if !agreed.contains_object(&uploaded) {
                 files.tiering.gone.borrow_mut().push(uploaded);
             }
         }
@@ -156,30 +156,33 @@ impl Partition {
 
 /// Returns the newest incarnation whose commit marks a reader of the plan may encounter. Objects may come from other
 /// replicas, which number their incarnations independently.
-pub(in crate::partition_file) fn opening_of(files: &Files, plan: &FilePlan) -> Opening {
+pub(in crate::partition_file) fn opening_of(
+    files: &PartitionFiles,
+    plan: &FilePlan,
+) -> IncarnationStart {
     let (manifest, closed) = (files.manifest.get(), plan.closed.as_ref());
-    if manifest.replica.is_none() || closed.is_none_or(|closed| is_here(&manifest, closed)) {
+    if manifest.replica.is_none() || closed.is_none_or(|closed| has_local_file(&manifest, closed)) {
         return files.opening.get();
     }
     let (position, incarnation) = (FilePosition::STREAM_START, Incarnation::new(u32::MAX));
-    Opening { segment: Offset::MAX, position, incarnation }
+    IncarnationStart { segment: Offset::MAX, position, incarnation }
 }
 
-impl Shell {
+impl PartitionShell {
     pub(super) fn has_replicas(&self) -> bool {
         self.machine.borrow().role() != Role::Alone
     }
 
     /// Returns the uploaded object that the replicas have not agreed on yet. An upload from an earlier epoch is
     /// ignored.
-    pub(super) fn uploaded(&self, files: &Files) -> Option<RemoteSegment> {
+    pub(super) fn uploaded(&self, files: &PartitionFiles) -> Option<RemoteSegment> {
         let epoch = self.object_epoch();
         files.tiering.uploaded.get().filter(|object| object.epoch == epoch)
     }
 
     /// Returns whether this replica has the latest agreed object list, or does not need one because the log has no
     /// objects and is not tiered.
-    pub(super) fn knows_objects(&self, files: &Files) -> bool {
+    pub(super) fn knows_objects(&self, files: &PartitionFiles) -> bool {
         let is_tiered = self.machine.borrow().settings().tiering.is_on;
         let has_none = || !is_tiered && files.manifest.get().remote.is_empty();
         files.tiering.agreed.borrow().is_some() || has_none()
@@ -193,7 +196,11 @@ impl Shell {
 
     /// Verifies that this node can access the objects that other replicas uploaded, before it relies on them or adds
     /// its own.
-    pub(super) async fn find_store(&self, files: &Files, tier: &Tier) -> Result<(), TierError> {
+    pub(super) async fn verify_store_access(
+        &self,
+        files: &PartitionFiles,
+        tier: &Tier,
+    ) -> Result<(), TierError> {
         let newest = files.manifest.get().remote.last().copied();
         let Some(newest) = newest.filter(|_| !files.tiering.is_found.get()) else { return Ok(()) };
         let prefix = tier.prefix(self.log, self.partition);
@@ -204,11 +211,11 @@ impl Shell {
     }
 
     /// Directs reads to the object store for the records that have no local file.
-    fn read_stored(&self, files: &Files) {
+    fn redirect_reads_to_store(&self, files: &PartitionFiles) {
         let manifest = files.manifest.get();
         let stored = manifest.remote.iter().filter(|remote| remote.base < manifest.local());
-        let stored = stored.map(Closed::of_remote).collect();
-        let before = self.machine.borrow_mut().read_stored(manifest.local(), stored);
+        let stored = stored.map(ClosedSegment::of_remote).collect();
+        let before = self.machine.borrow_mut().redirect_reads_to_store(manifest.local(), stored);
         for closed in before.iter().filter(|closed| !self.is_known(closed)) {
             files.readers.forget(closed.base);
             if let Some(keys) = self.keys.borrow().as_ref() {
@@ -218,31 +225,40 @@ impl Shell {
     }
 
     /// Works like [`Self::has`], but uses binary search because it is called for many segments.
-    fn is_known(&self, closed: &Closed) -> bool {
+    fn is_known(&self, closed: &ClosedSegment) -> bool {
         let machine = self.machine.borrow();
         let found = machine.closed().binary_search_by_key(&closed.base, |known| known.base);
         found.is_ok_and(|at| machine.closed()[at] == *closed)
     }
 
     /// Returns the base offset of the oldest closed segment that has a local file.
-    pub(super) fn first_file(&self, files: &Files) -> Option<Offset> {
+    pub(super) fn first_file(&self, files: &PartitionFiles) -> Option<Offset> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
-        machine.closed().iter().find(|closed| is_here(&manifest, closed)).map(|first| first.base)
+        machine
+            .closed()
+            .iter()
+            .find(|closed| has_local_file(&manifest, closed))
+            .map(|first| first.base)
     }
 
     /// Returns the offset range of the oldest local files, as far as they are contiguous and listed in `segments`.
-    pub(super) fn oldest_files(&self, files: &Files, segments: &[Closed]) -> Option<Range<Offset>> {
+    pub(super) fn oldest_files(
+        &self,
+        files: &PartitionFiles,
+        segments: &[ClosedSegment],
+    ) -> Option<Range<Offset>> {
         let first = self.first_file(files)?;
-        let follow = |end, closed: &Closed| if closed.base == end { closed.end } else { end };
+        let follow =
+            |end, closed: &ClosedSegment| if closed.base == end { closed.end } else { end };
         let end = segments.iter().fold(first, follow);
         (first < end).then_some(first..end)
     }
 
     /// Deletes the oldest local files, which hold `records`, if the object store has all those records. Returns whether
     /// the files were deleted.
-    pub(super) async fn let_go_of_oldest(
+    pub(super) async fn delete_oldest_local_files(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         tier: &Tier,
         records: Range<Offset>,
     ) -> Result<bool, TierError> {
@@ -257,21 +273,22 @@ impl Shell {
             self.verify_length(tier, &key, remote.bytes).await?;
         }
         let turn = files.removing.take().await;
-        let going = self.machine.borrow().ending_by(records.end);
+        let going = self.machine.borrow().segments_ending_by(records.end);
         let let_go = |manifest: &mut Manifest| {
             let is_stored = manifest.stores(&records);
             if is_stored {
-                manifest.let_go_before(records.end);
+                manifest.release_local_before(records.end);
             }
             is_stored
         };
         if !files.update_to_free(&going, let_go).await? {
             return Ok(false);
         }
-        let is_going = |closed: &&Closed| records.start <= closed.base && closed.base < records.end;
+        let is_going =
+            |closed: &&ClosedSegment| records.start <= closed.base && closed.base < records.end;
         let going: Vec<_> =
             self.machine.borrow().closed().iter().filter(is_going).copied().collect();
-        self.read_stored(files);
+        self.redirect_reads_to_store(files);
         let mut is_hurt = false;
         for closed in &going {
             is_hurt |= self.forget_damages(closed.base);
@@ -284,7 +301,7 @@ impl Shell {
         }
         drop(turn);
         if is_hurt {
-            self.remember_damages(files).await;
+            self.persist_corrupt_ranges(files).await;
         }
         Ok(true)
     }

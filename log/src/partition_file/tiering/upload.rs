@@ -4,25 +4,25 @@ use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::file::DirectFile;
 use pyralog_runtime::yield_if_needed;
 
-use super::{Files, RemoteSegment, Shell, TierError};
+use super::{PartitionFiles, PartitionShell, RemoteSegment, TierError};
 use crate::index::Index;
 use crate::limits::READ_BYTES_MAX;
 use crate::manifest::Manifest;
-use crate::pace::Pace;
-use crate::partition::Closed;
-use crate::recovery::Damage;
-use crate::recovery::scan::{Event, Scan};
+use crate::pace::BackgroundRateLimiter;
+use crate::partition::ClosedSegment;
+use crate::recovery::CorruptRange;
+use crate::recovery::scan::{Scan, ScanEvent};
 use crate::remote::{Operation, Upload};
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
 use crate::tier::{ObjectName, Tier};
 
 /// A reader that goes through a segment file from start to end and uploads every byte, whichever ranges the scan
 /// requests.
-struct Sending<'a> {
+struct SegmentUploader<'a> {
     file: &'a DirectFile,
     key: &'a str,
     tier: &'a Tier,
-    pace: &'a Pace,
+    pace: &'a BackgroundRateLimiter,
     upload: Box<dyn Upload>,
     hasher: blake3::Hasher,
     /// The length of the object, in bytes.
@@ -33,7 +33,7 @@ struct Sending<'a> {
     window: (u64, Slice),
 }
 
-impl Sending<'_> {
+impl SegmentUploader<'_> {
     /// Returns `len` bytes at `position`, or fewer at the end of the object. `position` must not be before the current
     /// window.
     async fn fetch(&mut self, position: u64, len: usize) -> Result<Slice, TierError> {
@@ -61,7 +61,7 @@ impl Sending<'_> {
         for part in bytes.get(new..).unwrap_or_default().chunks(READ_BYTES_MAX) {
             self.hasher.update(part);
             let written = self.upload.write(part.to_vec());
-            self.tier.ask(Operation::Write, self.key, written).await?;
+            self.tier.timed_request(Operation::Write, self.key, written).await?;
             self.sent += part.len() as u64;
             yield_if_needed().await;
         }
@@ -69,24 +69,24 @@ impl Sending<'_> {
     }
 }
 
-impl Shell {
+impl PartitionShell {
     /// Uploads a closed segment and its index, and records the object in the manifest. If the segment is corrupt, the
     /// corruption is recorded and the segment stays local.
     pub(super) async fn upload(
         &self,
-        files: &Files,
+        files: &PartitionFiles,
         tier: &Tier,
-        pace: &Pace,
-        closed: &Closed,
+        pace: &BackgroundRateLimiter,
+        closed: &ClosedSegment,
     ) -> Result<(), TierError> {
         let prefix = tier.prefix(self.log, self.partition);
-        let Closed { base, end, generation, .. } = *closed;
+        let ClosedSegment { base, end, generation, .. } = *closed;
         let name = ObjectName { base, end, generation, epoch: self.object_epoch() };
         let key = name.segment(&prefix);
         let _reading = files.readers.reading(base);
         let file = DirectFile::open(files.dir.join(segment_name(base))).await?;
-        let upload = tier.ask(Operation::Put, &key, tier.store().put(&key)).await?;
-        let mut sending = Sending {
+        let upload = tier.timed_request(Operation::Put, &key, tier.store().put(&key)).await?;
+        let mut sending = SegmentUploader {
             file: &file,
             key: &key,
             tier,
@@ -98,21 +98,21 @@ impl Shell {
             window: (0, Slice::empty()),
         };
         let read = self.send_segment(&mut sending, closed).await;
-        let Sending { upload, hasher, sent, .. } = sending;
+        let SegmentUploader { upload, hasher, sent, .. } = sending;
         let index = match read {
             Ok(Ok(index)) if sent == closed.end_position.get() => index,
             Ok(sound) => {
-                tier.ask(Operation::Abort, &key, upload.abort()).await?;
-                self.hold_back(closed, sound.err().unwrap_or_default());
+                tier.timed_request(Operation::Abort, &key, upload.abort()).await?;
+                self.block_corrupt_upload(closed, sound.err().unwrap_or_default());
                 return Ok(());
             }
             Err(error) => {
                 // If the abort fails, the store's lifecycle rules or the sweep remove the uploaded parts.
-                tier.ask(Operation::Abort, &key, upload.abort()).await.ok();
+                tier.timed_request(Operation::Abort, &key, upload.abort()).await.ok();
                 return Err(error);
             }
         };
-        tier.ask(Operation::Finish, &key, upload.finish()).await?;
+        tier.timed_request(Operation::Finish, &key, upload.finish()).await?;
         self.verify_length(tier, &key, sent).await?;
         let indexed = self.upload_index(tier, &name.index(&prefix), index.encode(generation)).await;
         tier.count(|stats| {
@@ -136,9 +136,9 @@ impl Shell {
     /// Reads and uploads a whole segment. The inner error lists its corrupt ranges.
     async fn send_segment(
         &self,
-        sending: &mut Sending<'_>,
-        closed: &Closed,
-    ) -> Result<Result<Index, Vec<Damage>>, TierError> {
+        sending: &mut SegmentUploader<'_>,
+        closed: &ClosedSegment,
+    ) -> Result<Result<Index, Vec<CorruptRange>>, TierError> {
         let block = sending.fetch(0, SEGMENT_HEADER_BYTES).await?;
         let header = SegmentHeader::decode(&block);
         let is_ours = header.is_some_and(|header| {
@@ -147,7 +147,7 @@ impl Shell {
         if !is_ours {
             return Ok(Err(Vec::new()));
         }
-        let mut scan = Scan::new(self.subject(closed));
+        let mut scan = Scan::new(self.scan_input_for(closed));
         let (mut index, mut events, mut damages) =
             (Index::new(closed.base), Vec::new(), Vec::new());
         while let Ok(need) = scan.need() {
@@ -155,9 +155,9 @@ impl Shell {
             scan.supply(&bytes, &mut events);
             for event in events.drain(..) {
                 match event {
-                    Event::Batch { header, position } => index.observe(&header, position),
-                    Event::Damaged(damage) => damages.push(damage),
-                    Event::Cut(_) => {}
+                    ScanEvent::Batch { header, position } => index.observe(&header, position),
+                    ScanEvent::Damaged(damage) => damages.push(damage),
+                    ScanEvent::Cut(_) => {}
                 }
             }
             yield_if_needed().await;
@@ -170,14 +170,14 @@ impl Shell {
     }
 
     /// Records the corruption of a segment, which prevents its upload.
-    fn hold_back(&self, closed: &Closed, damages: Vec<Damage>) {
+    fn block_corrupt_upload(&self, closed: &ClosedSegment, damages: Vec<CorruptRange>) {
         let (log, partition, segment) = (self.log, self.partition, closed.base);
         tracing::error!(%log, %partition, %segment, ?damages, "a corrupt segment is not uploaded to the object store");
         let mut machine = self.machine.borrow_mut();
         if !machine.closed().contains(closed) {
             return; // The segment was deleted or replaced during the read.
         }
-        let whole = || Damage {
+        let whole = || CorruptRange {
             segment,
             positions: closed.end_position..closed.end_position,
             offsets: closed.end..closed.end,
@@ -193,9 +193,9 @@ impl Shell {
     async fn upload_index(&self, tier: &Tier, key: &str, bytes: Vec<u8>) -> u64 {
         let len = bytes.len() as u64;
         let sent = async {
-            let mut upload = tier.ask(Operation::Put, key, tier.store().put(key)).await?;
-            tier.ask(Operation::Write, key, upload.write(bytes)).await?;
-            tier.ask(Operation::Finish, key, upload.finish()).await
+            let mut upload = tier.timed_request(Operation::Put, key, tier.store().put(key)).await?;
+            tier.timed_request(Operation::Write, key, upload.write(bytes)).await?;
+            tier.timed_request(Operation::Finish, key, upload.finish()).await
         };
         match sent.await {
             Ok(()) => len,
@@ -210,8 +210,8 @@ impl Shell {
     /// sweep. In a replicated partition, the replicas must agree on the object first.
     async fn note_uploaded(
         &self,
-        files: &Files,
-        closed: &Closed,
+        files: &PartitionFiles,
+        closed: &ClosedSegment,
         remote: RemoteSegment,
     ) -> Result<(), TierError> {
         if self.has_replicas() {
@@ -221,7 +221,7 @@ impl Shell {
         let change = |manifest: &mut Manifest| {
             let is_replaced =
                 manifest.swap.is_some_and(|swap| swap.first < closed.end && closed.base < swap.end);
-            if is_replaced || !self.has(closed) || manifest.replica.is_some() {
+            if is_replaced || !self.has_closed_segment(closed) || manifest.replica.is_some() {
                 return Vec::new();
             }
             // Overlapping objects belong to segments that compaction has replaced.
@@ -232,7 +232,7 @@ impl Shell {
             manifest.remote.insert(at, remote);
             replaced
         };
-        files.note_gone(files.manifest.update(change).await?);
+        files.queue_object_deletion(files.manifest.update(change).await?);
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct NodeFile {
 
 /// The append position in the node file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct End {
+pub(super) struct NodeAppendPosition {
     /// The number of nodes in the file.
     pub(super) nodes: u64,
     /// The content of the last, partially filled block.
@@ -62,7 +62,7 @@ impl NodeFile {
         } else {
             DirectFile::create_new(&path, 0).await?
         };
-        file.permit_rest();
+        file.permit_descriptor_release();
         let opened = Self { file };
         let found = opened.file.read(0, expected.len()).await?;
         if *found != *expected {
@@ -78,19 +78,23 @@ impl NodeFile {
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub(super) async fn end(&self, nodes: u64) -> Result<End, IoError> {
+    pub(super) async fn end(&self, nodes: u64) -> Result<NodeAppendPosition, IoError> {
         let (end, block) = (position(nodes), BLOCK_BYTES as u64);
         let start = end - end % block;
         let len = usize::try_from(end - start).expect("the length is less than one block");
         let carry = self.file.read(start, len).await?.to_vec();
-        Ok(End { nodes, carry })
+        Ok(NodeAppendPosition { nodes, carry })
     }
 
     /// Appends nodes, and resolves when they are written. [`Self::sync`] makes them durable.
     ///
     /// # Errors
     /// Fails if the nodes could not be written. It is safe to append them again.
-    pub(super) async fn append(&self, end: &mut End, nodes: &[Node]) -> Result<(), IoError> {
+    pub(super) async fn append(
+        &self,
+        end: &mut NodeAppendPosition,
+        nodes: &[Node],
+    ) -> Result<(), IoError> {
         for some in nodes.chunks(MERKLE_WRITE_BYTES / NODE_BYTES) {
             let start = position(end.nodes) - end.carry.len() as u64;
             let mut buffer = BufferMut::heap(end.carry.len() + some.len() * NODE_BYTES);
@@ -102,7 +106,7 @@ impl NodeFile {
             let carry = buffer.as_slice()[whole..].to_vec();
             buffer.pad_to(BLOCK_BYTES);
             self.file.write(start, &buffer.freeze(), Sync::No).await?;
-            *end = End { nodes: end.nodes + some.len() as u64, carry };
+            *end = NodeAppendPosition { nodes: end.nodes + some.len() as u64, carry };
         }
         Ok(())
     }

@@ -14,16 +14,16 @@ use std::rc::Rc;
 
 use pyralog_runtime::{IoErrorKind, file};
 
-use super::nodes::{End, NodeFile};
-use super::{Grown, Rebuild, Tree, failed};
+use super::nodes::{NodeAppendPosition, NodeFile};
+use super::{Rebuild, Tree, TreeProgress, failed};
 use crate::durability::Durability;
 use crate::ids::Offset;
 use crate::merkle::{Frontier, Node, STATE_BYTES_MAX, TREE_STATE_NAME, TreeState, cover};
 use crate::partition::{Role, TreeFault};
-use crate::partition_file::{Files, Partition};
+use crate::partition_file::{Partition, PartitionFiles};
 
 /// The state of the tree's files and of the log when the partition is opened.
-struct Found {
+struct TreeFilesState {
     state: Option<TreeState>,
     /// Whether the node file contains the peaks that the state file lists.
     has_peaks: bool,
@@ -34,18 +34,18 @@ struct Found {
 
 /// The way in which the tree resumes.
 #[derive(Debug, PartialEq, Eq)]
-enum Row {
+enum TreeResumeAction {
     Young,
     GoesOn,
     MadeAgain,
 }
 
 /// Applies the decision table in the module documentation to files that could be read.
-fn decide(found: &Found) -> Result<Row, TreeFault> {
+fn decide(found: &TreeFilesState) -> Result<TreeResumeAction, TreeFault> {
     let is_whole = found.low == Offset::ZERO;
     let Some(state) = &found.state else {
         return if is_whole {
-            Ok(Row::Young)
+            Ok(TreeResumeAction::Young)
         } else {
             Err(TreeFault::NodesGone { low: found.low })
         };
@@ -53,8 +53,8 @@ fn decide(found: &Found) -> Result<Row, TreeFault> {
     let tree = state.published.checkpoint.end_offset;
     match (found.has_peaks, is_whole) {
         _ if tree > found.end => Err(TreeFault::Ahead { tree, log: found.end }),
-        (true, _) => Ok(Row::GoesOn),
-        (false, true) => Ok(Row::MadeAgain),
+        (true, _) => Ok(TreeResumeAction::GoesOn),
+        (false, true) => Ok(TreeResumeAction::MadeAgain),
         (false, false) => Err(TreeFault::NodesGone { low: found.low }),
     }
 }
@@ -63,8 +63,8 @@ fn decide(found: &Found) -> Result<Row, TreeFault> {
 pub(super) async fn open(
     partition: &Partition,
     tree: &Tree,
-    files: &Files,
-) -> Result<End, TreeFault> {
+    files: &PartitionFiles,
+) -> Result<NodeAppendPosition, TreeFault> {
     let shell = &partition.shell;
     let state = read_state(partition, tree, files).await?;
     let nodes = NodeFile::open(&files.dir, shell.log, shell.partition).await.map_err(failed)?;
@@ -76,7 +76,7 @@ pub(super) async fn open(
         let machine = shell.machine.borrow();
         (machine.watermarks().low, machine.reached(Durability::Synced))
     };
-    let found = Found { state, has_peaks, low, end };
+    let found = TreeFilesState { state, has_peaks, low, end };
     let is_replica = shell.machine.borrow().role() != Role::Alone;
     let row = decide(&found).map_err(|fault| match fault {
         // A replica can recover: its leader sends the records, and another replica has the nodes.
@@ -87,7 +87,7 @@ pub(super) async fn open(
     });
     let published = found.state;
     let (frontier, rebuild) = match (&published, &row) {
-        (Some(state), Ok(Row::MadeAgain)) => {
+        (Some(state), Ok(TreeResumeAction::MadeAgain)) => {
             let (log, number, size) = (shell.log, shell.partition, state.frontier.size());
             tracing::error!(%log, partition = %number, size, "the nodes of the Merkle tree are corrupt and will be rebuilt");
             (Frontier::new(), Some(Rebuild::Behind))
@@ -96,12 +96,12 @@ pub(super) async fn open(
         (None, _) => (Frontier::new(), None),
     };
     let (size, was_rebuilt) = (frontier.size(), tree.grown.borrow().was_rebuilt);
-    tree.grown.replace(Grown {
+    tree.grown.replace(TreeProgress {
         frontier,
         published,
         rebuild,
         was_rebuilt: rebuild.is_some() || was_rebuilt,
-        ..Grown::default()
+        ..TreeProgress::default()
     });
     row?;
     let end = nodes.end(crate::merkle::nodes_before(size)).await.map_err(failed)?;
@@ -112,7 +112,7 @@ pub(super) async fn open(
 async fn read_state(
     partition: &Partition,
     tree: &Tree,
-    files: &Files,
+    files: &PartitionFiles,
 ) -> Result<Option<TreeState>, TreeFault> {
     // Sync the directory first. The checkpoint that is read here gets published, and an earlier sync of its file name
     // may have failed.

@@ -21,13 +21,13 @@ use crate::partition_file::Partition;
 const NEIGHBOURS: usize = 100;
 
 /// A node reader that caches the nodes read for one request.
-struct Reader {
+struct NodeReader {
     file: Rc<NodeFile>,
     /// The number of the first node, and the nodes, of each read.
     read: Vec<(u64, Vec<Node>)>,
 }
 
-impl Reader {
+impl NodeReader {
     async fn node(&mut self, id: NodeId) -> Result<Node, TreeError> {
         let number = id.number();
         let known = self.read.iter().rev().find_map(|(first, nodes)| {
@@ -56,12 +56,12 @@ impl Reader {
     }
 
     /// Returns the node that covers a range of leaves.
-    async fn over(&mut self, leaves: Range<u64>) -> Result<Node, TreeError> {
+    async fn node_covering(&mut self, leaves: Range<u64>) -> Result<Node, TreeError> {
         Ok(bag(&self.nodes(&cover(leaves)).await?))
     }
 
     async fn locate(&mut self, size: u64, offset: Offset) -> Result<Located, TreeError> {
-        let failed = |error| TreeError::of_descent(error, offset, size);
+        let failed = |error| TreeError::from_descent_error(error, offset, size);
         let mut descent = Descent::new(size, offset).map_err(failed)?;
         while !descent.wanted().is_empty() {
             let nodes = self.nodes(descent.wanted()).await?;
@@ -107,10 +107,10 @@ impl Partition {
             }
             let mut nodes = Vec::new();
             for range in consistency_ranges(first, second) {
-                nodes.push(reader.over(range).await?);
+                nodes.push(reader.node_covering(range).await?);
             }
             let proof = ConsistencyProof { nodes };
-            let old = reader.over(0..first).await?;
+            let old = reader.node_covering(0..first).await?;
             let (old, new) =
                 (Root { size: first, node: old }, self.checked_root(&mut reader, second).await?);
             let holds = proof.verify(&old, &new).is_ok();
@@ -170,13 +170,13 @@ impl Partition {
             return Err(TreeError::Damaged);
         }
         let batches = first.index..last.index + 1;
-        let node = reader.over(batches.clone()).await?;
+        let node = reader.node_covering(batches.clone()).await?;
         Ok(SegmentRoot { offsets, batches, node })
     }
 
     /// Computes the root of a tree from its nodes. For the newest tree, fails unless the root equals the published one.
-    async fn checked_root(&self, reader: &mut Reader, size: u64) -> Result<Root, TreeError> {
-        let root = Root { size, node: reader.over(0..size).await? };
+    async fn checked_root(&self, reader: &mut NodeReader, size: u64) -> Result<Root, TreeError> {
+        let root = Root { size, node: reader.node_covering(0..size).await? };
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
         let published = tree.grown.borrow().published.as_ref().map(super::TreeState::root);
         let differs =
@@ -185,7 +185,7 @@ impl Partition {
     }
 
     /// Returns a reader for the nodes of the tree of the first `size` batches.
-    fn tree_reader(&self, size: u64) -> Result<Reader, TreeError> {
+    fn tree_reader(&self, size: u64) -> Result<NodeReader, TreeError> {
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
         let (published, is_rebuilding) = {
             let grown = tree.grown.borrow();
@@ -201,7 +201,7 @@ impl Partition {
         let file = tree.file.borrow().clone();
         match file {
             _ if is_rebuilding => Err(TreeError::Rebuilding),
-            Some(file) => Ok(Reader { file, read: Vec::new() }),
+            Some(file) => Ok(NodeReader { file, read: Vec::new() }),
             None => Err(TreeError::Damaged),
         }
     }

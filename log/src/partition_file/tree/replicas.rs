@@ -19,14 +19,16 @@ use std::time::Duration;
 use pyralog_runtime::channel::{Event, Turns};
 use pyralog_runtime::yield_if_needed;
 
-use super::nodes::End;
+use super::nodes::NodeAppendPosition;
 use super::opening::read_peaks;
-use super::{Cell, SYNC_WAIT, Tree, TreeRestore, failed, is_over, next_state, write_nodes};
+use super::{
+    Cell, SYNC_WAIT, Tree, TreeRestore, failed, is_partition_closing, next_state, write_nodes,
+};
 use crate::durability::Durability;
 use crate::ids::{Epoch, Offset};
 use crate::merkle::{Frontier, Node, TreeState, nodes_before};
-use crate::partition::{Published, Role, TreeError, TreeFault};
-use crate::partition_file::{Files, Partition, Shell};
+use crate::partition::{PublishedCheckpoint, Role, TreeError, TreeFault};
+use crate::partition_file::{Partition, PartitionFiles, PartitionShell};
 use crate::proof::{Checkpoint, NodeKey, SignedCheckpoint, Stated};
 
 /// The number of nodes to verify before yielding to other tasks, which is about 100 us of hashing.
@@ -34,7 +36,7 @@ const NODES_CHECKED: usize = 512;
 
 /// The replication state of a replica's Merkle tree.
 #[derive(Default)]
-pub(super) struct Replicas {
+pub(super) struct TreeReplicationState {
     /// The epoch in which this replica creates checkpoints, and the newest checkpoint of earlier epochs.
     led: Cell<Option<(Epoch, Option<Checkpoint>)>>,
     /// The checkpoint that the leader of an epoch wants this replica to store.
@@ -46,26 +48,26 @@ pub(super) struct Replicas {
 }
 
 /// Returns this replica's role and epoch.
-fn standing(shell: &Shell) -> (Role, Epoch) {
+fn role_and_epoch(shell: &PartitionShell) -> (Role, Epoch) {
     let machine = shell.machine.borrow();
     (machine.role(), machine.settings().epoch)
 }
 
 impl Tree {
     /// Returns the checkpoint that this replica has stored on disk.
-    fn kept(&self) -> Option<Published> {
+    fn kept(&self) -> Option<PublishedCheckpoint> {
         self.grown.borrow().published.as_ref().map(|state| state.published)
     }
 
     /// Returns the newest checkpoint of earlier epochs, as reported by other replicas.
-    pub(super) fn before(&self) -> Option<Checkpoint> {
+    pub(super) fn previous_leader_checkpoint(&self) -> Option<Checkpoint> {
         self.replicas.led.get().and_then(|(_, before)| before)
     }
 
     /// Returns whether this replica may report its checkpoint to clients. A new leader must first publish a checkpoint
     /// that extends the newest earlier one.
-    pub(super) fn may_tell(&self, shell: &Shell) -> bool {
-        match (standing(shell), self.replicas.led.get()) {
+    pub(super) fn may_publish(&self, shell: &PartitionShell) -> bool {
+        match (role_and_epoch(shell), self.replicas.led.get()) {
             ((Role::Alone, _), _) => true,
             ((Role::Leader, epoch), Some((led, before))) if epoch == led => {
                 before.is_none() || self.told.get().is_some()
@@ -76,8 +78,8 @@ impl Tree {
 
     /// Returns whether this replica creates the next checkpoint as soon as it is due. A leader must publish its
     /// previous checkpoint before it creates another.
-    pub(super) fn makes(&self, shell: &Shell) -> bool {
-        match standing(shell) {
+    pub(super) fn creates_checkpoints(&self, shell: &PartitionShell) -> bool {
+        match role_and_epoch(shell) {
             (Role::Alone, _) => true,
             (Role::Leader, epoch) => {
                 self.told.get().is_some_and(|told| told.checkpoint.epoch == epoch)
@@ -88,8 +90,8 @@ impl Tree {
     }
 
     /// Returns the checkpoint that this follower's leader wants it to store, unless it is already stored.
-    pub(super) fn wanted(&self, shell: &Shell) -> Option<Stated> {
-        let (role, epoch) = standing(shell);
+    pub(super) fn wanted(&self, shell: &PartitionShell) -> Option<Stated> {
+        let (role, epoch) = role_and_epoch(shell);
         let wanted =
             self.replicas.wanted.get().filter(|(of, _)| (role, *of) == (Role::Follower, epoch));
         let stated = wanted?.1;
@@ -101,8 +103,8 @@ impl Tree {
 
     /// Returns how long the hashing task waits before it checks unsynced records again. A follower can wait longer,
     /// because it is woken when a checkpoint needs them.
-    pub(super) fn patience(&self, shell: &Shell) -> Duration {
-        match standing(shell).0 {
+    pub(super) fn unsynced_wait(&self, shell: &PartitionShell) -> Duration {
+        match role_and_epoch(shell).0 {
             Role::Follower => self.proofs.interval.max(SYNC_WAIT),
             _ => SYNC_WAIT,
         }
@@ -110,8 +112,12 @@ impl Tree {
 
     /// Handles a checkpoint that has just been stored. A leader must replicate it first, and any other replica
     /// publishes it immediately.
-    pub(super) fn keeps(&self, shell: &Shell, published: &Published) {
-        if standing(shell).0 == Role::Leader {
+    pub(super) fn on_checkpoint_stored(
+        &self,
+        shell: &PartitionShell,
+        published: &PublishedCheckpoint,
+    ) {
+        if role_and_epoch(shell).0 == Role::Leader {
             self.replicas.made.notify_all();
         } else {
             self.told.set(Some(*published));
@@ -128,7 +134,7 @@ impl Tree {
 }
 
 /// Logs that the tree has stopped.
-pub(super) fn note(partition: &Partition, fault: &TreeFault) {
+pub(super) fn log_tree_fault(partition: &Partition, fault: &TreeFault) {
     if matches!(fault, TreeFault::Incomplete { .. }) {
         tracing::info!(?partition, %fault, "the replica cannot store Merkle checkpoints yet");
     } else {
@@ -138,33 +144,33 @@ pub(super) fn note(partition: &Partition, fault: &TreeFault) {
 
 /// Returns the tree state to write now, if any. `is_due` is set if it is time for a new checkpoint.
 pub(super) async fn next_checkpoint(
-    shell: &Shell,
+    shell: &PartitionShell,
     tree: &Tree,
-    end: &mut End,
+    end: &mut NodeAppendPosition,
     is_due: bool,
 ) -> Result<Option<TreeState>, TreeFault> {
-    let (role, epoch) = standing(shell);
+    let (role, epoch) = role_and_epoch(shell);
     if let Some(wanted) = tree.wanted(shell) {
         let checkpoint = wanted.checkpoint();
         if tree.grown.borrow().frontier.records() < checkpoint.end_offset.get() {
             return Ok(None);
         }
-        let frontier = past(tree, end, checkpoint).await?;
-        return Ok(Some(TreeState { frontier, published: Published::from(wanted) }));
+        let frontier = frontier_at_checkpoint(tree, end, checkpoint).await?;
+        return Ok(Some(TreeState { frontier, published: PublishedCheckpoint::from(wanted) }));
     }
     let has_begun = tree.kept().is_some_and(|kept| kept.checkpoint.epoch == epoch);
     if role == Role::Leader && !has_begun {
         return first_checkpoint(shell, tree, end, epoch).await;
     }
-    Ok((is_due && tree.makes(shell)).then(|| next_state(shell, tree)))
+    Ok((is_due && tree.creates_checkpoints(shell)).then(|| next_state(shell, tree)))
 }
 
 /// Returns the state for the first checkpoint of an epoch. It covers all records that the leader had when the epoch
 /// started, which includes all previously committed records.
 async fn first_checkpoint(
-    shell: &Shell,
+    shell: &PartitionShell,
     tree: &Tree,
-    end: &mut End,
+    end: &mut NodeAppendPosition,
     epoch: Epoch,
 ) -> Result<Option<TreeState>, TreeFault> {
     let led = tree.replicas.led.get().filter(|(led, _)| *led == epoch);
@@ -178,13 +184,17 @@ async fn first_checkpoint(
         return Ok(None);
     }
     if let Some(before) = before {
-        past(tree, end, &before).await?;
+        frontier_at_checkpoint(tree, end, &before).await?;
     }
     Ok(Some(next_state(shell, tree)))
 }
 
 /// Returns the frontier that the tree had at the size of `stated`. Fails unless its root matches that checkpoint.
-async fn past(tree: &Tree, end: &mut End, stated: &Checkpoint) -> Result<Frontier, TreeFault> {
+async fn frontier_at_checkpoint(
+    tree: &Tree,
+    end: &mut NodeAppendPosition,
+    stated: &Checkpoint,
+) -> Result<Frontier, TreeFault> {
     let frontier = tree.grown.borrow().frontier.clone();
     let (size, expected) = (stated.tree_size, stated.tree());
     let past = if frontier.size() <= size {
@@ -208,7 +218,7 @@ impl Partition {
     #[must_use]
     pub fn lacks_nodes(&self) -> bool {
         let tree = self.shell.tree.as_ref();
-        standing(&self.shell).0 != Role::Alone && tree.is_some_and(|tree| tree.lacks_nodes())
+        role_and_epoch(&self.shell).0 != Role::Alone && tree.is_some_and(|tree| tree.lacks_nodes())
     }
 
     /// Returns the newest checkpoint that this replica stores, for the leader of `epoch`. From now on, the replica
@@ -282,7 +292,7 @@ impl Partition {
 
     /// Resolves when a majority of this leader's replicas has the newest checkpoint that clients may have seen.
     /// Resolves immediately if the log has no proofs.
-    pub async fn until_told(&self) {
+    pub async fn until_checkpoint_published(&self) {
         loop {
             let changed = self.shell.changed.listen();
             if self.tree_status().is_none_or(|status| status.is_open) {
@@ -309,10 +319,10 @@ impl Partition {
     }
 
     /// Publishes a checkpoint to clients. Call this once a majority of the replicas stores it.
-    pub fn tell_checkpoint(&self, epoch: Epoch, stated: &Stated) {
+    pub fn publish_replicated_checkpoint(&self, epoch: Epoch, stated: &Stated) {
         let Some(tree) = &self.shell.tree else { return };
         if self.check_led(epoch).is_ok() && tree.kept().map(|kept| kept.stated()) == Some(*stated) {
-            tree.told.set(Some(Published::from(*stated)));
+            tree.told.set(Some(PublishedCheckpoint::from(*stated)));
             tree.wake();
             self.shell.changed.notify_all();
         }
@@ -377,20 +387,20 @@ impl Partition {
     async fn adopt(
         &self,
         tree: &Tree,
-        files: &Files,
+        files: &PartitionFiles,
         copy: TreeRestore,
         stated: Stated,
     ) -> Result<bool, TreeError> {
         let (shell, end) = (&self.shell, stated.checkpoint().end_offset);
         loop {
             let changed = shell.changed.listen();
-            if is_over(shell) {
+            if is_partition_closing(shell) {
                 return Ok(false);
             }
             // A leader whose epoch started below the tree's end appends records that differ from those that the tree
             // covers.
             let began = files.manifest.get().epoch_began();
-            if standing(shell).0 == Role::Leader && began < end {
+            if role_and_epoch(shell).0 == Role::Leader && began < end {
                 let fault = TreeFault::Ahead { tree: end, log: began };
                 tree.grown.borrow_mut().fault = Some(fault);
                 return Err(TreeError::Stopped(fault));
@@ -400,7 +410,7 @@ impl Partition {
             }
             changed.await;
         }
-        if self.reach(end, Durability::Synced).await.is_err() {
+        if self.wait_for_durability(end, Durability::Synced).await.is_err() {
             return Ok(false);
         }
         let Some(pass) = shell.background.enter() else { return Ok(false) };

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 
 use pyralog_runtime::{file, time};
 
-use super::nodes::{End, NodeFile};
+use super::nodes::{NodeAppendPosition, NodeFile};
 use crate::ids::{LogId, PartitionId, Timestamp};
 use crate::merkle::{Frontier, Node, ProofError, Regrowth, TREE_STATE_NAME, TreeState};
-use crate::partition::{Proofs, Published};
+use crate::partition::{Proofs, PublishedCheckpoint};
 use crate::proof::{Checkpoint, Stated};
 use crate::restore::RestoreError;
 
@@ -22,7 +22,7 @@ pub struct TreeRestore {
     dir: PathBuf,
     subject: (LogId, PartitionId),
     file: NodeFile,
-    end: End,
+    end: NodeAppendPosition,
     growth: Regrowth,
 }
 
@@ -59,7 +59,7 @@ impl TreeRestore {
 
     /// Completes the restore like [`Self::finish`], but stores another replica's checkpoint, which must match the tree.
     pub(super) async fn adopt(self, stated: Stated) -> Result<(), RestoreError> {
-        let published = Published::from(stated);
+        let published = PublishedCheckpoint::from(stated);
         self.complete(stated.checkpoint(), |frontier| TreeState { frontier, published }).await
     }
 
@@ -83,5 +83,5 @@ fn state(frontier: Frontier, proofs: &Proofs, kept: &Checkpoint) -> TreeState {
     let time = Timestamp::new(time::unix_us()).max(Timestamp::new(kept.time.get() + 1));
     let checkpoint = Checkpoint { cluster: proofs.cluster, time, previous: kept.hash(), ..*kept };
     let signed = proofs.key.as_ref().map(|key| checkpoint.sign(key));
-    TreeState { frontier, published: Published { checkpoint, signed } }
+    TreeState { frontier, published: PublishedCheckpoint { checkpoint, signed } }
 }

@@ -13,15 +13,15 @@ use crate::batch::{Batch, HEADER_BYTES, SecretKey};
 use crate::ids::Offset;
 use crate::limits::MERKLE_HASH_BYTES;
 use crate::merkle::{Hash, Node, SEGMENT_ROOT_BYTES_MAX, SegmentRoot, leaf};
-use crate::partition::{Closed, TreeError};
-use crate::partition_file::{Files, Partition};
-use crate::recovery::Damage;
-use crate::recovery::scan::Need;
+use crate::partition::{ClosedSegment, TreeError};
+use crate::partition_file::{Partition, PartitionFiles};
+use crate::recovery::CorruptRange;
+use crate::recovery::scan::NeededRange;
 use crate::segment::{FilePosition, root_name};
 
 /// The reason why a segment's root file was not written.
 #[derive(Debug)]
-enum Unwritten {
+enum RootWriteError {
     Tree(TreeError),
     Io(IoError),
 }
@@ -29,20 +29,20 @@ enum Unwritten {
 /// Returns the leaf and the offset range of the batch at `position`. `bytes` is the data that was read for `need`.
 pub(in crate::partition_file) async fn leaf_of(
     bytes: &Slice,
-    need: Need,
+    need: NeededRange,
     position: FilePosition,
     key: Option<&SecretKey>,
 ) -> Option<(Node, Range<Offset>)> {
     let at = usize::try_from(position.since(need.position)).ok()?;
     let (batch, _) = Batch::split_first(bytes.get(at..)?).ok()?;
     let offsets = batch.header().owner.base_offset..batch.header().next_offset();
-    let hash = hash_slowly(&proven(&batch, key)).await;
+    let hash = hash_in_chunks(&bytes_to_hash(&batch, key)).await;
     Some((leaf(hash, offsets.end.since(offsets.start)), offsets))
 }
 
 /// Returns the bytes of a batch that are hashed: the batch as readers get it, without padding. A batch that cannot be
 /// decrypted is hashed as stored, so its hash matches no tree.
-pub(super) fn proven<'a>(batch: &Batch<'a>, key: Option<&SecretKey>) -> Cow<'a, [u8]> {
+pub(super) fn bytes_to_hash<'a>(batch: &Batch<'a>, key: Option<&SecretKey>) -> Cow<'a, [u8]> {
     let end = |batch: &Batch<'_>| HEADER_BYTES + batch.header().body_len as usize;
     let plain = key.and_then(|key| {
         let mut plain = key.decrypt(batch).ok()?;
@@ -53,7 +53,7 @@ pub(super) fn proven<'a>(batch: &Batch<'a>, key: Option<&SecretKey>) -> Cow<'a, 
 }
 
 /// Hashes a batch in chunks, yielding to other tasks between chunks.
-pub(super) async fn hash_slowly(proven: &[u8]) -> Hash {
+pub(super) async fn hash_in_chunks(proven: &[u8]) -> Hash {
     let mut hasher = blake3::Hasher::new();
     for piece in proven.chunks(MERKLE_HASH_BYTES) {
         hasher.update(piece);
@@ -65,7 +65,7 @@ pub(super) async fn hash_slowly(proven: &[u8]) -> Hash {
 /// Reads the root file of a closed segment. Returns `None` if the file is missing or invalid.
 pub(in crate::partition_file) async fn read_root(
     dir: &Path,
-    closed: &Closed,
+    closed: &ClosedSegment,
 ) -> Option<SegmentRoot> {
     let bytes =
         file::read_small(dir.join(root_name(closed.base)), SEGMENT_ROOT_BYTES_MAX).await.ok()?;
@@ -82,7 +82,7 @@ pub(in crate::partition_file) async fn read_root(
 impl Partition {
     /// Writes the missing root files of the closed segments that the newest published tree covers. A failed write is
     /// retried after the next checkpoint, because nothing depends on these files.
-    pub(super) async fn write_roots(&self, tree: &Tree, files: &Files) {
+    pub(super) async fn write_roots(&self, tree: &Tree, files: &PartitionFiles) {
         let due = |from: Offset| {
             let machine = self.shell.machine.borrow();
             let mut closed = machine.closed().iter().filter(|closed| closed.base < closed.end);
@@ -96,12 +96,12 @@ impl Partition {
             let written = if is_there { Ok(()) } else { self.write_root(files, &closed).await };
             match written {
                 Ok(()) => {}
-                Err(Unwritten::Io(error)) => {
+                Err(RootWriteError::Io(error)) => {
                     tracing::warn!(segment = %closed.base, %error, "cannot write the segment's root file; will retry");
                     return;
                 }
                 // Do not retry. The tree reports this error itself to any request for a proof.
-                Err(Unwritten::Tree(error)) => {
+                Err(RootWriteError::Tree(error)) => {
                     tracing::error!(segment = %closed.base, %error, "cannot compute the Merkle root of a segment");
                 }
             }
@@ -109,14 +109,19 @@ impl Partition {
         }
     }
 
-    async fn write_root(&self, files: &Files, closed: &Closed) -> Result<(), Unwritten> {
-        let root = self.segment_root(closed.base..closed.end).await.map_err(Unwritten::Tree)?;
+    async fn write_root(
+        &self,
+        files: &PartitionFiles,
+        closed: &ClosedSegment,
+    ) -> Result<(), RootWriteError> {
+        let root =
+            self.segment_root(closed.base..closed.end).await.map_err(RootWriteError::Tree)?;
         // The lock prevents the segment from being deleted during the write, which would orphan the root file.
         let turn = files.removing.take().await;
-        if self.shell.has(closed) {
+        if self.shell.has_closed_segment(closed) {
             let path = files.dir.join(root_name(closed.base));
             let bytes = root.encode(closed.generation);
-            file::write_small_atomic(path, bytes).await.map_err(Unwritten::Io)?;
+            file::write_small_atomic(path, bytes).await.map_err(RootWriteError::Io)?;
         }
         drop(turn);
         Ok(())
@@ -132,16 +137,20 @@ impl Partition {
         offsets: Range<Offset>,
         segment: Offset,
         positions: Range<FilePosition>,
-    ) -> Result<Option<Damage>, TreeError> {
+    ) -> Result<Option<CorruptRange>, TreeError> {
         let size = self.tree_status().and_then(|status| status.published);
         let size = size.map_or(0, |published| published.checkpoint.tree_size);
         let located = self.prove(offsets.start, size).await?;
         let is_right = located.leaf == found && located.place.offsets == offsets;
-        Ok((!is_right).then_some(Damage { segment, positions, offsets }))
+        Ok((!is_right).then_some(CorruptRange { segment, positions, offsets }))
     }
 
     /// Rewrites the root file of a segment whose root is incorrect although every batch matches the tree.
-    pub(in crate::partition_file) async fn mend_root(&self, files: &Files, closed: &Closed) {
+    pub(in crate::partition_file) async fn rewrite_incorrect_root(
+        &self,
+        files: &PartitionFiles,
+        closed: &ClosedSegment,
+    ) {
         match self.write_root(files, closed).await {
             Ok(()) => {
                 tracing::warn!(segment = %closed.base, "the segment's root file was incorrect and has been rebuilt");

@@ -7,8 +7,8 @@ use crate::testing::{SegmentBytes, unsealed};
 
 const BASE: Offset = Offset::new(1000);
 
-fn subject(segment: &SegmentBytes) -> Subject {
-    Subject {
+fn subject(segment: &SegmentBytes) -> ScanInput {
+    ScanInput {
         segment: BASE,
         key: segment.header.key(),
         file_len: segment.file.len() as u64,
@@ -21,12 +21,12 @@ fn subject(segment: &SegmentBytes) -> Subject {
     }
 }
 
-fn part(file: &[u8], need: Need) -> &[u8] {
+fn part(file: &[u8], need: NeededRange) -> &[u8] {
     let start = usize::try_from(need.position.get()).unwrap().min(file.len());
     &file[start..(start + need.len).min(file.len())]
 }
 
-fn end_of(file: &[u8], subject: Subject) -> End {
+fn end_of(file: &[u8], subject: ScanInput) -> ScanEnd {
     let (mut scan, mut events) = (Scan::new(subject), Vec::new());
     loop {
         match scan.need() {
@@ -37,7 +37,11 @@ fn end_of(file: &[u8], subject: Subject) -> End {
 }
 
 /// Runs an adoption, and returns the pieces to rewrite or the error.
-fn adopted(file: &[u8], subject: Subject, end: &End) -> Result<Vec<Piece>, Changed> {
+fn adopted(
+    file: &[u8],
+    subject: ScanInput,
+    end: &ScanEnd,
+) -> Result<Vec<BlockRewrite>, SegmentChanged> {
     let Some(mut adoption) = Adoption::new(subject, end) else { return Ok(Vec::new()) };
     let mut pieces = Vec::new();
     while let Some(need) = adoption.need() {
@@ -63,7 +67,7 @@ fn segment(groups: u64, unsynced: u64) -> SegmentBytes {
 }
 
 /// Returns the offset and position up to which the file is known to be durable, and the byte ranges that are rewritten.
-fn found(segment: &SegmentBytes, subject: Subject) -> ((u64, FilePosition), Vec<(u64, u64)>) {
+fn found(segment: &SegmentBytes, subject: ScanInput) -> ((u64, FilePosition), Vec<(u64, u64)>) {
     let end = end_of(&segment.file, subject);
     assert_eq!((end.position, end.offset), (segment.position, segment.offset));
     let pieces = adopted(&segment.file, subject, &end).unwrap();
@@ -126,7 +130,7 @@ fn a_mark_without_records_is_written_again_until_another_follows_it() {
 fn what_the_checkpoint_says_was_synced_is_not_written_again() {
     let segment = segment(5, 3);
     let (position, offset) = segment.groups[4];
-    let start = Subject {
+    let start = ScanInput {
         start: position,
         start_offset: offset,
         incarnation: Incarnation::new(1),
@@ -134,12 +138,12 @@ fn what_the_checkpoint_says_was_synced_is_not_written_again() {
     };
     let at_start = ((offset.get(), position), blocks(position, segment.position));
     assert_eq!(found(&segment, start), at_start);
-    let closed = Subject { start: segment.position, start_offset: segment.offset, ..start };
+    let closed = ScanInput { start: segment.position, start_offset: segment.offset, ..start };
     let nothing = ((segment.offset.get(), segment.position), vec![]);
     assert_eq!(found(&segment, closed), nothing);
     // Without its index, the segment is scanned from its start, and the promise is an offset instead of a byte
     // position.
-    let promised = Subject { promised: segment.offset, ..subject(&segment) };
+    let promised = ScanInput { promised: segment.offset, ..subject(&segment) };
     assert_eq!(found(&segment, promised), nothing);
 }
 
@@ -147,7 +151,7 @@ fn what_the_checkpoint_says_was_synced_is_not_written_again() {
 fn promised_damage_is_not_written_again() {
     let segment = segment(9, 4);
     let group = |number: usize| usize::try_from(segment.groups[number].0.get()).unwrap();
-    let promised = Subject { promised: segment.groups[7].1, ..subject(&segment) };
+    let promised = ScanInput { promised: segment.groups[7].1, ..subject(&segment) };
     let (last, offset) = segment.groups[7];
     let expected = ((offset.get(), last), blocks(last, segment.position));
     let mut holed = segment.clone();
@@ -156,7 +160,7 @@ fn promised_damage_is_not_written_again() {
     let mut rotten = segment.clone();
     rotten.file[group(6) + 64 + 200] ^= 1;
     assert_eq!(found(&rotten, promised), expected, "a batch that rotted");
-    let all = Subject { promised: segment.offset, ..promised };
+    let all = ScanInput { promised: segment.offset, ..promised };
     let mut rotten = segment.clone();
     rotten.file[group(8) + 64 + 200] ^= 1;
     assert_eq!(found(&rotten, all).1, vec![], "the last one, and promised");
@@ -188,7 +192,9 @@ fn the_bytes_come_back_as_they_were_with_zeros_behind_the_end() {
         let stop = usize::try_from(end.position.get()).unwrap();
         expected[stop..stop.next_multiple_of(BLOCK_BYTES)].fill(0);
         let mut again = segment.file.clone();
-        for Piece { position, bytes } in adopted(&segment.file, subject(&segment), &end).unwrap() {
+        for BlockRewrite { position, bytes } in
+            adopted(&segment.file, subject(&segment), &end).unwrap()
+        {
             let at = usize::try_from(position.get()).unwrap();
             again[at..at + bytes.len()].copy_from_slice(&bytes);
         }
@@ -205,12 +211,12 @@ fn nothing_is_written_that_is_not_what_the_scan_was_given() {
         let mut other = segment.file.clone();
         other[usize::try_from(at).unwrap()] ^= 4;
         let outcome = adopted(&other, subject(&segment), &end);
-        assert_eq!(outcome, Err(Changed), "byte {at}");
+        assert_eq!(outcome, Err(SegmentChanged), "byte {at}");
     }
     let start = usize::try_from(end.vouched.position.get()).unwrap();
     for short in [start - 1, start, start + 63, start + 65, start + 1000] {
         let outcome = adopted(&segment.file[..short], subject(&segment), &end);
-        assert_eq!(outcome, Err(Changed), "the file ends at {short}");
+        assert_eq!(outcome, Err(SegmentChanged), "the file ends at {short}");
     }
 }
 

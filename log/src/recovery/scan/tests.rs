@@ -8,8 +8,8 @@ use crate::testing::{SegmentBytes, segment_header, unsealed};
 
 const BASE: Offset = Offset::new(1000);
 
-fn subject(segment: &SegmentBytes) -> Subject {
-    Subject {
+fn subject(segment: &SegmentBytes) -> ScanInput {
+    ScanInput {
         segment: BASE,
         key: segment.header.key(),
         file_len: segment.file.len() as u64,
@@ -24,15 +24,16 @@ fn subject(segment: &SegmentBytes) -> Subject {
 
 /// The result of a scan: the offsets of the batches, the corrupt ranges, the truncation and the end.
 #[derive(Debug, Default, PartialEq)]
-struct Found {
+struct ScanFindings {
     batches: Vec<u64>,
     damages: Vec<Range<u64>>,
-    cut: Option<Cut>,
-    end: Option<End>,
+    cut: Option<TailTruncation>,
+    end: Option<ScanEnd>,
 }
 
-fn scan(file: &[u8], subject: Subject) -> Found {
-    let (mut scan, mut events, mut found) = (Scan::new(subject), Vec::new(), Found::default());
+fn scan(file: &[u8], subject: ScanInput) -> ScanFindings {
+    let (mut scan, mut events, mut found) =
+        (Scan::new(subject), Vec::new(), ScanFindings::default());
     for _ in 0..10_000 {
         match scan.need() {
             Ok(need) => {
@@ -49,11 +50,11 @@ fn scan(file: &[u8], subject: Subject) -> Found {
     assert!(found.end.is_some(), "the scan does not end");
     for event in events {
         match event {
-            Event::Batch { header, .. } => found.batches.push(header.owner.base_offset.get()),
-            Event::Damaged(damage) => {
+            ScanEvent::Batch { header, .. } => found.batches.push(header.owner.base_offset.get()),
+            ScanEvent::Damaged(damage) => {
                 found.damages.push(damage.offsets.start.get()..damage.offsets.end.get());
             }
-            Event::Cut(cut) => found.cut = Some(cut),
+            ScanEvent::Cut(cut) => found.cut = Some(cut),
         }
     }
     found
@@ -151,7 +152,7 @@ fn promised_records_that_are_gone_to_the_end_are_reported_and_their_offsets_not_
     let (start, _) = segment.groups[3];
     let mut file = segment.file.clone();
     file[place(start)..].fill(0);
-    let promised = Subject { promised: segment.offset, ..subject(&segment) };
+    let promised = ScanInput { promised: segment.offset, ..subject(&segment) };
     let found = scan(&file, promised);
     assert_eq!(found.damages, vec![1006..1010]);
     let end = found.end.unwrap();
@@ -240,8 +241,9 @@ fn stale_groups_behind_the_remembered_opening_are_not_taken_even_if_it_is_damage
     let (cut, offset) = segment.groups[2];
     // The checkpoint records that incarnation 2 started at the truncation point, but its opening mark is lost.
     segment.file[place(cut)..place(cut) + 512].fill(0);
-    let opening = Opening { segment: BASE, position: cut, incarnation: Incarnation::new(2) };
-    let knowing = Subject { opening: Some(opening), ..subject(&segment) };
+    let opening =
+        IncarnationStart { segment: BASE, position: cut, incarnation: Incarnation::new(2) };
+    let knowing = ScanInput { opening: Some(opening), ..subject(&segment) };
     let found = scan(&segment.file, knowing);
     assert_eq!((found.batches.len(), found.end.unwrap().offset), (4, offset));
     assert_eq!(scan(&segment.file, subject(&segment)).damages, vec![1004..1006]);
@@ -277,7 +279,7 @@ fn a_record_full_of_marks_is_not_taken_for_groups() {
 fn what_an_earlier_cut_left_in_a_segment_that_is_not_the_last_is_ignored() {
     let segment = segment(5, true);
     let (_, offset) = segment.groups[3];
-    let followed = Subject { last: false, promised: offset, ..subject(&segment) };
+    let followed = ScanInput { last: false, promised: offset, ..subject(&segment) };
     let found = scan(&segment.file, followed);
     assert_eq!((found.batches.len(), found.cut, found.damages), (6, None, vec![]));
 }
@@ -286,7 +288,7 @@ fn what_an_earlier_cut_left_in_a_segment_that_is_not_the_last_is_ignored() {
 fn another_partitions_segment_has_no_group_of_ours() {
     let segment = segment(3, true);
     let other = SegmentHeaderOf::partition(segment.header.generation);
-    let found = scan(&segment.file, Subject { key: other, ..subject(&segment) });
+    let found = scan(&segment.file, ScanInput { key: other, ..subject(&segment) });
     assert_eq!((found.batches, found.damages), (vec![], vec![]));
 }
 
@@ -323,7 +325,7 @@ fn arbitrary_damage_never_loses_a_synced_record_silently() {
             }
         }
         // The checkpoint supplies the promise: the offset that the last mark records as synced.
-        let promised = Subject { promised: segment.synced, ..subject(&segment) };
+        let promised = ScanInput { promised: segment.synced, ..subject(&segment) };
         let found = scan(&segment.file, promised);
         let mut next = BASE.get();
         let mut pieces: Vec<Range<u64>> = found.batches.iter().map(|at| *at..at + 1).collect();

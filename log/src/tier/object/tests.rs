@@ -32,7 +32,7 @@ fn blocks_are_bounded_and_begin_with_batches_that_the_index_knows() {
             entry.is_some_and(|entry| entry.position.get() <= to)
         };
         let is_entry = |at: u64| entry_in(at - 1, at);
-        let cuts = cuts(end, Some(&index));
+        let cuts = block_boundaries(end, Some(&index));
         assert_eq!(cuts[0], 0);
         let mut from = 0;
         for to in cuts.iter().skip(1).copied().chain([end]) {
@@ -49,15 +49,15 @@ fn blocks_are_bounded_and_begin_with_batches_that_the_index_knows() {
 
 #[test]
 fn without_an_index_blocks_are_of_one_length() {
-    assert_eq!(cuts(0, None), [0]);
-    assert_eq!(cuts(UNIT, None), [0]);
-    assert_eq!(cuts(3 * UNIT + 1, None), [0, UNIT, 2 * UNIT, 3 * UNIT]);
+    assert_eq!(block_boundaries(0, None), [0]);
+    assert_eq!(block_boundaries(UNIT, None), [0]);
+    assert_eq!(block_boundaries(3 * UNIT + 1, None), [0, UNIT, 2 * UNIT, 3 * UNIT]);
 }
 
 #[test]
 fn batches_of_a_mebibyte_and_a_bit_have_a_block_each() {
     let (index, starts, end) = index(&[(1 << 20) + 4096; 20]);
-    let cuts = cuts(end, Some(&index));
+    let cuts = block_boundaries(end, Some(&index));
     assert_eq!(cuts[1..], starts[1..], "the first has the header of the segment, too");
 }
 
@@ -72,7 +72,7 @@ fn who_goes_on_at_the_mark_before_a_block_needs_that_block_alone() {
         epoch: crate::ids::Epoch::ZERO,
     };
     let file = RemoteFile::new(&tier, "1/1/".to_owned(), name, end);
-    file.cut_by(&index);
+    file.align_blocks_to_index(&index);
     let mark = MARK_BYTES as u64;
     for (at, start) in starts.iter().enumerate().skip(1) {
         assert_eq!(file.range_of(at), start - mark..starts.get(at + 1).copied().unwrap_or(end));

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::*;
 use crate::clock::Clock;
-use crate::driver::{Answer, Progress, Taken};
+use crate::driver::{AcceptedRecord, DeliveryOutcome, Progress};
 use crate::quantity::nanoseconds;
 use crate::recorder::{Recorded, Recorder};
 use crate::scenario::Scenario;
@@ -30,7 +30,7 @@ impl Pacer for Virtual {
 }
 
 /// A future that resolves to the outcome of a record.
-type Outcome = Pin<Box<dyn Future<Output = Answer>>>;
+type Outcome = Pin<Box<dyn Future<Output = DeliveryOutcome>>>;
 
 /// A fake server that responds after [`SERVICE`], except during a stall, and has room for `room` records.
 struct Fake {
@@ -39,7 +39,7 @@ struct Fake {
     /// The completion times of the records that occupy room.
     busy: Vec<Instant>,
     /// The result that the server returns for every record.
-    answer: Answer,
+    answer: DeliveryOutcome,
 }
 
 impl Fake {
@@ -48,7 +48,7 @@ impl Fake {
         if self.stall.contains(&begun) { self.stall.end + SERVICE } else { begun + SERVICE }
     }
 
-    fn take(&mut self, record: Outgoing<'_>) -> Taken<Outcome> {
+    fn take(&mut self, record: Outgoing<'_>) -> AcceptedRecord<Outcome> {
         let (done_at, answer) = (self.done_at(), self.answer);
         self.busy.push(done_at);
         let delivery = async move {
@@ -66,19 +66,25 @@ impl Fake {
 }
 
 impl Target for Fake {
-    const LATENCY: Kind = Kind::Ack;
+    const LATENCY: LatencyKind = LatencyKind::Ack;
 
     type Delivery = Outcome;
 
-    fn try_send(&mut self, record: Outgoing<'_>) -> Result<Taken<Self::Delivery>, NotTaken> {
-        if self.full() { Err(NotTaken::Full) } else { Ok(self.take(record)) }
+    fn try_send(
+        &mut self,
+        record: Outgoing<'_>,
+    ) -> Result<AcceptedRecord<Self::Delivery>, SendRejection> {
+        if self.full() { Err(SendRejection::Full) } else { Ok(self.take(record)) }
     }
 
     fn counters(&self) -> Counters {
         Counters::default()
     }
 
-    async fn send(&mut self, record: Outgoing<'_>) -> Result<Taken<Self::Delivery>, NotTaken> {
+    async fn send(
+        &mut self,
+        record: Outgoing<'_>,
+    ) -> Result<AcceptedRecord<Self::Delivery>, SendRejection> {
         while self.full() {
             sleep(Duration::from_micros(100)).await;
         }
@@ -91,7 +97,7 @@ fn run(scenario: &str, room: Option<usize>, stall: Duration) -> Recorded {
     run_with(scenario, room, Ok(0), stall)
 }
 
-fn run_with(text: &str, room: Option<usize>, answer: Answer, stall: Duration) -> Recorded {
+fn run_with(text: &str, room: Option<usize>, answer: DeliveryOutcome, stall: Duration) -> Recorded {
     let scenario = Scenario::read(text, toml::Table::new()).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -100,8 +106,8 @@ fn run_with(text: &str, room: Option<usize>, answer: Answer, stall: Duration) ->
         .unwrap();
     LocalSet::new().block_on(&runtime, async {
         let clock = Clock::start();
-        let recorder = Recorder::new(0..5 * SECOND, Kind::Ack, 0);
-        let local = Local::new(recorder, clock, Progress::new(1), 10 * SECOND);
+        let recorder = Recorder::new(0..5 * SECOND, LatencyKind::Ack, 0);
+        let local = ThreadState::new(recorder, clock, Progress::new(1), 10 * SECOND);
         let stalls = clock.at(2 * SECOND);
         let producer = Producer {
             target: Fake { stall: stalls..stalls + stall, room, busy: Vec::new(), answer },
@@ -117,7 +123,7 @@ fn run_with(text: &str, room: Option<usize>, answer: Answer, stall: Duration) ->
             None => Plan::Closed { in_flight: 1, per_arrival: scenario.per_arrival },
         };
         producer.run(plan).await;
-        let empty = Recorder::new(0..1, Kind::Ack, 0);
+        let empty = Recorder::new(0..1, LatencyKind::Ack, 0);
         local.recorder.replace(empty).finish()
     })
 }
@@ -127,7 +133,7 @@ const OPEN: &str = "arrivals = 'constant:1k'";
 #[test]
 fn an_open_loop_shows_a_stall_in_full() {
     let recorded = run(OPEN, None, Duration::from_secs(1));
-    let ack = recorded.latency(Kind::Ack);
+    let ack = recorded.latency(LatencyKind::Ack);
     assert_eq!((ack.count, recorded.totals.offered_records), (5000, 5000));
     // The stall covers one second of five, and each of its 1000 records waited for the rest of the stall.
     assert!(ack.at(0.99) > 900 * SECOND / 1000, "p99 {}", ack.at(0.99));
@@ -141,20 +147,21 @@ fn an_open_loop_shows_a_stall_in_full() {
 #[test]
 fn an_open_loop_shows_it_also_when_the_buffer_made_the_generator_wait() {
     let recorded = run(OPEN, Some(10), Duration::from_secs(1));
-    let (ack, service) = (recorded.latency(Kind::Ack), recorded.latency(Kind::Service));
+    let (ack, service) =
+        (recorded.latency(LatencyKind::Ack), recorded.latency(LatencyKind::Service));
     assert_eq!(ack.count, 5000);
     assert!(ack.at(0.99) > 900 * SECOND / 1000, "p99 {}", ack.at(0.99));
     assert!(recorded.totals.waits > 0);
     // Only ten records were in flight during the stall.
     assert!(service.at(0.99) < 900 * SECOND / 1000, "service p99 {}", service.at(0.99));
     // The wait was caused by the server, so it does not count as lateness of the generator.
-    assert!(recorded.latency(Kind::Late).max < 5 * SECOND / 1000);
+    assert!(recorded.latency(LatencyKind::Late).max < 5 * SECOND / 1000);
 }
 
 #[test]
 fn a_closed_loop_hides_a_stall() {
     let recorded = run("arrivals = 'closed:1'", None, Duration::from_secs(1));
-    let ack = recorded.latency(Kind::Ack);
+    let ack = recorded.latency(LatencyKind::Ack);
     assert!(ack.at(0.99) < 10 * SECOND / 1000, "p99 {}", ack.at(0.99));
     assert!(ack.max > 900 * SECOND / 1000, "max {}", ack.max);
 }
@@ -177,7 +184,7 @@ fn what_a_server_never_answers_is_counted_not_forgotten() {
 fn failures_are_counted_by_name_and_have_no_latency() {
     let recorded = run_with(OPEN, None, Err("Busy"), Duration::ZERO);
     assert_eq!(recorded.totals.errors["Busy"], 5000);
-    assert_eq!((recorded.totals.records, recorded.latency(Kind::Ack).count), (0, 0));
+    assert_eq!((recorded.totals.records, recorded.latency(LatencyKind::Ack).count), (0, 0));
 }
 
 #[test]
@@ -186,7 +193,7 @@ fn an_arrival_ends_with_its_last_record() {
         run("arrivals = 'constant:10k'\nper_arrival = 10\npartitions = 3", None, Duration::ZERO);
     // The last arrival was scheduled within the measurement window and completed just after it.
     assert_eq!((recorded.totals.offered_records, recorded.totals.records), (50_000, 49_990));
-    let ack = recorded.latency(Kind::Ack);
+    let ack = recorded.latency(LatencyKind::Ack);
     assert_eq!((ack.count, ack.max / 1_000_000), (50_000, 1));
 }
 

@@ -14,7 +14,8 @@ use pyralog_log::durability::Durability;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::limits::CHECKPOINT_INTERVAL_DEFAULT;
 use pyralog_log::partition::{
-    AppendError, AppendNow, Appended, Completions, PartitionConfig, Proofs, Storage, Ticket,
+    AppendError, Appended, Completions, ImmediateAppendResult, PartitionConfig, Proofs, Storage,
+    Ticket,
 };
 use pyralog_log::partition_file::Partition;
 use pyralog_log::proof::NodeKey;
@@ -105,9 +106,13 @@ pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
         }
     }
     for [none, hash] in [[&KINDS[0], &KINDS[1]], [&KINDS[2], &KINDS[3]]] {
-        bench.figures.judge(hash.names[0], Some(none.names[0]), Some("at least 0.97 x"));
+        bench.figures.set_baseline_and_target(
+            hash.names[0],
+            Some(none.names[0]),
+            Some("at least 0.97 x"),
+        );
         for (name, none) in hash.names.into_iter().zip(none.names).skip(1).take(2) {
-            bench.figures.judge(name, Some(none), None);
+            bench.figures.set_baseline_and_target(name, Some(none), None);
         }
     }
     Ok(())
@@ -203,16 +208,16 @@ async fn load(
     while time::now().since(began) < span {
         acks.down_to(IN_FLIGHT - 1).await?;
         match partition.append(sample, Durability::Synced, Ticket::default()) {
-            AppendNow::Pending => {
+            ImmediateAppendResult::Pending => {
                 acks.waiting.set(acks.waiting.get() + 1);
                 bytes += sample.len() as u64;
             }
             // The write buffer is full, and the next completion frees room.
-            AppendNow::Refused(AppendError::Busy) if acks.waiting.get() > 0 => {
+            ImmediateAppendResult::Refused(AppendError::Busy) if acks.waiting.get() > 0 => {
                 acks.down_to(acks.waiting.get() - 1).await?;
             }
-            AppendNow::Refused(error) => return Err(error.into()),
-            AppendNow::Done(_) => {
+            ImmediateAppendResult::Refused(error) => return Err(error.into()),
+            ImmediateAppendResult::Done(_) => {
                 anyhow::bail!("a synced append unexpectedly completed immediately")
             }
         }

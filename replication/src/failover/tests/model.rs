@@ -12,7 +12,7 @@ use super::*;
 
 const NODES: u64 = 5;
 /// The node whose records become corrupt. It never forms a write quorum by itself.
-const ROTTEN: NodeId = NodeId::new(3);
+const CORRUPT_NODE: NodeId = NodeId::new(3);
 const KEY: PartitionKey = PartitionKey { log: LogId::new(7), partition: PartitionId::ZERO };
 
 /// A step of the model. The number in its `Event` is a bit mask of the affected nodes.
@@ -92,11 +92,11 @@ struct Replica {
     /// If set, the replica may be missing records until its log reaches this length.
     lacks: Option<usize>,
     follows: Epoch,
-    reign: Option<Reign>,
+    reign: Option<LeaderState>,
 }
 
 /// The state of an epoch's leader.
-struct Reign {
+struct LeaderState {
     leadership: Leadership,
     start: usize,
     reached: BTreeMap<NodeId, usize>,
@@ -113,13 +113,13 @@ struct Coordinator {
     suspects: BTreeSet<NodeId>,
 }
 
-struct World {
+struct FailoverModel {
     /// Whether a record counts toward a quorum only once it is synced, rather than once it is written.
     is_synced: bool,
     replicas: BTreeMap<NodeId, Replica>,
     epochs: Epochs,
     coordinators: [Coordinator; 2],
-    wanted: BTreeMap<PartitionKey, Wanted>,
+    wanted: BTreeMap<PartitionKey, DesiredReplication>,
     seals: Vec<(usize, NodeId, Epoch)>,
     proposals: Vec<Vec<u8>>,
     /// Every record that was ever committed.
@@ -152,7 +152,7 @@ impl Replica {
     }
 }
 
-impl Reign {
+impl LeaderState {
     /// Returns the quorum sets that can commit records.
     fn sets(&self) -> &[Quorum] {
         let sets = &self.leadership.quorums;
@@ -169,7 +169,7 @@ fn number(offset: Offset) -> usize {
     usize::try_from(offset.get()).unwrap()
 }
 
-impl World {
+impl FailoverModel {
     fn new(is_synced: bool) -> Self {
         let replica = |id| (node(id), Replica { is_up: true, life: 1, ..Replica::default() });
         let coordinator = || Coordinator {
@@ -213,7 +213,7 @@ impl World {
         let quorum = sets[choice % sets.len()].clone();
         let mut order = quorum.replicas.clone();
         order.rotate_left(choice % quorum.replicas.len());
-        self.wanted = [(KEY, Wanted { quorum, order, origin: Some(node(1)) })].into();
+        self.wanted = [(KEY, DesiredReplication { quorum, order, origin: Some(node(1)) })].into();
     }
 
     fn plan(&mut self, at: usize) {
@@ -222,7 +222,7 @@ impl World {
             let is_alive = replica.is_up && !coordinator.suspects.contains(node);
             (*node, if is_alive { Health::Alive { life: replica.life } } else { Health::Silent })
         };
-        let view = View {
+        let view = CoordinatorView {
             epochs: &coordinator.epochs,
             wanted: &self.wanted,
             health: &self.replicas.iter().map(health).collect(),
@@ -299,9 +299,9 @@ impl World {
         let is_established = leadership.quorums.len() == 1;
         let (reached, stuck) = Default::default();
         replica.reign =
-            Some(Reign { leadership, start, reached, stuck, committed: 0, is_established });
+            Some(LeaderState { leadership, start, reached, stuck, committed: 0, is_established });
         assert_eq!(self.leaders.insert(epoch, (node, life)), None, "epoch {epoch} is led twice");
-        self.check_finals(node, epoch);
+        self.check_committed_records(node, epoch);
         self.removed = self.removed.min(self.finals.len());
         let replica = self.replicas.get_mut(&node).unwrap();
         replica.low = replica.low.max(low.min(start));
@@ -310,7 +310,7 @@ impl World {
     }
 
     /// Asserts that a new leader has every committed record that was not lost by a whole write quorum.
-    fn check_finals(&mut self, leader: NodeId, epoch: Epoch) {
+    fn check_committed_records(&mut self, leader: NodeId, epoch: Epoch) {
         let log = &self.replicas[&leader].log;
         let common = log.iter().zip(&self.finals).take_while(|(own, known)| own == known).count();
         let Some(missing) = self.finals.get(common) else { return };
@@ -375,7 +375,7 @@ impl World {
     /// Makes a leader resign if too many replicas need records that are corrupt on it.
     fn resign(&mut self, node: NodeId) {
         let replica = self.replicas.get_mut(&node).unwrap();
-        let can_go_on = |reign: &Reign| {
+        let can_go_on = |reign: &LeaderState| {
             reign.sets().iter().any(|set| set.is_met(|node| !reign.stuck.contains(&node)))
         };
         if replica.reign.as_ref().is_some_and(|reign| !can_go_on(reign)) {
@@ -384,18 +384,18 @@ impl World {
     }
 
     /// Repairs corrupt committed records from another replica.
-    fn heal(&mut self, leader: NodeId) {
+    fn repair_corrupt_records(&mut self, leader: NodeId) {
         let Some(reign) = &self.replicas[&leader].reign else { return };
-        let rotten = &self.replicas[&ROTTEN];
-        if leader != ROTTEN && rotten.follows != reign.leadership.epoch {
+        let rotten = &self.replicas[&CORRUPT_NODE];
+        if leader != CORRUPT_NODE && rotten.follows != reign.leadership.epoch {
             return;
         }
         let finals = &rotten.log[..reign.committed.min(rotten.log.len())];
-        let others = self.replicas.iter().filter(|(node, _)| **node != ROTTEN);
+        let others = self.replicas.iter().filter(|(node, _)| **node != CORRUPT_NODE);
         let elsewhere: BTreeSet<u32> = others.flat_map(|(_, it)| &it.log).copied().collect();
         let healed: BTreeSet<u32> = finals.iter().copied().collect();
         let is_healed = |record: &u32| healed.contains(record) && elsewhere.contains(record);
-        self.replicas.get_mut(&ROTTEN).unwrap().damaged.retain(|record| !is_healed(record));
+        self.replicas.get_mut(&CORRUPT_NODE).unwrap().damaged.retain(|record| !is_healed(record));
     }
 
     /// Advances a leader's commit point. Any quorum set counts until the newest one is established.
@@ -536,7 +536,7 @@ impl World {
             Step::LosePower => self.crash(one, true),
             Step::Start => chosen.iter().for_each(|node| self.start(*node)),
             Step::Rot => {
-                let replica = self.replicas.get_mut(&ROTTEN).unwrap();
+                let replica = self.replicas.get_mut(&CORRUPT_NODE).unwrap();
                 let record = replica.log[..replica.synced].iter().rev().nth(number % 4);
                 replica.damaged.extend(record.filter(|_| self.is_synced));
             }
@@ -547,7 +547,7 @@ impl World {
     }
 
     /// Runs without further faults, and returns whether the partition eventually recovers.
-    fn heals(&mut self) -> bool {
+    fn recovers_without_faults(&mut self) -> bool {
         self.coordinators[0].failover = Failover::default();
         self.coordinators[0].suspects.clear();
         let nodes: Vec<NodeId> = self.replicas.keys().copied().collect();
@@ -572,12 +572,12 @@ impl World {
                     self.ship(*leader, *to, 0);
                 }
                 self.commit(*leader);
-                self.heal(*leader);
+                self.repair_corrupt_records(*leader);
                 self.establish(*leader);
                 self.resign(*leader);
                 self.give_up(*leader);
             }
-            if self.is_well() {
+            if self.is_recovered() {
                 return true;
             }
         }
@@ -585,7 +585,7 @@ impl World {
     }
 
     /// Returns whether the desired replicas are in use, one of them leads, and its whole log is committed.
-    fn is_well(&self) -> bool {
+    fn is_recovered(&self) -> bool {
         let (wanted, agreed) = (&self.wanted[&KEY], self.epochs.get(KEY).unwrap());
         let leader = &self.replicas[&agreed.leader];
         let reign = leader.reign.as_ref().filter(|reign| reign.leadership.epoch == agreed.epoch);
@@ -597,11 +597,11 @@ impl World {
 }
 
 fn holds(is_synced: bool, events: &[Event]) -> bool {
-    let mut world = World::new(is_synced);
+    let mut world = FailoverModel::new(is_synced);
     for event in events {
         world.step(*event);
     }
-    world.heals()
+    world.recovers_without_faults()
 }
 
 #[test]

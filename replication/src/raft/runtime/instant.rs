@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyralog_runtime::time::{self, Monotonic};
 
 /// The granularity of openraft's timers: a third of the heartbeat interval.
-const LOOK: Duration = Duration::from_millis(50);
+const TIMER_TICK: Duration = Duration::from_millis(50);
 const AT_ONCE: Duration = Duration::from_micros(100);
 
 /// An instant in nanoseconds since the process started. It may be negative, because openraft subtracts timeouts from
@@ -17,14 +17,14 @@ pub struct CoreInstant(i128);
 impl CoreInstant {
     /// Rounds this deadline up to the next timer tick. openraft wakes 33 times per second for each Raft group, and
     /// rounding makes all groups wake together.
-    pub(super) fn look(self) -> Monotonic {
+    pub(super) fn round_up_to_tick(self) -> Monotonic {
         let exact = Monotonic::from_nanos(u64::try_from(self.0.max(0)).unwrap_or(u64::MAX));
         // A deadline that is due immediately is not a periodic tick, so it is not rounded.
-        if self.left() < AT_ONCE { exact } else { exact.next(LOOK) }
+        if self.remaining() < AT_ONCE { exact } else { exact.next(TIMER_TICK) }
     }
 
     /// Returns the time remaining until this instant.
-    pub(super) fn left(self) -> Duration {
+    pub(super) fn remaining(self) -> Duration {
         let now: Self = openraft::Instant::now();
         self - now
     }

@@ -144,7 +144,7 @@ impl GroupState {
     }
 
     /// Returns whether the entries are contiguous and the first one directly follows `purged`.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_contiguous(&self) -> bool {
         self.entries.keys().copied().eq((next_index(self.purged)..).take(self.entries.len()))
     }
 }

@@ -22,7 +22,8 @@ use pyralog_log::durability::Durability;
 use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_log::limits::BATCH_BYTES_DEFAULT;
 use pyralog_log::partition::{
-    AppendError, AppendNow, Appended, Completions, PartitionConfig, PartitionStats, Storage, Ticket,
+    AppendError, Appended, Completions, ImmediateAppendResult, PartitionConfig, PartitionStats,
+    Storage, Ticket,
 };
 use pyralog_log::partition_file::Partition;
 use pyralog_log::reserve;
@@ -43,7 +44,7 @@ const RAFT_LOG: LogId = LogId::new(u64::MAX);
 const REPLAY_BYTES: usize = 1 << 20;
 
 /// The interval between write attempts while the disk is full.
-const SPACE_PAUSE: Duration = Duration::from_millis(200);
+const DISK_FULL_RETRY: Duration = Duration::from_millis(200);
 
 /// The batch size and the rewrite threshold. Tests use smaller values than production.
 #[derive(Clone, Copy, Debug)]
@@ -229,7 +230,7 @@ impl Log {
                 continue;
             }
             if is_long {
-                self.write_again().await;
+                self.rewrite_groups().await;
             }
             let (batches, waiting) = self.queue.borrow_mut().take();
             let written = self.write(&batches).await;
@@ -238,7 +239,7 @@ impl Log {
             }
             match written {
                 Ok(first) if is_long => {
-                    self.forget_before(first).await;
+                    self.discard_before(first).await;
                     let live: usize = batches.iter().map(Vec::len).sum();
                     let left = self.partition.stats().file_bytes;
                     rewrite_at = left + self.growth_bytes + 2 * live as u64;
@@ -261,7 +262,7 @@ impl Log {
     }
 
     /// Queues the full current state of every Raft group.
-    async fn write_again(&self) {
+    async fn rewrite_groups(&self) {
         let ids: Vec<GroupId> = self.groups.borrow().keys().copied().collect();
         for id in ids {
             if let Some(group) = self.groups.borrow().get(&id) {
@@ -275,7 +276,7 @@ impl Log {
     }
 
     /// Discards the records before `offset`.
-    async fn forget_before(&self, offset: Option<Offset>) {
+    async fn discard_before(&self, offset: Option<Offset>) {
         let Some(offset) = offset else { return };
         if let Err(error) = self.partition.truncate_before(offset).await {
             tracing::warn!(%error, "cannot remove obsolete records from the Raft log; will retry");
@@ -310,9 +311,9 @@ impl Log {
                     );
                     is_told = true;
                 }
-                time::sleep(SPACE_PAUSE).await;
+                time::sleep(DISK_FULL_RETRY).await;
             }
-            self.partition.look_for_space();
+            self.partition.retry_after_space_freed();
         }
     }
 
@@ -320,9 +321,9 @@ impl Log {
         let (sender, receiver) = oneshot();
         self.appended.0.set(Some(sender));
         match self.partition.append(batch, Durability::Synced, Ticket::default()) {
-            AppendNow::Done(appended) => Ok(appended),
-            AppendNow::Refused(error) => Err(error),
-            AppendNow::Pending => receiver.await.unwrap_or(Err(AppendError::Closed)),
+            ImmediateAppendResult::Done(appended) => Ok(appended),
+            ImmediateAppendResult::Refused(error) => Err(error),
+            ImmediateAppendResult::Pending => receiver.await.unwrap_or(Err(AppendError::Closed)),
         }
     }
 }

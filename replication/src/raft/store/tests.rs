@@ -38,7 +38,7 @@ impl Host {
 
     /// Runs the process until the future from `life` completes or the node crashes. Returns whether the future
     /// completed.
-    fn live<F: Future<Output = ()> + 'static>(&self, life: impl Fn() -> F) -> bool {
+    fn run_process<F: Future<Output = ()> + 'static>(&self, life: impl Fn() -> F) -> bool {
         let ended = Rc::new(Cell::new(false));
         self.sim.boot(self.node, &MachineConfig::default(), |_core| {
             let (life, ended) = (life(), Rc::clone(&ended));
@@ -90,7 +90,7 @@ async fn append(log: &mut GroupLog, entries: Vec<EntryOf<Types>>) -> io::Result<
 #[test]
 fn a_hundred_groups_that_write_at_once_cost_a_few_syncs() {
     let host = Host::new(1);
-    assert!(host.live(|| async {
+    assert!(host.run_process(|| async {
         let store = open().await;
         join_all((0..100).map(async |group| {
             let mut log = store.group(GroupId::new(group));
@@ -108,7 +108,7 @@ fn a_hundred_groups_that_write_at_once_cost_a_few_syncs() {
 fn what_is_no_longer_needed_goes_from_the_disk() {
     const LIVE: u64 = 4;
     let host = Host::new(2);
-    assert!(host.live(|| async {
+    assert!(host.run_process(|| async {
         let store = open().await;
         let idle = GroupId::new(1);
         store.group(idle).save_vote(&vote(9)).await.unwrap();
@@ -138,7 +138,7 @@ fn what_is_no_longer_needed_goes_from_the_disk() {
 fn a_full_disk_delays_entries_and_votes_and_loses_none() {
     let host = Rc::new(Host::new(3));
     let outside = Rc::clone(&host);
-    assert!(host.live(move || {
+    assert!(host.run_process(move || {
         let Host { sim, node } = &*outside;
         let (sim, node) = (Rc::clone(sim), *node);
         async move {
@@ -167,7 +167,7 @@ fn a_full_disk_delays_entries_and_votes_and_loses_none() {
 #[test]
 fn a_message_has_entries_up_to_its_limit_and_at_least_one() {
     let host = Host::new(4);
-    assert!(host.live(|| async {
+    assert!(host.run_process(|| async {
         let store = open().await;
         let mut log = store.group(GroupId::GLOBAL);
         let sizes = [SENT_ENTRIES_BYTES / 2, SENT_ENTRIES_BYTES / 2, 1, 2 * SENT_ENTRIES_BYTES, 1];

@@ -31,8 +31,11 @@ pub fn lend(slices: Vec<Slice>, held: impl Sized + 'static) -> Vec<Bytes> {
     let number = next.replace(next.get() + 1);
     let loan =
         Arc::new(Loan { number, returned: Arc::clone(returned), bell: Arc::clone(&world.bell) });
-    let place =
-        |slice: &Slice| Part { start: slice.as_ptr(), len: slice.len(), _loan: Arc::clone(&loan) };
+    let place = |slice: &Slice| LentSlice {
+        start: slice.as_ptr(),
+        len: slice.len(),
+        _loan: Arc::clone(&loan),
+    };
     let bytes = slices.iter().map(|slice| Bytes::from_owner(place(slice))).collect();
     lent.borrow_mut().insert(number, Box::new((slices, held)));
     bytes
@@ -50,7 +53,7 @@ pub(crate) struct Loans {
 
 impl Loans {
     /// Drops the slices of the loans that other threads have released.
-    pub(crate) fn take_back(&self) {
+    pub(crate) fn release_returned(&self) {
         while let Some(number) = self.returned.pop() {
             let kept = self.lent.borrow_mut().remove(&number);
             drop(kept); // Drop outside the borrow: a destructor may access the loans.
@@ -60,7 +63,7 @@ impl Loans {
 
 impl Drop for Loans {
     fn drop(&mut self) {
-        self.take_back();
+        self.release_returned();
         mem::forget(self.lent.take());
     }
 }
@@ -80,7 +83,7 @@ impl Drop for Loan {
 }
 
 /// A pointer to the bytes of one lent slice.
-struct Part {
+struct LentSlice {
     start: *const u8,
     len: usize,
     _loan: Arc<Loan>,
@@ -94,13 +97,13 @@ struct Part {
 // SAFETY: The pointer refers to a slice that `Loans` holds, or has leaked, until this part's `Loan` is dropped. The
 // bytes are frozen: there is no `&mut` to them and the kernel does not write to them, so reads from any number of
 // threads cannot race. The slice stays on its core, and its reference count is never touched here.
-unsafe impl Send for Part {}
+unsafe impl Send for LentSlice {}
 
 #[expect(unsafe_code, reason = "see above")]
-// SAFETY: The proof for `Send` applies, and a shared `Part` only allows its bytes to be read.
-unsafe impl Sync for Part {}
+// SAFETY: The proof for `Send` applies, and a shared `LentSlice` only allows its bytes to be read.
+unsafe impl Sync for LentSlice {}
 
-impl AsRef<[u8]> for Part {
+impl AsRef<[u8]> for LentSlice {
     #[expect(unsafe_code, reason = "see above")]
     fn as_ref(&self) -> &[u8] {
         // SAFETY: The pointer comes from a slice's `&[u8]`, so it is non-null and valid for `len` initialized bytes.

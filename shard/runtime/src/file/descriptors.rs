@@ -3,13 +3,13 @@
 //!
 //! `RLIMIT_NOFILE` is often 1024, a direct file needs two descriptors, and a server has thousands of partitions,
 //! of which only a few are written at a time. A file that opts in
-//! ([`DirectFile::permit_rest`](super::DirectFile::permit_rest)) therefore keeps its descriptors only until other files
+//! ([`DirectFile::permit_descriptor_release`](super::DirectFile::permit_descriptor_release)) therefore keeps its descriptors only until other files
 //! need them, and is reopened on its next use.
 //!
 //! A file is closed only if all its writes are on stable storage and none has failed. The kernel reports a writeback
 //! error only through open descriptors, so the error would be lost otherwise.
 
-use super::direct::{Opened, Slot};
+use super::direct::{DirectFileState, OpenedDirectFile};
 use crate::body;
 use crate::error::{IoError, IoErrorKind};
 use crate::time::{self, Monotonic};
@@ -29,7 +29,7 @@ const OPEN_FILES_MIN: usize = 8;
 
 /// Returns the number of direct files that each core may keep open. Half of the process's `limit` is left for
 /// connections, listeners, rings and briefly opened files. A `limit` of `None` means unlimited.
-pub(crate) fn share(limit: Option<u64>, shards: usize) -> usize {
+pub(crate) fn open_files_per_core(limit: Option<u64>, shards: usize) -> usize {
     let share = limit.unwrap_or(u64::MAX) / 2 / DESCRIPTORS_PER_FILE / shards as u64;
     usize::try_from(share).unwrap_or(usize::MAX).max(OPEN_FILES_MIN)
 }
@@ -41,7 +41,7 @@ pub(crate) struct Descriptors {
     /// Once this many files are open, each further open closes an idle file, if there is one that permits it.
     open_max: usize,
     /// The open files that may be closed while idle, roughly in least-recently-used order.
-    candidates: RefCell<VecDeque<Weak<Slot>>>,
+    candidates: RefCell<VecDeque<Weak<DirectFileState>>>,
 }
 
 impl Descriptors {
@@ -50,7 +50,7 @@ impl Descriptors {
     }
 
     /// Removes the least recently used idle file from its slot and returns it.
-    fn take_resting(&self) -> Option<Rc<Opened>> {
+    fn take_idle_file(&self) -> Option<Rc<OpenedDirectFile>> {
         let mut candidates = self.candidates.borrow_mut();
         // Make two passes, because the first visit to a recently used file only clears its used flag.
         for _ in 0..2 * candidates.len() {
@@ -69,9 +69,9 @@ impl Descriptors {
 
 /// A guard that counts one open file until it is dropped.
 #[derive(Debug)]
-pub(super) struct Counted(());
+pub(super) struct OpenFileGuard(());
 
-impl Counted {
+impl OpenFileGuard {
     fn new() -> Self {
         let descriptors = &world::current().descriptors;
         descriptors.open.set(descriptors.open.get() + 1);
@@ -79,7 +79,7 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for OpenFileGuard {
     fn drop(&mut self) {
         // `None` means that the core has shut down, and its count no longer exists.
         if let Some(world) = world::try_current() {
@@ -94,30 +94,30 @@ impl Drop for Counted {
 pub(super) async fn open(
     path: &Path,
     create: bool,
-) -> Result<(body::DirectFile, Counted), IoError> {
+) -> Result<(body::DirectFile, OpenFileGuard), IoError> {
     let world = world::current();
     let descriptors = &world.descriptors;
     while descriptors.open.get() >= descriptors.open_max && close_one(descriptors).await {}
-    let mut patience = Patience::new();
+    let mut patience = DescriptorRetry::new();
     loop {
         match body::DirectFile::open(path, create).await {
             Err(error) if error.kind() == IoErrorKind::TooManyFiles && patience.wait().await => {}
-            opened => return opened.map(|body| (body, Counted::new())),
+            opened => return opened.map(|body| (body, OpenFileGuard::new())),
         }
     }
 }
 
 /// The maximum time that a call waits for a descriptor. Other calls hold theirs for the duration of a write.
-const WAIT: Duration = Duration::from_secs(1);
+const DESCRIPTOR_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The retry state of a call that got no descriptor, because the process has more files open than its cores count.
-pub(super) struct Patience {
+pub(super) struct DescriptorRetry {
     until: Monotonic,
 }
 
-impl Patience {
+impl DescriptorRetry {
     pub(super) fn new() -> Self {
-        Self { until: time::now() + WAIT }
+        Self { until: time::now() + DESCRIPTOR_WAIT_MAX }
     }
 
     /// Closes an idle file of this core, or sleeps briefly. Returns `false` if the call has waited long enough.
@@ -128,13 +128,13 @@ impl Patience {
         if time::now() >= self.until {
             return false;
         }
-        time::sleep(WAIT / 100).await;
+        time::sleep(DESCRIPTOR_WAIT_MAX / 100).await;
         true
     }
 }
 
 /// Registers an open file that may be closed while idle.
-pub(super) fn add(slot: &Rc<Slot>) {
+pub(super) fn add(slot: &Rc<DirectFileState>) {
     let descriptors = &world::current().descriptors;
     let mut candidates = descriptors.candidates.borrow_mut();
     if candidates.len() > 2 * descriptors.open.get() {
@@ -146,7 +146,7 @@ pub(super) fn add(slot: &Rc<Slot>) {
 
 /// Closes one idle file. Returns `false` if there is none.
 async fn close_one(descriptors: &Descriptors) -> bool {
-    let Some(opened) = descriptors.take_resting() else { return false };
+    let Some(opened) = descriptors.take_idle_file() else { return false };
     if let Err(error) = opened.close().await {
         tracing::debug!(%error, "cannot close an idle file");
     }
@@ -172,7 +172,7 @@ mod tests {
             async move {
                 for number in 0..100 {
                     let file = DirectFile::create_new(format!("/{number}"), 4096).await.unwrap();
-                    file.permit_rest();
+                    file.permit_descriptor_release();
                     file.close().await.unwrap();
                 }
                 told.set(world::current().descriptors.candidates.borrow().len());

@@ -6,7 +6,7 @@
 //!
 //! A file may release its descriptors while it is idle; see [`descriptors`].
 
-use super::descriptors::{self, Counted};
+use super::descriptors::{self, OpenFileGuard};
 use crate::body;
 use crate::buffer::{Buffer, Slice};
 use crate::error::{IoError, IoErrorKind};
@@ -45,17 +45,17 @@ pub enum Sync {
 /// dropped file is closed later, and errors are not reported.
 #[derive(Debug)]
 pub struct DirectFile {
-    slot: Rc<Slot>,
+    slot: Rc<DirectFileState>,
 }
 
 /// The state of a direct file that is kept whether or not its descriptors are open.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct DirectFileState {
     /// The path, used in errors and to reopen the file.
     path: RefCell<PathBuf>,
     /// Device and inode number, used to detect that another file now has the same path.
     identity: (u64, u64),
-    opened: RefCell<Option<Rc<Opened>>>,
+    opened: RefCell<Option<Rc<OpenedDirectFile>>>,
     may_rest: Cell<bool>,
     /// Whether the file was used since the core last searched for a file to close.
     is_used: Cell<bool>,
@@ -72,12 +72,12 @@ pub(super) struct Slot {
 
 /// An open file.
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenedDirectFile {
     body: body::DirectFile,
-    _counted: Counted,
+    _counted: OpenFileGuard,
 }
 
-impl Opened {
+impl OpenedDirectFile {
     /// Closes the file. If it is still in use, it is closed when the last use ends.
     pub(super) async fn close(self: Rc<Self>) -> io::Result<()> {
         match Rc::try_unwrap(self) {
@@ -87,14 +87,14 @@ impl Opened {
     }
 }
 
-impl Slot {
+impl DirectFileState {
     pub(super) fn is_open(&self) -> bool {
         self.opened.borrow().is_some()
     }
 
     /// Takes the open file out of the slot if no operation is in flight or could still fail, and the file was not used
     /// since the last call.
-    pub(super) fn take_if_idle(&self) -> Option<Rc<Opened>> {
+    pub(super) fn take_if_idle(&self) -> Option<Rc<OpenedDirectFile>> {
         let was_used = self.is_used.replace(false);
         let is_settled = self.is_synced.get() && self.unsettled.get() == 0;
         let mut opened = self.opened.borrow_mut();
@@ -103,12 +103,12 @@ impl Slot {
     }
 
     /// Records the start of a write or sync.
-    fn begin(&self) {
+    fn record_operation_start(&self) {
         self.unsettled.set(self.unsettled.get() + 1);
     }
 
     /// Records that a write or sync has finished and that its effect on the disk is known.
-    fn settle(&self) {
+    fn record_operation_end(&self) {
         self.unsettled.set(self.unsettled.get() - 1);
     }
 }
@@ -123,7 +123,7 @@ impl DirectFile {
     /// # Panics
     /// Panics if called outside a core.
     pub async fn create_new(path: impl AsRef<Path>, len: u64) -> Result<Self, IoError> {
-        let file = Self::take(path.as_ref(), true).await?;
+        let file = Self::open_or_create(path.as_ref(), true).await?;
         if len > 0 {
             file.preallocate(len).await?;
         }
@@ -138,11 +138,11 @@ impl DirectFile {
     /// # Panics
     /// Panics if called outside a core.
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, IoError> {
-        Self::take(path.as_ref(), false).await
+        Self::open_or_create(path.as_ref(), false).await
     }
 
     /// Opens an existing file. With `create`, creates the file instead and fails if it exists.
-    async fn take(path: &Path, create: bool) -> Result<Self, IoError> {
+    async fn open_or_create(path: &Path, create: bool) -> Result<Self, IoError> {
         if path.as_os_str().as_bytes().contains(&0) {
             // glommio would panic on such a path.
             let operation = if create { "create" } else { "open" };
@@ -151,10 +151,10 @@ impl DirectFile {
         }
         let (body, counted) = descriptors::open(path, create).await?;
         let identity = body.identity().map_err(|error| IoError::new("stat", Some(path), error))?;
-        let slot = Slot {
+        let slot = DirectFileState {
             path: RefCell::new(path.to_owned()),
             identity,
-            opened: RefCell::new(Some(Rc::new(Opened { body, _counted: counted }))),
+            opened: RefCell::new(Some(Rc::new(OpenedDirectFile { body, _counted: counted }))),
             may_rest: Cell::new(false),
             is_used: Cell::new(true),
             unsettled: Cell::new(0),
@@ -170,14 +170,14 @@ impl DirectFile {
     /// writes are on stable storage. The next use reopens the file by path, so a caller that renames the file must call
     /// [`DirectFile::renamed`]. If reopening fails, the operation was not started, and the error's
     /// [`operation`](IoError::operation) is [`REOPEN`].
-    pub fn permit_rest(&self) {
+    pub fn permit_descriptor_release(&self) {
         if !self.slot.may_rest.replace(true) {
             descriptors::add(&self.slot);
         }
     }
 
     /// Closes the descriptors now, if that is permitted and no operation is in flight. The next use reopens the file.
-    pub async fn rest(&self) {
+    pub async fn release_descriptors(&self) {
         self.slot.is_used.set(false);
         let opened = if self.slot.may_rest.get() { self.slot.take_if_idle() } else { None };
         if let Some(opened) = opened
@@ -193,7 +193,7 @@ impl DirectFile {
     }
 
     /// Returns the open file, and first reopens it if its descriptors were released.
-    async fn opened(&self) -> Result<Rc<Opened>, IoError> {
+    async fn opened(&self) -> Result<Rc<OpenedDirectFile>, IoError> {
         self.slot.is_used.set(true);
         let opened = self.slot.opened.borrow().clone();
         match opened {
@@ -202,7 +202,7 @@ impl DirectFile {
         }
     }
 
-    async fn reopen(&self) -> Result<Rc<Opened>, IoError> {
+    async fn reopen(&self) -> Result<Rc<OpenedDirectFile>, IoError> {
         let path = self.slot.path.borrow().clone();
         let (body, counted) =
             descriptors::open(&path, false).await.map_err(|error| error.during(REOPEN))?;
@@ -211,7 +211,7 @@ impl DirectFile {
             let text = "another file has its name";
             return Err(IoError::with_kind(IoErrorKind::NotFound, REOPEN, Some(&path), text));
         }
-        let opened = Rc::new(Opened { body, _counted: counted });
+        let opened = Rc::new(OpenedDirectFile { body, _counted: counted });
         let faster = self.slot.opened.borrow().clone();
         if let Some(faster) = faster {
             // A concurrent operation has already reopened the file, so this handle is not needed.
@@ -241,11 +241,11 @@ impl DirectFile {
             slot.plain_writes.set(slot.plain_writes.get() + 1);
             slot.is_synced.set(false);
         }
-        slot.begin();
+        slot.record_operation_start();
         let written = self.write_all(&opened.body, position, buffer, sync).await;
         let is_known = written.as_ref().map_or_else(IoError::is_full, |()| true);
         if is_known {
-            slot.settle();
+            slot.record_operation_end();
             if sync == Sync::No {
                 slot.plain_writes_ended.set(slot.plain_writes_ended.get() + 1);
             }
@@ -372,9 +372,9 @@ impl DirectFile {
         let opened = self.opened().await?;
         let slot = &*self.slot;
         let covered = slot.plain_writes_ended.get();
-        slot.begin();
+        slot.record_operation_start();
         opened.body.sync_data().await.map_err(|error| self.failed("sync", error))?;
-        slot.settle();
+        slot.record_operation_end();
         // The sync covers only the writes that had finished when it started.
         if slot.plain_writes.get() == covered {
             slot.is_synced.set(true);

@@ -32,7 +32,7 @@ pub(crate) enum Access {
 
 /// Metadata of a file or directory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Found {
+pub(crate) struct FileMetadata {
     /// Length in bytes. For a directory, the value depends on the file system.
     pub(crate) len: u64,
     pub(crate) is_dir: bool,
@@ -150,16 +150,16 @@ impl HostFile {
 }
 
 /// Returns the metadata of the file or directory at `path`.
-pub(crate) fn metadata(path: &Path) -> io::Result<Found> {
+pub(crate) fn metadata(path: &Path) -> io::Result<FileMetadata> {
     if let Some(found) = files::metadata(path) {
-        return found.map(|(len, is_dir)| Found {
+        return found.map(|(len, is_dir)| FileMetadata {
             len,
             is_dir,
             mode_of_others: 0,
             created_ns: None,
         });
     }
-    fs::metadata(path).map(|meta| Found {
+    fs::metadata(path).map(|meta| FileMetadata {
         len: meta.len(),
         is_dir: meta.is_dir(),
         mode_of_others: meta.mode() & 0o077,

@@ -4,7 +4,7 @@
 //! future does not cancel it.
 
 use crate::error::{IoError, IoErrorKind};
-use crate::file::descriptors::Patience;
+use crate::file::descriptors::DescriptorRetry;
 use crate::file::{Sync, blocking, host, temporary};
 use crate::limits::SMALL_FILE_BYTES_MAX;
 use crate::rng;
@@ -32,7 +32,7 @@ async fn on_path<R: Send + 'static>(
     call: impl Fn(&Path) -> io::Result<R> + Send + std::marker::Sync + 'static,
 ) -> Result<R, IoError> {
     let given = Arc::new((path.as_ref().to_owned(), call));
-    let mut patience = Patience::new();
+    let mut patience = DescriptorRetry::new();
     loop {
         let shared = Arc::clone(&given);
         let called = spawn_blocking(move || (shared.1)(&shared.0)).await;

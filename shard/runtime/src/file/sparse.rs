@@ -64,7 +64,7 @@ impl SparseFile {
     /// # Errors
     /// Returns `NotFound` if the file does not exist, or `Locked` if it is already open as a `SparseFile`.
     pub fn open(path: &Path) -> Result<Self, IoError> {
-        Self::take(path, Access::Write, "open")
+        Self::open_and_lock(path, Access::Write, "open")
     }
 
     /// Creates and locks an empty file, which must not exist yet. The directory entry is durable only after
@@ -73,10 +73,14 @@ impl SparseFile {
     /// # Errors
     /// Returns `AlreadyExists` if the file exists, or `Locked` if another caller opened and locked the new file first.
     pub fn create_new(path: &Path) -> Result<Self, IoError> {
-        Self::take(path, Access::CreateNew, "create")
+        Self::open_and_lock(path, Access::CreateNew, "create")
     }
 
-    fn take(path: &Path, access: Access, operation: &'static str) -> Result<Self, IoError> {
+    fn open_and_lock(
+        path: &Path,
+        access: Access,
+        operation: &'static str,
+    ) -> Result<Self, IoError> {
         let fail = |error| IoError::new(operation, Some(path), error);
         let file = HostFile::open(path, access).map_err(fail)?;
         if !file.try_lock().map_err(fail)? {
@@ -182,14 +186,14 @@ impl SparseFile {
         let path = directory.join(temporary::probe(rng::entropy_u64()));
         let fail = |error| IoError::new("probe", Some(&path), error);
         let file = HostFile::open(&path, Access::CreateNew).map_err(fail)?;
-        let found = longest(&file, most).map_err(fail);
+        let found = find_max_length(&file, most).map_err(fail);
         host::remove_file(&path).map_err(fail)?;
         found
     }
 }
 
 /// Halves the length, starting at `most`, until the file system accepts it. Nearly all accept the first try.
-fn longest(file: &HostFile, most: u64) -> io::Result<u64> {
+fn find_max_length(file: &HostFile, most: u64) -> io::Result<u64> {
     let mut len = most;
     loop {
         match file.set_len(len) {

@@ -43,7 +43,7 @@ impl DirectFile {
         probe_device(path, create).await?;
         let fail = |error| IoError::new(operation, Some(path), error);
         let named = path.to_owned();
-        let held = off_core(move || hold(&named, create)).await.map_err(fail)?;
+        let held = off_core(move || open_buffered(&named, create)).await.map_err(fail)?;
         let opened = Self::open_both(&held).await;
         if create && opened.is_err() {
             let made = path.to_owned();
@@ -144,7 +144,7 @@ async fn close(file: DmaFile) -> io::Result<()> {
 }
 
 /// Opens a file without direct I/O, to keep a reference that survives a rename or removal.
-fn hold(path: &Path, create: bool) -> io::Result<File> {
+fn open_buffered(path: &Path, create: bool) -> io::Result<File> {
     std::fs::OpenOptions::new().read(true).write(true).create_new(create).mode(0o600).open(path)
 }
 
@@ -235,7 +235,7 @@ fn is_out_of_room(error: &io::Error) -> bool {
 }
 
 fn write_probe(path: &Path) -> io::Result<File> {
-    let mut file = hold(path, true)?;
+    let mut file = open_buffered(path, true)?;
     file.write_all(&[0x5a; PROBE_FILE_BYTES])?;
     file.sync_all()?;
     Ok(file)

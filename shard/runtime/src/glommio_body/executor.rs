@@ -1,6 +1,6 @@
 //! The executor and its task queues: spawning, timers, yielding, blocking calls, and the thread of a core.
 
-use super::placement::Seat;
+use super::placement::CpuAffinity;
 use crate::bell::Bell;
 use crate::body;
 use crate::buffer::Loans;
@@ -10,7 +10,7 @@ use crate::limits;
 use crate::machine::Stop;
 use crate::task::{Class, Panicked};
 use crate::time::Monotonic;
-use crate::world::{self, Tasks, World};
+use crate::world::{self, CoreContext, Tasks};
 use glommio::{
     Latency, LocalExecutor, LocalExecutorBuilder, PoolPlacement, Shares, TaskQueueHandle,
 };
@@ -126,11 +126,11 @@ pub(crate) async fn blocking<R: Send + 'static>(call: impl FnOnce() -> R + Send 
 }
 
 /// The parameters for starting the thread of a core.
-pub(crate) struct Launch {
+pub(crate) struct CoreLaunchConfig {
     pub(crate) name: String,
     pub(crate) shard: usize,
     pub(crate) seed: u64,
-    pub(crate) seat: Seat,
+    pub(crate) seat: CpuAffinity,
     pub(crate) spin: Duration,
     pub(crate) buffer_bytes: usize,
     /// Number of open direct files at which the core starts to close idle ones.
@@ -140,16 +140,16 @@ pub(crate) struct Launch {
     /// CPUs that no core is pinned to. Empty if the cores do not have dedicated CPUs.
     pub(crate) spare_cpus: Vec<usize>,
     pub(crate) has_spare_cpu: bool,
-    pub(crate) verdict: Arc<Verdict>,
+    pub(crate) verdict: Arc<StartDecision>,
 }
 
 /// The decision whether the created cores may run. They run only if all cores could be created.
 #[derive(Debug, Default)]
-pub(crate) struct Verdict {
+pub(crate) struct StartDecision {
     state: AtomicU8,
 }
 
-impl Verdict {
+impl StartDecision {
     const RUN: u8 = 1;
     const LEAVE: u8 = 2;
 
@@ -175,7 +175,7 @@ pub(crate) type CoreThread = std::thread::JoinHandle<Option<Panicked>>;
 /// Starts the thread of a core. The thread creates its executor, calls `ready`, and runs the future from `main` once
 /// all cores may run. A glommio panic becomes a startup error or, after startup, stops all cores.
 pub(crate) fn launch<F>(
-    launch: Launch,
+    launch: CoreLaunchConfig,
     ready: impl FnOnce(io::Result<()>) + Send + 'static,
     main: impl FnOnce() -> F + Send + 'static,
 ) -> io::Result<CoreThread>
@@ -184,7 +184,7 @@ where
 {
     std::thread::Builder::new().name(launch.name.clone()).spawn(move || {
         // Unwind safety: no state is used after a panic.
-        let made = catch_unwind(AssertUnwindSafe(|| make(&launch)));
+        let made = catch_unwind(AssertUnwindSafe(|| create_executor(&launch)));
         let executor = match made.unwrap_or_else(|payload| Err(no_executor(payload))) {
             Ok(executor) => executor,
             Err(error) => {
@@ -197,7 +197,7 @@ where
             return None;
         }
         let stop = Arc::clone(&launch.stop);
-        let ended = catch_unwind(AssertUnwindSafe(|| executor.run(live(launch, main))));
+        let ended = catch_unwind(AssertUnwindSafe(|| executor.run(run_glommio_core(launch, main))));
         ended.unwrap_or_else(|payload| {
             stop.request();
             Some(Panicked::from_payload(payload))
@@ -220,7 +220,7 @@ fn no_executor(payload: Box<dyn Any + Send>) -> io::Error {
 /// If a thread gets no CPU for a whole preemption interval between setting the timer and running its first task,
 /// glommio concludes that nothing is runnable and sleeps (see `pulse`). The pulse thread cannot help, because it wakes
 /// a task and no task has run yet. A signal interrupts any sleep.
-pub(crate) fn see_begun<T>(thread: &JoinHandle<T>, has_begun: impl Fn() -> bool) {
+pub(crate) fn wait_until_started<T>(thread: &JoinHandle<T>, has_begun: impl Fn() -> bool) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let unused = Arc::new(AtomicBool::new(false));
@@ -239,7 +239,7 @@ pub(crate) fn see_begun<T>(thread: &JoinHandle<T>, has_begun: impl Fn() -> bool)
     }
 }
 
-fn make(launch: &Launch) -> io::Result<LocalExecutor> {
+fn create_executor(launch: &CoreLaunchConfig) -> io::Result<LocalExecutor> {
     if !launch.spare_cpus.is_empty() {
         let mut spare = CpuSet::new();
         launch.spare_cpus.iter().for_each(|cpu| spare.set(*cpu));
@@ -262,11 +262,11 @@ fn make(launch: &Launch) -> io::Result<LocalExecutor> {
 }
 
 /// Runs a core from its first task to its last.
-async fn live<F: Future<Output = ()> + 'static>(
-    launch: Launch,
+async fn run_glommio_core<F: Future<Output = ()> + 'static>(
+    launch: CoreLaunchConfig,
     main: impl FnOnce() -> F,
 ) -> Option<Panicked> {
-    let world = Rc::new(World {
+    let world = Rc::new(CoreContext {
         shard: launch.shard,
         seed: launch.seed,
         bell: launch.bell,
@@ -286,7 +286,7 @@ async fn live<F: Future<Output = ()> + 'static>(
     let _installed = world::install(Rc::clone(&world));
     // The first timer of a process fires tens of milliseconds late, so spend it before any work waits for a timer.
     Timer::after(Duration::from_micros(100)).await;
-    let panicked = world::live(&world, main()).await;
+    let panicked = world::run_core(&world, main()).await;
     // The next reactor iterations close the descriptors that were dropped instead of closed.
     yield_to_reactor().await;
     yield_to_reactor().await;
@@ -309,7 +309,7 @@ mod tests {
                 let executor = builder.preempt_timer(timer).make().unwrap();
                 executor.run(async move { begun.store(true, Ordering::SeqCst) });
             });
-            see_begun(&thread, || has_begun.load(Ordering::SeqCst));
+            wait_until_started(&thread, || has_begun.load(Ordering::SeqCst));
             thread.join().unwrap();
         }
     }

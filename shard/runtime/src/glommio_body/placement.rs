@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The CPU affinity of one core's thread.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Seat {
+pub(crate) enum CpuAffinity {
     /// The thread runs on this CPU only.
     Fixed(usize),
     /// The thread runs on any CPU that the process may use.
@@ -17,7 +17,7 @@ pub(crate) enum Seat {
     Fenced(Vec<usize>),
 }
 
-impl Seat {
+impl CpuAffinity {
     pub(super) fn placement(&self) -> Placement {
         match self {
             Self::Fixed(cpu) => Placement::Fixed(*cpu),
@@ -32,11 +32,11 @@ impl Seat {
 }
 
 /// Returns the CPUs that no core is pinned to, or an empty list unless every core is pinned.
-pub(crate) fn spare(seats: &[Seat], cpus: &[usize]) -> Vec<usize> {
-    if !seats.iter().all(|seat| matches!(seat, Seat::Fixed(_))) {
+pub(crate) fn find_spare_cpus(seats: &[CpuAffinity], cpus: &[usize]) -> Vec<usize> {
+    if !seats.iter().all(|seat| matches!(seat, CpuAffinity::Fixed(_))) {
         return Vec::new();
     }
-    cpus.iter().copied().filter(|cpu| !seats.contains(&Seat::Fixed(*cpu))).collect()
+    cpus.iter().copied().filter(|cpu| !seats.contains(&CpuAffinity::Fixed(*cpu))).collect()
 }
 
 /// Returns the CPU affinity of each of `shards` cores. `cpus` lists the CPUs that the process may use, in ascending
@@ -44,21 +44,21 @@ pub(crate) fn spare(seats: &[Seat], cpus: &[usize]) -> Vec<usize> {
 ///
 /// # Errors
 /// Fails if a listed CPU is not allowed, or if the list has fewer CPUs than there are shards.
-pub(crate) fn seats(
+pub(crate) fn assign_cpus(
     pin: &Pin,
     shards: usize,
     cpus: &[usize],
     spin: Duration,
-) -> io::Result<Vec<Seat>> {
+) -> io::Result<Vec<CpuAffinity>> {
     let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidInput, text);
     match pin {
         Pin::Auto if shards <= cpus.len() => {
-            Ok(cpus[..shards].iter().map(|cpu| Seat::Fixed(*cpu)).collect())
+            Ok(cpus[..shards].iter().map(|cpu| CpuAffinity::Fixed(*cpu)).collect())
         }
         // Spinning cores that share a CPU would slow each other down.
-        Pin::Auto => Ok(vec![Seat::Free; shards]),
-        Pin::None if spin.is_zero() || cpus.is_empty() => Ok(vec![Seat::Free; shards]),
-        Pin::None => Ok(vec![Seat::Fenced(cpus.to_vec()); shards]),
+        Pin::Auto => Ok(vec![CpuAffinity::Free; shards]),
+        Pin::None if spin.is_zero() || cpus.is_empty() => Ok(vec![CpuAffinity::Free; shards]),
+        Pin::None => Ok(vec![CpuAffinity::Fenced(cpus.to_vec()); shards]),
         Pin::List(list) if list.len() < shards => {
             Err(invalid(format!("{} cpus listed for {shards} shards", list.len())))
         }
@@ -66,7 +66,7 @@ pub(crate) fn seats(
             Some(cpu) => Err(invalid(format!(
                 "cpu {cpu} is not among the cpus that this process may use: {cpus:?}"
             ))),
-            None => Ok(list[..shards].iter().map(|cpu| Seat::Fixed(*cpu)).collect()),
+            None => Ok(list[..shards].iter().map(|cpu| CpuAffinity::Fixed(*cpu)).collect()),
         },
     }
 }
@@ -75,40 +75,49 @@ pub(crate) fn seats(
 mod tests {
     use super::*;
 
-    fn fixed(cpus: &[usize]) -> Vec<Seat> {
-        cpus.iter().map(|cpu| Seat::Fixed(*cpu)).collect()
+    fn fixed(cpus: &[usize]) -> Vec<CpuAffinity> {
+        cpus.iter().map(|cpu| CpuAffinity::Fixed(*cpu)).collect()
     }
 
     #[test]
     fn auto_pins_shard_i_on_the_ith_allowed_cpu() {
-        let seats = seats(&Pin::Auto, 2, &[3, 5, 7], Duration::ZERO).unwrap();
+        let seats = assign_cpus(&Pin::Auto, 2, &[3, 5, 7], Duration::ZERO).unwrap();
         assert_eq!(seats, fixed(&[3, 5]));
     }
 
     #[test]
     fn auto_does_not_pin_more_shards_than_cpus() {
-        let seats = seats(&Pin::Auto, 3, &[0, 1], Duration::from_micros(50)).unwrap();
-        assert_eq!(seats, vec![Seat::Free; 3]);
+        let seats = assign_cpus(&Pin::Auto, 3, &[0, 1], Duration::from_micros(50)).unwrap();
+        assert_eq!(seats, vec![CpuAffinity::Free; 3]);
     }
 
     #[test]
     fn unpinned_cores_that_spin_are_fenced_to_every_allowed_cpu() {
         let spin = Duration::from_micros(50);
-        assert_eq!(seats(&Pin::None, 1, &[0, 1], spin).unwrap(), vec![Seat::Fenced(vec![0, 1])]);
-        assert_eq!(seats(&Pin::None, 1, &[0, 1], Duration::ZERO).unwrap(), vec![Seat::Free]);
+        assert_eq!(
+            assign_cpus(&Pin::None, 1, &[0, 1], spin).unwrap(),
+            vec![CpuAffinity::Fenced(vec![0, 1])]
+        );
+        assert_eq!(
+            assign_cpus(&Pin::None, 1, &[0, 1], Duration::ZERO).unwrap(),
+            vec![CpuAffinity::Free]
+        );
     }
 
     #[test]
     fn what_no_core_sits_on_is_spare_and_nothing_if_cores_float() {
-        assert_eq!(spare(&fixed(&[3, 5]), &[1, 3, 5, 7]), [1, 7]);
-        assert_eq!(spare(&fixed(&[3, 5]), &[3, 5]), [0; 0]);
-        assert_eq!(spare(&[Seat::Free], &[3, 5]), [0; 0]);
+        assert_eq!(find_spare_cpus(&fixed(&[3, 5]), &[1, 3, 5, 7]), [1, 7]);
+        assert_eq!(find_spare_cpus(&fixed(&[3, 5]), &[3, 5]), [0; 0]);
+        assert_eq!(find_spare_cpus(&[CpuAffinity::Free], &[3, 5]), [0; 0]);
     }
 
     #[test]
     fn list_must_be_long_enough_and_allowed() {
-        assert_eq!(seats(&Pin::List(vec![1]), 1, &[0, 1], Duration::ZERO).unwrap(), fixed(&[1]));
-        assert!(seats(&Pin::List(vec![1]), 2, &[0, 1], Duration::ZERO).is_err());
-        assert!(seats(&Pin::List(vec![9]), 1, &[0, 1], Duration::ZERO).is_err());
+        assert_eq!(
+            assign_cpus(&Pin::List(vec![1]), 1, &[0, 1], Duration::ZERO).unwrap(),
+            fixed(&[1])
+        );
+        assert!(assign_cpus(&Pin::List(vec![1]), 2, &[0, 1], Duration::ZERO).is_err());
+        assert!(assign_cpus(&Pin::List(vec![9]), 1, &[0, 1], Duration::ZERO).is_err());
     }
 }

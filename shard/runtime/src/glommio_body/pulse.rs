@@ -14,9 +14,9 @@ use std::thread::JoinHandle;
 
 /// Number of pulse periods since a task of the core last ran.
 #[derive(Clone, Copy, Debug, Default)]
-struct Quiet(u32);
+struct IdlePeriods(u32);
 
-impl Quiet {
+impl IdlePeriods {
     /// Returns whether to wake the core after this period. `stirred` is whether one of its tasks ran in the period.
     fn is_due(&mut self, stirred: bool) -> bool {
         self.0 = if stirred { 0 } else { self.0.wrapping_add(1) };
@@ -41,11 +41,11 @@ impl Pulse {
         let stopped = Arc::clone(&stop);
         let thread =
             std::thread::Builder::new().name(format!("{name}-pulse")).spawn(move || {
-                let mut quiet = vec![Quiet::default(); bells.len()];
+                let mut quiet = vec![IdlePeriods::default(); bells.len()];
                 while !stopped.load(Ordering::Acquire) {
                     std::thread::park_timeout(PULSE_PERIOD);
                     for (bell, quiet) in bells.iter().zip(&mut quiet) {
-                        if quiet.is_due(bell.take_stirred()) {
+                        if quiet.is_due(bell.take_activity()) {
                             bell.pulse();
                         }
                     }
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_core_at_rest_is_woken_less_often_until_a_task_runs() {
-        let mut quiet = Quiet::default();
+        let mut quiet = IdlePeriods::default();
         let mut woken =
             |periods: u32, stirred| (0..periods).filter(|_| quiet.is_due(stirred)).count();
         assert_eq!(woken(50, true), 0, "it runs");

@@ -72,7 +72,7 @@ impl NodeIdentity {
     /// # Errors
     /// Returns `AlreadyExists` if the file exists. Also fails if the file cannot be written.
     pub fn create(path: &Path) -> Result<Self, IoError> {
-        let (identity, secret) = draw();
+        let (identity, secret) = generate_identity();
         let mut staged = path.file_name().unwrap_or(OsStr::new("key")).to_owned();
         staged.push(".new");
         blocking::create_private(path, staged, &secret)
@@ -112,7 +112,7 @@ impl NodeIdentity {
     /// Generates a random identity that is not stored.
     #[must_use]
     pub fn ephemeral() -> Self {
-        draw().0
+        generate_identity().0
     }
 
     /// Returns the public key by which peers identify this node.
@@ -137,7 +137,7 @@ impl fmt::Debug for NodeIdentity {
 }
 
 /// Generates an identity and its PKCS#8 secret key. The public key is appended so that a corrupt file can be detected.
-fn draw() -> (NodeIdentity, Vec<u8>) {
+fn generate_identity() -> (NodeIdentity, Vec<u8>) {
     let mut secret = SECRET_HEAD.to_vec();
     for _ in 0..KEY_BYTES / size_of::<u64>() {
         secret.extend_from_slice(&rng::entropy_u64().to_le_bytes());

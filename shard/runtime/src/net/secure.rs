@@ -22,8 +22,10 @@ use std::task::{Context, Poll, Waker, ready};
 use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, Error};
 
-use self::handshake::{Agreed, Handshake};
-use self::records::{Content, HEADER_BYTES, Opener, RECORD_BYTES_MAX, Sealer};
+use self::handshake::{Handshake, HandshakeOutcome};
+use self::records::{
+    HEADER_BYTES, RECORD_BYTES_MAX, RecordContent, RecordDecryptor, RecordEncryptor,
+};
 use super::{NodeIdentity, PeerKey, Side, Stream, on_address};
 use crate::error::{IoError, IoErrorKind};
 use crate::limits::SECURE_TIME_MAX;
@@ -71,7 +73,7 @@ impl Stream {
         // Box the future, because rustls holds kilobytes of state during the handshake.
         let agreeing = Box::pin(async {
             let tls = Handshake::new(self.side, identity, accepted).map_err(io::Error::other)?;
-            let socket = agree(stream, tls, Vec::new()).await?;
+            let socket = perform_handshake(stream, tls, Vec::new()).await?;
             socket.confirm(self.side).await?;
             Ok(socket)
         });
@@ -79,7 +81,7 @@ impl Stream {
             Ok(Ok(socket)) => {
                 Ok(Self { socket: super::Socket::Secure(Rc::new(socket)), side: self.side })
             }
-            Ok(Err(error)) => Err(explain(address, identity, &error)),
+            Ok(Err(error)) => Err(describe_handshake_error(address, identity, &error)),
             Err(_elapsed) => {
                 let text = format!(
                     "{address} did not complete the TLS handshake within {SECURE_TIME_MAX:?}"
@@ -104,12 +106,12 @@ pub(super) struct Socket {
     stream: body::Stream,
     /// The key or certificate with which the peer authenticated.
     shown: Option<CertificateDer<'static>>,
-    reading: RefCell<Reading>,
-    writing: RefCell<Writing>,
+    reading: RefCell<ReadState>,
+    writing: RefCell<WriteState>,
 }
 
 /// Performs the TLS handshake with the peer. `received` holds the bytes already read from the stream.
-async fn agree(
+async fn perform_handshake(
     stream: body::Stream,
     mut tls: Handshake,
     mut received: Vec<u8>,
@@ -135,13 +137,13 @@ async fn agree(
             return Err(io::Error::other("the peer sent too much data during the TLS handshake"));
         }
     }
-    let Agreed { shown, sealer, opener } = tls.finish().map_err(io::Error::other)?;
+    let HandshakeOutcome { shown, sealer, opener } = tls.finish().map_err(io::Error::other)?;
     let end = received.len();
     received.resize(RECEIVE_BYTES, 0);
     Ok(Socket {
         stream,
         shown,
-        reading: RefCell::new(Reading {
+        reading: RefCell::new(ReadState {
             opener,
             received,
             data: 0..0,
@@ -150,13 +152,13 @@ async fn agree(
             is_over: false,
             must_close: true,
         }),
-        writing: RefCell::new(Writing { sealer: Some(sealer), out, sealed: 0 }),
+        writing: RefCell::new(WriteState { sealer: Some(sealer), out, sealed: 0 }),
     })
 }
 
 /// The state of the decrypting half.
-struct Reading {
-    opener: Opener,
+struct ReadState {
+    opener: RecordDecryptor,
     /// Bytes received from the socket. The range `start..end` is not decrypted yet.
     received: Vec<u8>,
     start: usize,
@@ -170,9 +172,9 @@ struct Reading {
 }
 
 /// The state of the encrypting half.
-struct Writing {
+struct WriteState {
     /// The encryptor, or `None` after `close_notify` was queued.
-    sealer: Option<Sealer>,
+    sealer: Option<RecordEncryptor>,
     out: Outgoing,
     /// Number of plaintext bytes that a pending write has encrypted into `out` but not yet reported as written.
     sealed: usize,
@@ -232,7 +234,7 @@ impl Socket {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let Writing { sealer, out, sealed } = &mut *self.writing.borrow_mut();
+        let WriteState { sealer, out, sealed } = &mut *self.writing.borrow_mut();
         if *sealed == 0 {
             let Some(sealer) = sealer else {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
@@ -265,7 +267,7 @@ pub(super) fn shutdown(socket: &Rc<Socket>, how: Shutdown) -> io::Result<()> {
     if how == Shutdown::Read {
         return socket.stream.shutdown(how);
     }
-    let Writing { sealer, out, .. } = &mut *socket.writing.borrow_mut();
+    let WriteState { sealer, out, .. } = &mut *socket.writing.borrow_mut();
     if let Some(sealer) = sealer.take() {
         sealer.close(&mut out.bytes).map_err(io::Error::other)?;
     }
@@ -284,7 +286,7 @@ pub(super) fn shutdown(socket: &Rc<Socket>, how: Shutdown) -> io::Result<()> {
     Ok(())
 }
 
-impl Reading {
+impl ReadState {
     /// Moves decrypted data into `bytes` and returns the number of bytes moved.
     fn take(&mut self, bytes: &mut [u8]) -> usize {
         let count = self.data.len().min(bytes.len());
@@ -294,29 +296,33 @@ impl Reading {
     }
 
     /// Decrypts the next record if it was received completely. All data of the previous record must have been consumed.
-    fn open(&mut self, writing: &RefCell<Writing>) -> io::Result<bool> {
+    fn open(&mut self, writing: &RefCell<WriteState>) -> io::Result<bool> {
         let received = &mut self.received[self.start..self.end];
         let Some((len, content)) = self.opener.open(received, 0).map_err(io::Error::other)? else {
             return Ok(false);
         };
-        self.data = self.start..self.start + self.obey(&content, writing)?;
+        self.data = self.start..self.start + self.handle_record(&content, writing)?;
         self.start += len;
         Ok(true)
     }
 
     /// Handles a decrypted record and returns the length of its application data.
-    fn obey(&mut self, content: &Content, writing: &RefCell<Writing>) -> io::Result<usize> {
+    fn handle_record(
+        &mut self,
+        content: &RecordContent,
+        writing: &RefCell<WriteState>,
+    ) -> io::Result<usize> {
         match content {
-            Content::Data(count) => return Ok(*count),
-            Content::KeyChanged { wants_ours: true } => {
-                let Writing { sealer, out, .. } = &mut *writing.borrow_mut();
+            RecordContent::Data(count) => return Ok(*count),
+            RecordContent::KeyChanged { wants_ours: true } => {
+                let WriteState { sealer, out, .. } = &mut *writing.borrow_mut();
                 if let Some(sealer) = sealer {
                     // The key update is sent with the next write.
                     sealer.renew_key(&mut out.bytes).map_err(io::Error::other)?;
                 }
             }
-            Content::KeyChanged { wants_ours: false } => {}
-            Content::Closed => self.is_over = true,
+            RecordContent::KeyChanged { wants_ours: false } => {}
+            RecordContent::Closed => self.is_over = true,
         }
         Ok(0)
     }
@@ -333,7 +339,7 @@ impl Reading {
         bytes[..rest].copy_from_slice(&self.received[self.start..self.end]);
         let count = ready!(socket.stream.poll_read(context, &mut bytes[rest..]))?;
         if count == 0 {
-            return Poll::Ready(self.ended().map(|()| 0));
+            return Poll::Ready(self.handle_end_of_stream().map(|()| 0));
         }
         // Store an invalid record header first, so that all further calls also fail after an error.
         self.received[..HEADER_BYTES].fill(0);
@@ -342,7 +348,7 @@ impl Reading {
         while !self.is_over {
             let opened = self.opener.open(&mut bytes[filled..end], next - filled);
             let Some((len, record)) = opened.map_err(io::Error::other)? else { break };
-            filled += self.obey(&record, &socket.writing)?;
+            filled += self.handle_record(&record, &socket.writing)?;
             next += len;
         }
         self.end = if self.is_over { 0 } else { end - next };
@@ -351,7 +357,7 @@ impl Reading {
     }
 
     /// Handles the end of the underlying TCP stream.
-    fn ended(&mut self) -> io::Result<()> {
+    fn handle_end_of_stream(&mut self) -> io::Result<()> {
         self.is_over |= !self.must_close;
         if self.is_over {
             return Ok(());
@@ -369,7 +375,7 @@ impl Reading {
         self.received.copy_within(self.start..self.end, 0);
         (self.start, self.end) = (0, self.end - self.start);
         match ready!(socket.poll_read(context, &mut self.received[self.end..]))? {
-            0 => Poll::Ready(self.ended()),
+            0 => Poll::Ready(self.handle_end_of_stream()),
             count => {
                 self.end += count;
                 Poll::Ready(Ok(()))
@@ -399,7 +405,11 @@ impl Outgoing {
 }
 
 /// Converts a handshake failure into an error that describes the problem between the two nodes.
-fn explain(address: SocketAddr, identity: &NodeIdentity, error: &io::Error) -> IoError {
+fn describe_handshake_error(
+    address: SocketAddr,
+    identity: &NodeIdentity,
+    error: &io::Error,
+) -> IoError {
     let failed =
         |kind, text: &str| IoError::with_kind(kind, OPERATION, None, &format!("{address} {text}"));
     match error.get_ref().and_then(|source| source.downcast_ref::<Error>()) {

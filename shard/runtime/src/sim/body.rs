@@ -11,10 +11,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::disk::{Handle as OpenFile, How, SyncId, WriteId};
+use super::disk::{Handle as OpenFile, OpenMode, SyncId, WriteId};
 use super::net::{ListenerId, StreamId};
 use super::trace::{NodeId, TraceKind};
-use super::universe::{self, Due, Node, Universe};
+use super::universe::{self, Node, ScheduledEvent, SimulationState};
 use crate::error::IoError;
 use crate::glommio_body::{Frozen, Memory};
 use crate::limits::ALIGNMENT_BYTES;
@@ -128,8 +128,8 @@ impl Future for Timer {
         }
         let waits = self.key.is_some_and(|key| universe.rewake(key, context.waker()));
         if !waits {
-            let due = Due::Wake(context.waker().clone());
-            self.key = Some(universe.at(self.deadline, due));
+            let due = ScheduledEvent::Wake(context.waker().clone());
+            self.key = Some(universe.schedule_at(self.deadline, due));
         }
         Poll::Pending
     }
@@ -140,7 +140,7 @@ impl Drop for Timer {
         if let Some(key) = self.key
             && let Some(universe) = universe::try_current()
         {
-            universe.take_back(key);
+            universe.cancel_event(key);
         }
     }
 }
@@ -154,7 +154,7 @@ pub(crate) async fn yield_to_reactor() {
         }
         yielded = true;
         let universe = universe::current();
-        universe.at(universe.now.get() + 1, Due::Wake(context.waker().clone()));
+        universe.schedule_at(universe.now.get() + 1, ScheduledEvent::Wake(context.waker().clone()));
         Poll::Pending
     })
     .await;
@@ -165,29 +165,30 @@ pub(crate) async fn blocking<R>(call: impl FnOnce() -> R) -> R {
     let universe = universe::current();
     let (least, most) =
         if universe.between(1, BLOCKING_LONG_ONE_IN) == 1 { BLOCKING_LONG } else { BLOCKING };
-    let delay = universe.here_index().map_or(0, |node| universe.node(node).disk_delay.get());
+    let delay =
+        universe.current_node_index().map_or(0, |node| universe.node(node).disk_delay.get());
     Timer::after(Duration::from_nanos(universe.between(least, most) + delay)).await;
     call()
 }
 
 /// The result of a device operation, and the waker of the task that waits for it.
-struct Answer<T> {
+struct OperationResult<T> {
     value: Cell<Option<T>>,
     waker: RefCell<Option<Waker>>,
 }
 
 /// Runs `act` on the device of `node` after `nanos`, even if the caller no longer waits. Its trace events are
 /// attributed to the requesting core.
-async fn operate<T: 'static>(
+async fn run_device_operation<T: 'static>(
     node: usize,
     nanos: u64,
-    act: impl FnOnce(&Universe) -> T + 'static,
+    act: impl FnOnce(&SimulationState) -> T + 'static,
 ) -> T {
     let universe = universe::current();
-    let answer = Rc::new(Answer { value: Cell::new(None), waker: RefCell::new(None) });
+    let answer = Rc::new(OperationResult { value: Cell::new(None), waker: RefCell::new(None) });
     let told = Rc::clone(&answer);
     let shard = world::try_current().map(|world| world.shard);
-    let act = move |universe: &Universe| {
+    let act = move |universe: &SimulationState| {
         universe.asker.set(shard);
         told.value.set(Some(act(universe)));
         universe.asker.set(None);
@@ -197,7 +198,7 @@ async fn operate<T: 'static>(
         }
     };
     let nanos = nanos + universe.node(node).disk_delay.get();
-    universe.at(universe.now.get() + nanos, Due::Act(node, Box::new(act)));
+    universe.schedule_at(universe.now.get() + nanos, ScheduledEvent::Act(node, Box::new(act)));
     poll_fn(|context| {
         if let Some(value) = answer.value.take() {
             return Poll::Ready(value);
@@ -225,11 +226,11 @@ impl DirectFile {
     /// Opens an existing file. With `create`, creates the file instead and fails if it exists.
     pub(crate) async fn open(path: &Path, create: bool) -> Result<Self, IoError> {
         let universe = universe::current();
-        let index = universe.here_index().expect("files must be opened on a core");
+        let index = universe.current_node_index().expect("files must be opened on a core");
         let nanos = universe.between(BLOCKING.0, BLOCKING.1);
         Timer::after(Duration::from_nanos(nanos)).await;
         let node = universe.node(index);
-        let how = if create { How::CreateNew } else { How::Existing };
+        let how = if create { OpenMode::CreateNew } else { OpenMode::Existing };
         let opened = node.disk.borrow_mut().open(path, how);
         let call = if create { "create" } else { "open" };
         let ok = opened.is_ok();
@@ -264,7 +265,7 @@ impl DirectFile {
         let (base, len) = (self.nanos(ACCESS, bytes.len()), bytes.len());
         let took = if sync { base + self.nanos(SYNC, 0) } else { base };
         let (node, path) = (self.node, self.path.clone());
-        operate(node, took, move |universe| {
+        run_device_operation(node, took, move |universe| {
             let result = finish_write(universe, node, id);
             let ok = result.is_ok();
             universe.trace(Some(node), TraceKind::Write { path, position, len, sync, took, ok });
@@ -276,7 +277,7 @@ impl DirectFile {
     /// Reads up to `len` bytes at `position`.
     pub(crate) async fn read_once(&self, position: u64, len: usize) -> io::Result<ReadBytes> {
         let (node, file, path) = (self.node, self.file, self.path.clone());
-        operate(node, self.nanos(ACCESS, len), move |universe| {
+        run_device_operation(node, self.nanos(ACCESS, len), move |universe| {
             let result = universe.node(node).disk.borrow_mut().read(file, position, len);
             universe.trace_disk(node);
             let (ok, len) = (result.is_ok(), result.as_ref().map_or(0, Vec::len));
@@ -294,7 +295,7 @@ impl DirectFile {
     /// Allocates the blocks of `0..len`.
     pub(crate) async fn preallocate(&self, len: u64) -> io::Result<()> {
         let (node, file) = (self.node, self.file);
-        operate(node, self.nanos(BLOCKING, 0), move |universe| {
+        run_device_operation(node, self.nanos(BLOCKING, 0), move |universe| {
             universe.node(node).disk.borrow_mut().preallocate(file, len)
         })
         .await
@@ -309,7 +310,7 @@ impl DirectFile {
     /// Truncates or extends the file to `len` bytes.
     pub(crate) async fn set_len(&self, len: u64) -> io::Result<()> {
         let (node, file) = (self.node, self.file);
-        operate(node, self.nanos(BLOCKING, 0), move |universe| {
+        run_device_operation(node, self.nanos(BLOCKING, 0), move |universe| {
             universe.node(node).disk.borrow_mut().set_len(file, len)
         })
         .await
@@ -320,7 +321,7 @@ impl DirectFile {
         let id = self.node().disk.borrow_mut().begin_sync(self.file);
         let took = self.nanos(SYNC, 0);
         let (node, path) = (self.node, self.path.clone());
-        operate(node, took, move |universe| {
+        run_device_operation(node, took, move |universe| {
             let result = finish_sync(universe, node, id);
             universe.trace(Some(node), TraceKind::Sync { path, took, ok: result.is_ok() });
             result
@@ -339,13 +340,13 @@ impl Drop for DirectFile {
     }
 }
 
-fn finish_write(universe: &Universe, node: usize, id: WriteId) -> io::Result<usize> {
+fn finish_write(universe: &SimulationState, node: usize, id: WriteId) -> io::Result<usize> {
     let result = universe.node(node).disk.borrow_mut().finish_write(id);
     universe.trace_disk(node);
     result
 }
 
-fn finish_sync(universe: &Universe, node: usize, id: SyncId) -> io::Result<()> {
+fn finish_sync(universe: &SimulationState, node: usize, id: SyncId) -> io::Result<()> {
     let result = universe.node(node).disk.borrow_mut().finish_sync(id);
     universe.trace_disk(node);
     result
@@ -380,7 +381,8 @@ pub(crate) struct Listener {
 impl Listener {
     pub(crate) fn bind(address: SocketAddr, options: &ListenOptions) -> io::Result<Self> {
         let universe = universe::current();
-        let node = NodeId(universe.here_index().expect("sockets must be created on a core"));
+        let node =
+            NodeId(universe.current_node_index().expect("sockets must be created on a core"));
         let backlog = usize::try_from(options.backlog).unwrap_or(usize::MAX);
         let bound = universe.net.borrow_mut().bind(node, address, options.reuse_port, backlog);
         bound.map(|id| Self { id })
@@ -432,7 +434,8 @@ impl Stream {
 
     pub(crate) async fn connect(address: SocketAddr) -> io::Result<Self> {
         let universe = universe::current();
-        let node = NodeId(universe.here_index().expect("sockets must be created on a core"));
+        let node =
+            NodeId(universe.current_node_index().expect("sockets must be created on a core"));
         let now = universe.now.get();
         let id = universe.net.borrow_mut().connect(now, node, address);
         universe.trace_net();

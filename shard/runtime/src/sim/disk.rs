@@ -51,17 +51,17 @@ use super::faults::{DiskFault, DiskFaults, Misplaced};
 use super::trace::TraceKind;
 use crate::rng::{Rng, mix};
 use content::{Content, PAGE, Payload, SECTOR};
-use dice::Dice;
-pub use dice::Shield;
+pub use dice::FaultFilter;
+use dice::FaultInjector;
 use extents::Extents;
-use fate::{Fates, Keep};
-use names::{Inode, Kind, Names};
+use fate::{CrashOutcomes, CrashPolicy};
+use names::{DirectoryTree, Inode, Kind};
 
 /// Free space in bytes that a disk without a capacity limit reports.
 const FREE_UNLIMITED: u64 = 1 << 50;
 
 /// A predicate that selects paths.
-pub(crate) type Aim = Rc<dyn Fn(&Path) -> bool>;
+pub(crate) type PathFilter = Rc<dyn Fn(&Path) -> bool>;
 
 /// The kind of crash of a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -74,7 +74,7 @@ pub enum Crash {
 
 /// The mode in which a file is opened.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum How {
+pub(crate) enum OpenMode {
     /// Opening fails unless the target already exists.
     Existing,
     /// The file is created and must not exist yet.
@@ -128,7 +128,7 @@ struct Flush {
 
 /// The disk of one node.
 pub(crate) struct Disk {
-    names: Names,
+    names: DirectoryTree,
     files: BTreeMap<Inode, File>,
     handles: BTreeMap<Handle, Open>,
     /// The handle that holds the lock of each locked file.
@@ -136,7 +136,7 @@ pub(crate) struct Disk {
     /// Writes in flight. A write that could not start reports its error on completion, as in the kernel.
     writes: BTreeMap<WriteId, Result<Write, Errno>>,
     flushes: BTreeMap<SyncId, Result<Flush, Errno>>,
-    dice: Dice,
+    dice: FaultInjector,
     /// Random source for the effects of crashes.
     rng: Rng,
     capacity: Option<u64>,
@@ -147,7 +147,7 @@ pub(crate) struct Disk {
     /// Number of mutating calls left before a scheduled crash.
     calls_left: Option<u64>,
     /// Selects, by path, the call that starts the countdown of `calls_left`. With `None`, any call starts it.
-    aim: Option<Aim>,
+    aim: Option<PathFilter>,
     /// The path of the last mutating call.
     changed: PathBuf,
     /// Sequence number of the last change.
@@ -160,13 +160,13 @@ impl Disk {
     /// Creates an empty disk.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            names: Names::new(),
+            names: DirectoryTree::new(),
             files: BTreeMap::new(),
             handles: BTreeMap::new(),
             locks: BTreeMap::new(),
             writes: BTreeMap::new(),
             flushes: BTreeMap::new(),
-            dice: Dice::new(seed),
+            dice: FaultInjector::new(seed),
             rng: Rng::with_seed(mix(seed)),
             capacity: None,
             file_size_limit: None,
@@ -187,8 +187,8 @@ impl Disk {
 
     /// Restricts which faults may affect which files, by their path at the time of the fault. `None` allows all faults.
     /// The filter does not apply to data loss in a crash, which is normal disk behavior.
-    pub(crate) fn set_shield(&mut self, shield: Option<Shield>) {
-        self.dice.set_shield(shield);
+    pub(crate) fn set_fault_filter(&mut self, shield: Option<FaultFilter>) {
+        self.dice.set_fault_filter(shield);
     }
 
     /// Sets the capacity in bytes. `None` means unlimited. Existing data is kept.
@@ -212,8 +212,8 @@ impl Disk {
     }
 
     /// Returns how often each fault was injected.
-    pub(crate) fn struck(&self) -> &BTreeMap<DiskFault, u64> {
-        self.dice.struck()
+    pub(crate) fn fault_counts(&self) -> &BTreeMap<DiskFault, u64> {
+        self.dice.fault_counts()
     }
 
     /// Returns the faults injected since the last call.
@@ -227,16 +227,16 @@ impl Disk {
     }
 
     /// Opens a file.
-    pub(crate) fn open(&mut self, path: &Path, how: How) -> io::Result<Handle> {
+    pub(crate) fn open(&mut self, path: &Path, how: OpenMode) -> io::Result<Handle> {
         self.alive()?;
         if self.open_files_limit.is_some_and(|limit| self.handles.len() >= limit) {
             return Err(Errno::MFILE.into());
         }
         let inode = match (self.names.find(path), how) {
-            (Ok(_), How::CreateNew) => return Err(Errno::EXIST.into()),
+            (Ok(_), OpenMode::CreateNew) => return Err(Errno::EXIST.into()),
             (Ok((_, Kind::Directory)), _) => return Err(Errno::ISDIR.into()),
             (Ok((inode, Kind::File)), _) => inode,
-            (Err(Errno::NOENT), How::CreateNew | How::OpenOrCreate) => {
+            (Err(Errno::NOENT), OpenMode::CreateNew | OpenMode::OpenOrCreate) => {
                 self.mutate(|_| path.to_owned())?;
                 let seq = self.next_seq();
                 let inode = self.names.create(path, Kind::File, seq)?;
@@ -259,7 +259,7 @@ impl Disk {
     pub(crate) fn close(&mut self, handle: Handle) {
         if let Some(open) = self.handles.remove(&handle) {
             self.locks.retain(|_, holder| *holder != handle);
-            self.unuse(open.inode);
+            self.release_file(open.inode);
         }
     }
 
@@ -290,7 +290,7 @@ impl Disk {
     }
 
     /// Like `crash_after`, but starts counting at the first call whose path matches `aim`.
-    pub(crate) fn crash_after_calls_to(&mut self, aim: Aim, calls: u64) {
+    pub(crate) fn crash_after_calls_to(&mut self, aim: PathFilter, calls: u64) {
         (self.calls_left, self.aim) = (Some(calls), Some(aim));
     }
 
@@ -319,13 +319,13 @@ impl Disk {
             self.lose_power();
         }
         self.names.take_gone();
-        self.files.retain(|inode, _| self.names.knows(*inode));
+        self.files.retain(|inode, _| self.names.contains_inode(*inode));
     }
 
     /// Replaces the disk with an empty one that has the same fault settings.
     pub(crate) fn wipe(&mut self) {
         self.crash(Crash::Process);
-        self.names = Names::new();
+        self.names = DirectoryTree::new();
         self.files.clear();
     }
 
@@ -415,8 +415,8 @@ impl Disk {
                 .get_mut(&write.inode)
                 .expect("a file exists while an operation on it is in flight");
             match crash {
-                Crash::Process => file.scatter(write, seq, &mut self.rng),
-                Crash::Power => file.take(&write, seq),
+                Crash::Process => file.apply_random_part(write, seq, &mut self.rng),
+                Crash::Power => file.apply_whole_write(&write, seq),
             }
         }
     }
@@ -425,8 +425,8 @@ impl Disk {
         let mut unsynced = BTreeSet::new();
         self.files.values().for_each(|file| file.content.unsynced(&mut unsynced));
         self.names.unsynced(&mut unsynced);
-        let keep = Keep::draw(&mut self.rng, &unsynced);
-        let mut fates = Fates::new(keep, &mut self.rng);
+        let keep = CrashPolicy::draw(&mut self.rng, &unsynced);
+        let mut fates = CrashOutcomes::new(keep, &mut self.rng);
         for (inode, file) in &mut self.files {
             if file.content.is_durable() {
                 continue;
@@ -488,16 +488,16 @@ impl Disk {
     }
 
     /// Releases the reference that a handle or operation holds on a file.
-    fn unuse(&mut self, inode: Inode) {
+    fn release_file(&mut self, inode: Inode) {
         let file = self.file(inode);
         file.users -= 1;
-        if file.users == 0 && !self.names.knows(inode) {
+        if file.users == 0 && !self.names.contains_inode(inode) {
             self.files.remove(&inode);
         }
     }
 
     /// Deletes the files that can never be linked again, unless they are in use.
-    fn bury(&mut self) {
+    fn delete_unreachable_files(&mut self) {
         for inode in self.names.take_gone() {
             if self.files.get(&inode).is_some_and(|file| file.users == 0) {
                 self.files.remove(&inode);
@@ -507,7 +507,7 @@ impl Disk {
 }
 
 impl File {
-    fn lose_power(&mut self, fates: &mut Fates) -> Vec<DiskFault> {
+    fn lose_power(&mut self, fates: &mut CrashOutcomes) -> Vec<DiskFault> {
         let before = self.content.len();
         let losses = self.content.lose_power(fates);
         let len = self.content.len();
@@ -521,7 +521,7 @@ impl File {
     }
 
     /// Returns the file's current path or, if it is unlinked, the path with which it was opened.
-    fn path(&self, names: &Names, inode: Inode) -> PathBuf {
+    fn path(&self, names: &DirectoryTree, inode: Inode) -> PathBuf {
         names.path_of(inode).unwrap_or_else(|| self.opened_as.clone())
     }
 }

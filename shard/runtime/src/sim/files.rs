@@ -6,20 +6,20 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::disk::{Disk, Handle, How};
+use super::disk::{Disk, Handle, OpenMode};
 use super::trace::TraceKind;
 use super::universe;
 use crate::file::host::Access;
 
 /// Runs `act` on the disk and records a trace event named `call`.
-fn noted<R>(
+fn run_traced<R>(
     call: &'static str,
     path: &Path,
     act: impl FnOnce(&mut Disk) -> io::Result<R>,
 ) -> Option<io::Result<R>> {
     let universe = universe::try_current()?;
     let index = universe
-        .here_index()
+        .current_node_index()
         .expect("file operations need a current node: see Simulation::on_node");
     let result = act(&mut universe.node(index).disk.borrow_mut());
     universe.trace_disk(index);
@@ -32,10 +32,10 @@ fn noted<R>(
 }
 
 /// Runs a read-only query on the disk without recording a trace event.
-fn asked<R>(act: impl FnOnce(&Disk) -> R) -> Option<R> {
+fn query_disk<R>(act: impl FnOnce(&Disk) -> R) -> Option<R> {
     let universe = universe::try_current()?;
     let index = universe
-        .here_index()
+        .current_node_index()
         .expect("file operations need a current node: see Simulation::on_node");
     let result = act(&universe.node(index).disk.borrow());
     Some(result)
@@ -43,37 +43,37 @@ fn asked<R>(act: impl FnOnce(&Disk) -> R) -> Option<R> {
 
 /// Returns the length of the entry at `path` and whether it is a directory.
 pub(crate) fn metadata(path: &Path) -> Option<io::Result<(u64, bool)>> {
-    asked(|disk| disk.metadata(path))
+    query_disk(|disk| disk.metadata(path))
 }
 
 /// Returns the entries of a directory, sorted by name, as `(name, length, is a directory)`.
 pub(crate) fn list(path: &Path) -> Option<io::Result<Vec<(String, u64, bool)>>> {
-    asked(|disk| disk.list(path))
+    query_disk(|disk| disk.list(path))
 }
 
 /// Returns the number of bytes that can still be written.
 pub(crate) fn free_space() -> Option<u64> {
-    asked(Disk::free_space)
+    query_disk(Disk::free_space)
 }
 
 pub(crate) fn create_dir(path: &Path) -> Option<io::Result<()>> {
-    noted("create directory", path, |disk| disk.create_dir(path))
+    run_traced("create directory", path, |disk| disk.create_dir(path))
 }
 
 pub(crate) fn rename(from: &Path, to: &Path) -> Option<io::Result<()>> {
-    noted("rename", to, |disk| disk.rename(from, to))
+    run_traced("rename", to, |disk| disk.rename(from, to))
 }
 
 pub(crate) fn remove_file(path: &Path) -> Option<io::Result<()>> {
-    noted("remove", path, |disk| disk.remove_file(path))
+    run_traced("remove", path, |disk| disk.remove_file(path))
 }
 
 pub(crate) fn remove_dir_all(path: &Path) -> Option<io::Result<()>> {
-    noted("remove directory", path, |disk| disk.remove_dir_all(path))
+    run_traced("remove directory", path, |disk| disk.remove_dir_all(path))
 }
 
 pub(crate) fn sync_dir(path: &Path) -> Option<io::Result<()>> {
-    noted("sync", path, |disk| disk.sync_dir(path))
+    run_traced("sync", path, |disk| disk.sync_dir(path))
 }
 
 /// A file opened for whole-file operations. Dropping it closes the file and releases its lock.
@@ -89,12 +89,13 @@ impl File {
     pub(crate) fn open(path: &Path, access: Access) -> Option<io::Result<Self>> {
         let universe = universe::try_current()?;
         let how = match access {
-            Access::Read | Access::Write => How::Existing,
-            Access::Append => How::OpenOrCreate,
-            Access::CreateNew | Access::CreatePrivate => How::CreateNew,
+            Access::Read | Access::Write => OpenMode::Existing,
+            Access::Append => OpenMode::OpenOrCreate,
+            Access::CreateNew | Access::CreatePrivate => OpenMode::CreateNew,
         };
-        let opened = noted("open", path, |disk| disk.open(path, how))?;
-        let node = universe.here_index().expect("opening the file has found the current node");
+        let opened = run_traced("open", path, |disk| disk.open(path, how))?;
+        let node =
+            universe.current_node_index().expect("opening the file has found the current node");
         let file = |handle| Self { node, handle, path: path.to_owned() };
         Some(opened.map(file))
     }
@@ -131,7 +132,7 @@ impl File {
     }
 
     pub(crate) fn sync(&self) -> io::Result<()> {
-        let synced = noted("sync", &self.path, |disk| disk.sync_now(self.handle));
+        let synced = run_traced("sync", &self.path, |disk| disk.sync_now(self.handle));
         synced.expect("a simulated file is only used inside a simulation")
     }
 

@@ -37,8 +37,8 @@ use self::connection::{Connection, Side};
 use self::end::{End, State};
 use self::hosts::Hosts;
 pub(crate) use self::hosts::ListenerId;
-use self::lane::{Fate, Segment};
-use self::medium::{Due, Medium};
+use self::lane::{ConnectOutcome, Segment};
+use self::medium::{Medium, NetworkEvent};
 use super::faults::{NetFault, NetFaults};
 use super::trace::{NodeId, TraceKind};
 
@@ -88,8 +88,8 @@ impl Network {
     }
 
     /// Returns how often each fault was injected.
-    pub(crate) fn struck(&self) -> &BTreeMap<NetFault, u64> {
-        self.medium.struck()
+    pub(crate) fn fault_counts(&self) -> &BTreeMap<NetFault, u64> {
+        self.medium.fault_counts()
     }
 
     /// Returns the events since the last call, each with its node.
@@ -112,13 +112,13 @@ impl Network {
             let connection =
                 connections.get_mut(&number).expect("a removed connection has no scheduled events");
             match due {
-                Due::Arrival(sender) => connection.arrived(medium, hosts, sender),
-                Due::HeldTooLong(sender) => {
+                NetworkEvent::Arrival(sender) => connection.arrived(medium, hosts, sender),
+                NetworkEvent::HeldTooLong(sender) => {
                     connection.lane_mut(sender).timeout = None;
-                    connection.give_up(medium, sender);
+                    connection.handle_retransmission_timeout(medium, sender);
                 }
-                Due::Credit(sender) => connection.told(medium, sender),
-                Due::Deadline => {
+                NetworkEvent::Credit(sender) => connection.handle_window_update(medium, sender),
+                NetworkEvent::Deadline => {
                     connection.deadline = None;
                     connection.fail(medium, Side::Client, Errno::TIMEDOUT);
                 }
@@ -128,7 +128,7 @@ impl Network {
                 connections.remove(&number);
             }
         }
-        medium.reach(now);
+        medium.advance_time_to(now);
         std::mem::take(&mut medium.woken)
     }
 
@@ -137,7 +137,7 @@ impl Network {
     /// Partitions the direction from `from` to `to`. Traffic is held until [`heal`](Self::heal), and a sender times out
     /// after one minute.
     pub(crate) fn cut(&mut self, now: u64, from: NodeId, to: NodeId) {
-        self.medium.reach(now);
+        self.medium.advance_time_to(now);
         if !self.medium.cut(from, to) {
             return;
         }
@@ -152,7 +152,7 @@ impl Network {
 
     /// Ends the partition from `from` to `to` and retransmits the held segments.
     pub(crate) fn heal(&mut self, now: u64, from: NodeId, to: NodeId) {
-        self.medium.reach(now);
+        self.medium.advance_time_to(now);
         if self.medium.heal(from, to) {
             self.release(from, to);
         }
@@ -169,7 +169,7 @@ impl Network {
             for side in Side::BOTH {
                 if connection.nodes(side) == (from, to) {
                     connection.release(&mut self.medium, side);
-                    connection.retell(&mut self.medium, side.other());
+                    connection.resend_window_update(&mut self.medium, side.other());
                 }
             }
         }
@@ -184,7 +184,7 @@ impl Network {
     ///
     /// The node's wakers are dropped without being woken. Closing its streams and listeners afterwards has no effect.
     pub(crate) fn crash(&mut self, now: u64, node: NodeId, power: bool) {
-        self.medium.reach(now);
+        self.medium.advance_time_to(now);
         self.hosts.unbind_all(node);
         if power {
             self.medium.set_off(node, true);
@@ -214,7 +214,7 @@ impl Network {
             for side in Side::BOTH {
                 if connection.end(side.other()).node == node {
                     connection.release(&mut self.medium, side);
-                    connection.retell(&mut self.medium, side.other());
+                    connection.resend_window_update(&mut self.medium, side.other());
                 }
             }
         }
@@ -271,7 +271,7 @@ impl Network {
         for stream in self.hosts.unbind(listener) {
             if let Some(connection) = self.connections.get_mut(&stream.connection) {
                 let was_open = connection.end(stream.side).state == State::Open;
-                connection.end_mut(stream.side).let_go(State::Gone);
+                connection.end_mut(stream.side).release_end(State::Gone);
                 if was_open {
                     connection.reject(&mut self.medium, stream.side);
                 }
@@ -298,7 +298,7 @@ impl Network {
     /// Starts a connection attempt; see [`poll_connected`](Self::poll_connected).
     pub(crate) fn connect(&mut self, now: u64, node: NodeId, address: SocketAddr) -> StreamId {
         let medium = &mut self.medium;
-        medium.reach(now);
+        medium.advance_time_to(now);
         let number = self.next_connection;
         self.next_connection += 1;
         let stream = StreamId { connection: number, side: Side::Client };
@@ -314,13 +314,13 @@ impl Network {
         let server = End::new(to, to_address, State::Unborn);
         let mut connection = Connection::new(number, client, server);
         let fate = match medium.fails_to_connect(node, number) {
-            false => Fate::Made,
-            true if medium.coin() => Fate::Refused,
-            true => Fate::Broken,
+            false => ConnectOutcome::Made,
+            true if medium.coin() => ConnectOutcome::Refused,
+            true => ConnectOutcome::Broken,
         };
         connection.send(medium, Side::Client, Segment::Syn(fate));
         let deadline = medium.now + CONNECT_NANOS_MAX;
-        connection.deadline = Some(medium.schedule(deadline, number, Due::Deadline));
+        connection.deadline = Some(medium.schedule(deadline, number, NetworkEvent::Deadline));
         self.connections.insert(number, connection);
         stream
     }
@@ -390,7 +390,7 @@ impl Network {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.medium.reach(now);
+        self.medium.advance_time_to(now);
         let (connection, medium) = self.connection(stream)?;
         let (number, side) = (connection.number, stream.side);
         let end = connection.end_mut(side);
@@ -412,7 +412,7 @@ impl Network {
         if room == 0 {
             connection.end_mut(side).writer = Some(context.waker().clone());
             connection.lane_mut(side).is_full = true;
-            connection.tell(medium, side);
+            connection.send_window_update(medium, side);
             connection.probe(medium, side);
             return Poll::Pending;
         }
@@ -426,7 +426,7 @@ impl Network {
     /// # Errors
     /// Returns `ENOTCONN` if the connection is not open.
     pub(crate) fn shutdown(&mut self, now: u64, stream: StreamId, how: Shutdown) -> io::Result<()> {
-        self.medium.reach(now);
+        self.medium.advance_time_to(now);
         let (connection, medium) = self.connection(stream)?;
         let end = connection.end_mut(stream.side);
         if end.state != State::Open {
@@ -445,7 +445,7 @@ impl Network {
     /// Closes a stream. Written data is still delivered, unless there is unread data from the peer, in which case the
     /// connection is reset.
     pub(crate) fn close(&mut self, now: u64, stream: StreamId) {
-        self.medium.reach(now);
+        self.medium.advance_time_to(now);
         if let Ok((connection, medium)) = self.connection(stream) {
             connection.close(medium, stream.side);
             self.sweep(stream.connection);
@@ -488,7 +488,7 @@ impl Network {
         end.send_buffer = send.unwrap_or(end.send_buffer).max(1);
         end.receive_buffer = receive.unwrap_or(end.receive_buffer).max(1);
         for side in Side::BOTH {
-            connection.admit(medium, side);
+            connection.wake_blocked_sender(medium, side);
         }
     }
 }

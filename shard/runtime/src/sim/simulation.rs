@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::body::Core as Body;
-use super::disk::{Crash, Shield};
+use super::disk::{Crash, FaultFilter};
 use super::faults::{DiskFault, DiskFaults, Misplaced, NetFault, NetFaults};
 use super::trace::{NodeId, TraceEvent, TraceKind};
-use super::universe::{self, Due, Node, Universe};
+use super::universe::{self, Node, ScheduledEvent, SimulationState};
 use crate::bell::Bell;
 use crate::body;
 use crate::buffer::Loans;
@@ -24,11 +24,11 @@ use crate::file::descriptors::Descriptors;
 use crate::machine::{Core, MachineConfig, Stop, Stopper};
 use crate::task::Class;
 use crate::time::Monotonic;
-use crate::world::{self, Tasks, World};
+use crate::world::{self, CoreContext, Tasks};
 
 /// A deterministic simulation. Each thread can have one at a time. Dropping it ends all of its nodes.
 pub struct Simulation {
-    universe: Rc<Universe>,
+    universe: Rc<SimulationState>,
 }
 
 /// Returns the virtual time since this thread's simulation started, which is the same on all nodes. Returns `None`
@@ -41,17 +41,17 @@ pub fn elapsed() -> Option<Duration> {
 /// Adds a note to the trace if this thread is inside a simulation.
 pub fn note(text: impl Into<String>) {
     if let Some(universe) = universe::try_current() {
-        universe.trace(universe.here_index(), TraceKind::Note(text.into()));
+        universe.trace(universe.current_node_index(), TraceKind::Note(text.into()));
     }
 }
 
 /// A guard that restores the previous current node when it is dropped.
-struct Visit {
-    universe: Rc<Universe>,
+struct CurrentNodeGuard {
+    universe: Rc<SimulationState>,
     before: Option<usize>,
 }
 
-impl Drop for Visit {
+impl Drop for CurrentNodeGuard {
     fn drop(&mut self) {
         self.universe.visited.set(self.before);
     }
@@ -66,7 +66,7 @@ impl Simulation {
     pub fn new(seed: u64) -> Self {
         assert!(universe::try_current().is_none(), "this thread already has a simulation");
         assert!(world::try_current().is_none(), "a simulation cannot be created on a core");
-        let universe = Rc::new(Universe::new(seed));
+        let universe = Rc::new(SimulationState::new(seed));
         universe::install(Some(Rc::clone(&universe)));
         Self { universe }
     }
@@ -158,7 +158,7 @@ impl Simulation {
         let stop = Arc::new(Stop::new(bells.clone()));
         let stopper = Stopper::new(Arc::clone(&stop));
         for (shard, bell) in bells.into_iter().enumerate() {
-            let world = Rc::new(World {
+            let world = Rc::new(CoreContext {
                 shard,
                 seed,
                 bell: Arc::clone(&bell),
@@ -181,7 +181,7 @@ impl Simulation {
             state.cores.borrow_mut().push(Rc::clone(&world));
             let core = Core::new(shard, config.shards, seed, stopper.clone(), bell);
             let main = shard_main(core);
-            begin(&world, node.0, main);
+            spawn_core(&world, node.0, main);
         }
         stopper
     }
@@ -202,10 +202,10 @@ impl Simulation {
     /// clocks, and its operations take no virtual time.
     pub fn on_node<R>(&self, node: NodeId, call: impl FnOnce() -> R) -> R {
         let before = self.universe.visited.replace(Some(node.0));
-        let visit = Visit { universe: Rc::clone(&self.universe), before };
+        let visit = CurrentNodeGuard { universe: Rc::clone(&self.universe), before };
         let result = call();
         drop(visit);
-        self.universe.bury(node.0);
+        self.universe.crash_if_due(node.0);
         result
     }
 
@@ -285,7 +285,7 @@ impl Simulation {
         let state = self.node(node);
         state.paused_until.set(until.max(state.paused_until.get()));
         self.universe.trace(Some(node.0), TraceKind::Paused { until });
-        self.universe.at(until, Due::Resume(node.0));
+        self.universe.schedule_at(until, ScheduledEvent::Resume(node.0));
     }
 
     /// Moves a node's wall clock by `by_us` microseconds.
@@ -313,8 +313,8 @@ impl Simulation {
     }
 
     /// Restricts which faults may be injected into which files of a node. By default, there is no restriction.
-    pub fn set_shield(&self, node: NodeId, may_strike: Shield) {
-        self.node(node).disk.borrow_mut().set_shield(Some(may_strike));
+    pub fn set_fault_filter(&self, node: NodeId, may_strike: FaultFilter) {
+        self.node(node).disk.borrow_mut().set_fault_filter(Some(may_strike));
     }
 
     /// Sets the capacity of a node's disk in bytes. `None` means unlimited.
@@ -380,10 +380,10 @@ impl Simulation {
 
     /// Returns how often each disk fault was injected, summed over all nodes.
     #[must_use]
-    pub fn disk_faults_struck(&self) -> BTreeMap<DiskFault, u64> {
+    pub fn disk_fault_counts(&self) -> BTreeMap<DiskFault, u64> {
         let mut sum = BTreeMap::new();
         for node in self.universe.nodes.borrow().iter() {
-            for (fault, count) in node.disk.borrow().struck() {
+            for (fault, count) in node.disk.borrow().fault_counts() {
                 *sum.entry(*fault).or_default() += count;
             }
         }
@@ -413,8 +413,8 @@ impl Simulation {
 
     /// Returns how often each network fault was injected.
     #[must_use]
-    pub fn net_faults_struck(&self) -> BTreeMap<NetFault, u64> {
-        self.universe.net.borrow().struck().clone()
+    pub fn net_fault_counts(&self) -> BTreeMap<NetFault, u64> {
+        self.universe.net.borrow().fault_counts().clone()
     }
 
     fn node(&self, node: NodeId) -> Rc<Node> {
@@ -423,11 +423,11 @@ impl Simulation {
 }
 
 /// Spawns the task that runs one core from startup to shutdown.
-fn begin(world: &Rc<World>, node: usize, main: impl Future<Output = ()> + 'static) {
+fn spawn_core(world: &Rc<CoreContext>, node: usize, main: impl Future<Output = ()> + 'static) {
     let living = Rc::clone(world);
     let life = async move {
         let shard = living.shard;
-        if let Some(panicked) = world::live(&living, main).await {
+        if let Some(panicked) = world::run_core(&living, main).await {
             note(format!("core {shard} panicked: {}", panicked.message()));
         }
         universe::current().core_ended(node, shard);

@@ -1,6 +1,6 @@
 //! The state of one simulation: its time, tasks, scheduled events and nodes.
 //!
-//! Each thread has at most one [`Universe`], stored in a thread-local. A step polls one task, chosen at random from the
+//! Each thread has at most one [`SimulationState`], stored in a thread-local. A step polls one task, chosen at random from the
 //! runnable tasks of nodes that are not paused. Every poll takes a little virtual time. If no task is runnable, time
 //! jumps to the next timer, completed operation or network arrival.
 
@@ -21,7 +21,7 @@ use super::disk::{Crash, Disk};
 use super::net::Network;
 use super::trace::{NodeId, TraceEvent, TraceHash, TraceKind};
 use crate::rng::{Rng, mix};
-use crate::world::{self, World};
+use crate::world::{self, CoreContext};
 
 /// The initial wall clock time, 2026-01-01, which all code accepts as a realistic date.
 const WALL_START: Duration = Duration::from_hours(490_896);
@@ -29,10 +29,10 @@ const WALL_START: Duration = Duration::from_hours(490_896);
 const POLL_NANOS_MAX: u64 = 2_000;
 
 /// A task that was spawned on a simulated core.
-struct Entry {
+struct TaskEntry {
     /// The task's future, or `None` while it is being polled.
     future: Option<Pin<Box<dyn Future<Output = ()>>>>,
-    world: Rc<World>,
+    world: Rc<CoreContext>,
     node: usize,
     waker: Arc<TaskWaker>,
     cancelled: bool,
@@ -60,11 +60,11 @@ impl Wake for TaskWaker {
 }
 
 /// A scheduled event.
-pub(super) enum Due {
+pub(super) enum ScheduledEvent {
     /// Wakes a waiting task.
     Wake(Waker),
     /// Completes a device operation, outside any core.
-    Act(usize, Box<dyn FnOnce(&Universe)>),
+    Act(usize, Box<dyn FnOnce(&SimulationState)>),
     /// Resumes a paused node.
     Resume(usize),
 }
@@ -78,7 +78,7 @@ pub(super) struct Node {
     /// Drift of the wall clock in parts per million.
     pub(super) wall_drift_ppm: Cell<i64>,
     /// The contexts of the running cores.
-    pub(super) cores: RefCell<Vec<Rc<World>>>,
+    pub(super) cores: RefCell<Vec<Rc<CoreContext>>>,
     /// The incarnation number, incremented by every boot and shutdown. Work of an older incarnation has no effect.
     pub(super) life: Cell<u64>,
     pub(super) booted_at: Cell<u64>,
@@ -96,17 +96,17 @@ pub(super) struct Node {
 }
 
 /// The state of one simulation. See the module documentation.
-pub(super) struct Universe {
+pub(super) struct SimulationState {
     pub(super) now: Cell<u64>,
     schedule: RefCell<Rng>,
     /// Random source for latencies and the simulation's other choices.
     pub(super) chance: RefCell<Rng>,
     entropy: RefCell<Rng>,
-    tasks: RefCell<BTreeMap<u64, Entry>>,
+    tasks: RefCell<BTreeMap<u64, TaskEntry>>,
     next_task: Cell<u64>,
     runnable: RefCell<Vec<u64>>,
     woken: Arc<SegQueue<u64>>,
-    due: RefCell<BTreeMap<(u64, u64), Due>>,
+    due: RefCell<BTreeMap<(u64, u64), ScheduledEvent>>,
     next_due: Cell<u64>,
     pub(super) nodes: RefCell<Vec<Rc<Node>>>,
     pub(super) net: RefCell<Network>,
@@ -126,7 +126,7 @@ pub(super) struct Universe {
 
 thread_local! {
     static SIMULATED: Cell<bool> = const { Cell::new(false) };
-    static UNIVERSE: RefCell<Option<Rc<Universe>>> = const { RefCell::new(None) };
+    static UNIVERSE: RefCell<Option<Rc<SimulationState>>> = const { RefCell::new(None) };
 }
 
 /// Returns whether this thread is inside a simulation.
@@ -135,7 +135,7 @@ pub(crate) fn is_simulated() -> bool {
 }
 
 /// Returns the simulation of this thread, if any.
-pub(super) fn try_current() -> Option<Rc<Universe>> {
+pub(super) fn try_current() -> Option<Rc<SimulationState>> {
     if !is_simulated() {
         return None;
     }
@@ -146,12 +146,12 @@ pub(super) fn try_current() -> Option<Rc<Universe>> {
 ///
 /// # Panics
 /// Panics if called outside a simulation.
-pub(super) fn current() -> Rc<Universe> {
+pub(super) fn current() -> Rc<SimulationState> {
     try_current().expect("must be called inside a simulation")
 }
 
 /// Sets or clears the simulation of this thread.
-pub(super) fn install(universe: Option<Rc<Universe>>) {
+pub(super) fn install(universe: Option<Rc<SimulationState>>) {
     SIMULATED.with(|simulated| simulated.set(universe.is_some()));
     let before = UNIVERSE.with(|current| std::mem::replace(&mut *current.borrow_mut(), universe));
     drop(before);
@@ -160,7 +160,7 @@ pub(super) fn install(universe: Option<Rc<Universe>>) {
 /// Returns the monotonic time of the current node.
 pub(crate) fn monotonic() -> Option<Duration> {
     let universe = try_current()?;
-    let start = universe.here().map_or(0, |node| node.booted_at.get());
+    let start = universe.current_node().map_or(0, |node| node.booted_at.get());
     Some(Duration::from_nanos(universe.now.get() - start))
 }
 
@@ -169,7 +169,7 @@ pub(crate) fn wall() -> Option<Duration> {
     let universe = try_current()?;
     let true_us = i64::try_from(universe.now.get() / 1000).unwrap_or(i64::MAX);
     let (offset, drift) = universe
-        .here()
+        .current_node()
         .map_or((0, 0), |node| (node.wall_offset_us.get(), node.wall_drift_ppm.get()));
     let start = i64::try_from(WALL_START.as_micros()).unwrap_or(i64::MAX);
     let us = start + true_us + true_us / 1_000_000 * drift + offset;
@@ -183,13 +183,13 @@ pub(crate) fn entropy() -> Option<u64> {
 
 /// Reports a task panic to the simulation. Returns `true` inside a simulation, where a simulated crash replaces a real
 /// abort.
-pub(crate) fn aborts(durable: Option<&'static str>, message: &str) -> bool {
+pub(crate) fn report_task_panic(durable: Option<&'static str>, message: &str) -> bool {
     let Some(universe) = try_current() else { return false };
     universe.panicked(durable, message);
     true
 }
 
-impl Universe {
+impl SimulationState {
     pub(super) fn new(seed: u64) -> Self {
         let stream = |number: u64| Rng::with_seed(mix(seed ^ mix(number)));
         Self {
@@ -225,13 +225,13 @@ impl Universe {
     }
 
     /// Returns the index of the current node.
-    pub(super) fn here_index(&self) -> Option<usize> {
+    pub(super) fn current_node_index(&self) -> Option<usize> {
         let of_core = || world::try_current().and_then(|world| world.body.node());
         self.visited.get().or_else(of_core)
     }
 
-    fn here(&self) -> Option<Rc<Node>> {
-        self.here_index().map(|index| self.node(index))
+    fn current_node(&self) -> Option<Rc<Node>> {
+        self.current_node_index().map(|index| self.node(index))
     }
 
     // Tracing.
@@ -277,7 +277,7 @@ impl Universe {
 
     /// Records a task panic. For a durable task, also marks the node's process as aborted.
     fn panicked(&self, durable: Option<&'static str>, message: &str) {
-        let Some(index) = self.here_index() else { return };
+        let Some(index) = self.current_node_index() else { return };
         let kind = TraceKind::Panicked { message: message.to_owned(), durable };
         self.trace(Some(index), kind);
         self.panics.borrow_mut().push((NodeId(index), durable, message.to_owned()));
@@ -291,13 +291,13 @@ impl Universe {
     /// Queues a task of `world` and returns its number. Drops the task if the node's incarnation has ended.
     pub(super) fn spawn(
         &self,
-        world: Rc<World>,
+        world: Rc<CoreContext>,
         node: usize,
         future: impl Future<Output = ()> + 'static,
     ) -> u64 {
         let number = self.next_task.get();
         self.next_task.set(number + 1);
-        if world.body.life() != Some(self.node(node).life.get()) {
+        if world.body.node_incarnation() != Some(self.node(node).life.get()) {
             drop(future);
             return number;
         }
@@ -305,7 +305,7 @@ impl Universe {
         let waker = Arc::new(TaskWaker { number, queued, woken: Arc::clone(&self.woken) });
         let future: Pin<Box<dyn Future<Output = ()>>> = Box::pin(future);
         let (cancelled, awaiters) = (false, Vec::new());
-        let entry = Entry { future: Some(future), world, node, waker, cancelled, awaiters };
+        let entry = TaskEntry { future: Some(future), world, node, waker, cancelled, awaiters };
         self.tasks.borrow_mut().insert(number, entry);
         self.runnable.borrow_mut().push(number);
         number
@@ -333,14 +333,14 @@ impl Universe {
     // Time.
 
     /// Schedules `due` at time `at`, and returns the key for cancelling it.
-    pub(super) fn at(&self, at: u64, due: Due) -> (u64, u64) {
+    pub(super) fn schedule_at(&self, at: u64, due: ScheduledEvent) -> (u64, u64) {
         let key = (at.max(self.now.get()), self.next_due.get());
         self.next_due.set(key.1 + 1);
         self.due.borrow_mut().insert(key, due);
         key
     }
 
-    pub(super) fn take_back(&self, key: (u64, u64)) {
+    pub(super) fn cancel_event(&self, key: (u64, u64)) {
         let due = self.due.borrow_mut().remove(&key);
         drop(due);
     }
@@ -348,7 +348,7 @@ impl Universe {
     /// Replaces the waker of a scheduled wake-up. Returns `false` if the wake-up has already fired.
     pub(super) fn rewake(&self, key: (u64, u64), waker: &Waker) -> bool {
         match self.due.borrow_mut().get_mut(&key) {
-            Some(Due::Wake(old)) => {
+            Some(ScheduledEvent::Wake(old)) => {
                 old.clone_from(waker);
                 true
             }
@@ -357,7 +357,7 @@ impl Universe {
     }
 
     /// Processes all events that are due by now.
-    fn happen(&self) {
+    fn process_due_events(&self) {
         let now = self.now.get();
         loop {
             let next = {
@@ -368,9 +368,9 @@ impl Universe {
                 }
             };
             match next {
-                Due::Wake(waker) => waker.wake(),
-                Due::Act(_, act) => act(self),
-                Due::Resume(node) => self.resume(node),
+                ScheduledEvent::Wake(waker) => waker.wake(),
+                ScheduledEvent::Act(_, act) => act(self),
+                ScheduledEvent::Resume(node) => self.resume(node),
             }
         }
         let next = self.net.borrow().next_event();
@@ -405,11 +405,11 @@ impl Universe {
 
     /// Polls one task or advances to the next event. Returns `false` if nothing happens by `end`.
     pub(super) fn step(&self, end: u64) -> bool {
-        self.happen();
+        self.process_due_events();
         while let Some(number) = self.woken.pop() {
             self.runnable.borrow_mut().push(number);
         }
-        if let Some(number) = self.draw() {
+        if let Some(number) = self.pick_runnable_task() {
             self.run(number);
             return true;
         }
@@ -426,7 +426,7 @@ impl Universe {
     }
 
     /// Removes a random runnable task from the queue. Tasks of paused nodes are set aside.
-    fn draw(&self) -> Option<u64> {
+    fn pick_runnable_task(&self) -> Option<u64> {
         loop {
             let count = self.runnable.borrow().len() as u64;
             if count == 0 {
@@ -481,12 +481,12 @@ impl Universe {
             }
         }
         if let Some(index) = node {
-            self.bury(index);
+            self.crash_if_due(index);
         }
     }
 
     /// Crashes the node if the last poll triggered a scheduled crash or an abort.
-    pub(super) fn bury(&self, index: usize) {
+    pub(super) fn crash_if_due(&self, index: usize) {
         let node = self.node(index);
         if node.disk.borrow().is_dying() || node.messages_left.get() == Some(0) {
             self.crash(index, node.death.get());
@@ -512,7 +512,7 @@ impl Universe {
         node.held.borrow_mut().clear();
         let gone = {
             let mut due = self.due.borrow_mut();
-            let of_node = |due: &Due| matches!(due, Due::Act(n, _) | Due::Resume(n) if *n == index);
+            let of_node = |due: &ScheduledEvent| matches!(due, ScheduledEvent::Act(n, _) | ScheduledEvent::Resume(n) if *n == index);
             due.extract_if(.., |_, due| of_node(due)).collect::<Vec<_>>()
         };
         drop(gone);

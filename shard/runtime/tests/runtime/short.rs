@@ -22,7 +22,7 @@ where
 fn stop_short(world: &Simulation, node: NodeId, faults: DiskFaults, spared: u64) {
     world.set_disk_faults(node, faults);
     let asked = Cell::new(0);
-    world.set_shield(
+    world.set_fault_filter(
         node,
         Rc::new(move |_path, fault| {
             if !matches!(fault, DiskFault::ShortWrite | DiskFault::ShortRead) {
@@ -53,7 +53,7 @@ where
     });
     world.run_until(Duration::from_mins(10), || !world.is_running(node));
     assert!(done.get(), "seed {seed}: {:?}", world.panics());
-    let struck = world.disk_faults_struck();
+    let struck = world.disk_fault_counts();
     let of = |fault| struck.get(&fault).copied().unwrap_or(0);
     of(DiskFault::ShortWrite) + of(DiskFault::ShortRead)
 }

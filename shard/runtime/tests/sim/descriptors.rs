@@ -38,7 +38,7 @@ async fn write(file: &DirectFile, byte: u8, sync: Sync) -> Result<(), pyralog_ru
 
 async fn resting(path: PathBuf) -> DirectFile {
     let file = DirectFile::create_new(path, 4096).await.unwrap();
-    file.permit_rest();
+    file.permit_descriptor_release();
     file
 }
 

@@ -19,12 +19,12 @@ use pyralog_wire::name::AUDIT_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, LogConfig, Request};
 use serde_json::{Value, json};
 
-use super::Visitor;
+use super::Principal;
 use crate::limits::{
     AUDIT_NOTES_MAX, AUDIT_NOTES_TIME, AUDIT_RETRY, AUDIT_WAIT, AUDIT_WAITING_MAX,
 };
 use crate::metrics::Counter;
-use crate::service::asking::ask;
+use crate::service::asking::submit_request;
 use crate::shard::{Phase, Shard};
 
 /// A core's queue of records for the audit log.
@@ -44,16 +44,16 @@ pub(crate) struct Audit {
 
 /// The audit record of a change that a client has requested.
 #[derive(Debug)]
-pub(crate) struct Change(Value);
+pub(crate) struct AuditedChange(Value);
 
-impl Change {
+impl AuditedChange {
     /// Returns the audit record for an administrative request. Returns `None` for requests that change only records or
     /// numbers, and if the server has no accounts and the request creates none.
-    pub(super) fn of(shard: &Shard, visitor: &Visitor, request: &Request) -> Option<Box<Self>> {
+    pub(super) fn of(shard: &Shard, visitor: &Principal, request: &Request) -> Option<Box<Self>> {
         let catalog = shard.catalog.borrow();
         let what = match request {
             Request::ChangeAccount(change) => change.to_string(),
-            _ if catalog.accounts().are_open() => return None,
+            _ if catalog.accounts().has_no_users() => return None,
             Request::CreateLog(create) => create.name.clone(),
             Request::CreateLogWith(create) => create.name.clone(),
             Request::CreateEncryptedLog(create) => {
@@ -86,12 +86,12 @@ impl Change {
     pub(crate) async fn record(self, shard: &Rc<Shard>, error: Option<&ErrorReply>) {
         let (audit, Self(mut record)) = (&shard.access.audit, self);
         let has_log = shard.catalog.borrow().by_name(AUDIT_LOG).is_some();
-        if !has_log && shard.catalog.borrow().accounts().are_open() {
+        if !has_log && shard.catalog.borrow().accounts().has_no_users() {
             return;
         }
         if let Some(error) = error {
             record["error"] = error.message.as_str().into();
-            return note(shard, &record, 1);
+            return write_deduplicated(shard, &record, 1);
         }
         write(shard, record.to_string());
         let (mine, deadline) =
@@ -102,25 +102,30 @@ impl Change {
     }
 }
 
-pub(super) fn logged_in(shard: &Rc<Shard>, visitor: &Visitor) {
-    note(shard, &event(shard, visitor, "login"), 0);
+pub(super) fn logged_in(shard: &Rc<Shard>, visitor: &Principal) {
+    write_deduplicated(shard, &event(shard, visitor, "login"), 0);
 }
 
-pub(super) fn login_failed(shard: &Rc<Shard>, visitor: &Visitor, name: &str) {
+pub(super) fn login_failed(shard: &Rc<Shard>, visitor: &Principal, name: &str) {
     let mut record = event(shard, visitor, "login_failed");
     // An unknown name is not recorded, because it may be a password typed into the wrong field.
     record["account"] = shard.catalog.borrow().accounts().get(name).map(|_| name).into();
-    note(shard, &record, 1);
+    write_deduplicated(shard, &record, 1);
 }
 
 /// Audits a rejected request if the cause is a missing permission.
-pub(super) fn refused(shard: &Rc<Shard>, visitor: &Visitor, kind: Kind, error: &ErrorReply) {
-    if error.is(ErrorCode::Denied) && !shard.catalog.borrow().accounts().are_open() {
+pub(super) fn record_denial(
+    shard: &Rc<Shard>,
+    visitor: &Principal,
+    kind: Kind,
+    error: &ErrorReply,
+) {
+    if error.is(ErrorCode::Denied) && !shard.catalog.borrow().accounts().has_no_users() {
         shard.metrics.add(Counter::Denied, 1);
         let mut record = event(shard, visitor, "denied");
         record["request"] = Some(kind.name()).filter(|_| kind != Kind::WhoAmI).into();
         record["error"] = error.message.split(": an admin").next().into();
-        note(shard, &record, 1);
+        write_deduplicated(shard, &record, 1);
     }
 }
 
@@ -140,7 +145,7 @@ pub(super) fn tick(shard: &Rc<Shard>) {
     }
 }
 
-fn event(shard: &Shard, visitor: &Visitor, event: &str) -> Value {
+fn event(shard: &Shard, visitor: &Principal, event: &str) -> Value {
     json!({
         "event": event,
         "account": visitor.name(),
@@ -152,7 +157,7 @@ fn event(shard: &Shard, visitor: &Visitor, event: &str) -> Value {
 
 /// Writes a record, unless an identical one was written in this interval. In that case adds `weight` to its repetition
 /// count.
-fn note(shard: &Rc<Shard>, record: &Value, weight: u64) {
+fn write_deduplicated(shard: &Rc<Shard>, record: &Value, weight: u64) {
     let (audit, record) = (&shard.access.audit, record.to_string());
     let mut noted = audit.noted.borrow_mut();
     if let Some(again) = noted.get_mut(&record) {
@@ -172,7 +177,7 @@ fn write(shard: &Rc<Shard>, record: String) {
         return tracing::info!("audit: {record}");
     }
     if audit.waiting.borrow().len() >= AUDIT_WAITING_MAX {
-        return lost(shard, &record);
+        return report_lost_record(shard, &record);
     }
     audit.waiting.borrow_mut().push((shard.wall(), record));
     if !audit.is_writing.replace(true) {
@@ -180,7 +185,7 @@ fn write(shard: &Rc<Shard>, record: String) {
     }
 }
 
-fn lost(shard: &Shard, record: &str) {
+fn report_lost_record(shard: &Shard, record: &str) {
     shard.metrics.add(Counter::AuditRecordsLost, 1);
     tracing::warn!("could not write this record to the audit log: {record}");
 }
@@ -199,7 +204,7 @@ async fn write_all(shard: Rc<Shard>) {
         }
         for (_, record) in audit.waiting.borrow_mut().drain(..count) {
             if appended.is_err() {
-                lost(&shard, &record);
+                report_lost_record(&shard, &record);
             }
         }
         audit.written.update(|written| written + count);
@@ -224,10 +229,10 @@ async fn append(shard: &Rc<Shard>, batch: Vec<u8>) -> Result<(), ErrorReply> {
         // The server replaces this configuration with its own. An error is ignored: either another core created the log
         // first, or the caller retries.
         let create = CreateLog { name: AUDIT_LOG.to_owned(), config: LogConfig::default() };
-        ask(shard, create.into(), Vec::new()).await.await.ok();
+        submit_request(shard, create.into(), Vec::new()).await.await.ok();
     }
     let log = find().ok_or(ErrorCode::UnknownLog)?;
     let append =
         Append { log, partition: PartitionId::ZERO, durability: None, acks: Acks::default() };
-    ask(shard, append.into(), batch).await.await.map(drop)
+    submit_request(shard, append.into(), batch).await.await.map(drop)
 }

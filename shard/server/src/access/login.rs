@@ -21,7 +21,7 @@ use pyralog_wire::scram::{Hash, MachineLogin, ServerExchange, Verifier};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::audit;
-use super::visitor::{Proof, Visitor};
+use super::visitor::{Credential, Principal};
 use crate::config::DataConfig;
 use crate::limits::{HASHING_REST, LOGIN_PAUSE, LOGIN_SLOTS, LOGIN_WAIT};
 use crate::metrics::Counter;
@@ -52,9 +52,9 @@ impl std::fmt::Debug for Secret {
 }
 
 /// One login attempt for one account name.
-struct Attempt<'a> {
+struct LoginAttempt<'a> {
     shard: &'a Rc<Shard>,
-    visitor: &'a Visitor,
+    visitor: &'a Principal,
     name: &'a str,
     slot: u16,
     deadline: Monotonic,
@@ -63,10 +63,10 @@ struct Attempt<'a> {
 /// Executes the next step of a login exchange.
 pub(super) async fn step(
     shard: &Rc<Shard>,
-    visitor: &Visitor,
+    visitor: &Principal,
     login: &Login,
 ) -> Result<LoginStep, ErrorReply> {
-    if shard.catalog.borrow().accounts().are_open() {
+    if shard.catalog.borrow().accounts().has_no_users() {
         return Err(ErrorCode::NoAccounts.into());
     }
     let malformed = || {
@@ -76,27 +76,27 @@ pub(super) async fn step(
     let hash = match (login.mechanism, visitor.exchange.take()) {
         (Mechanism::Plain, _) => {
             let (name, password) = read_plain(&login.message).ok_or_else(malformed)?;
-            let attempt = Attempt::new(shard, visitor, name);
+            let attempt = LoginAttempt::new(shard, visitor, name);
             let verifier = attempt.verifier()?;
-            let reply = attempt.fits(&verifier, password).await?.then(Vec::new);
-            return attempt.end(Proof::Password(name.to_owned(), verifier.salt), reply).await;
+            let reply = attempt.verify_password(&verifier, password).await?.then(Vec::new);
+            return attempt.end(Credential::Password(name.to_owned(), verifier.salt), reply).await;
         }
         (_, Some(begun)) => {
             let (exchange, verifier) = *begun;
-            let attempt = Attempt::new(shard, visitor, exchange.name());
-            let proof = match attempt.machine().await {
-                Some(login) if login.verifier == verifier => Proof::Machine(login.expires),
-                _ => Proof::Password(exchange.name().to_owned(), verifier.salt),
+            let attempt = LoginAttempt::new(shard, visitor, exchange.name());
+            let proof = match attempt.recovery_login().await {
+                Some(login) if login.verifier == verifier => Credential::Machine(login.expires),
+                _ => Credential::Password(exchange.name().to_owned(), verifier.salt),
             };
-            attempt.turn().await?;
+            attempt.wait_until_unthrottled().await?;
             return attempt.end(proof, exchange.finish(&verifier, &login.message)).await;
         }
         (Mechanism::ScramSha256, None) => Hash::Sha256,
         (Mechanism::ScramSha512, None) => Hash::Sha512,
     };
     let mut exchange = ServerExchange::begin(hash, &login.message).ok_or_else(malformed)?;
-    let attempt = Attempt::new(shard, visitor, exchange.name());
-    let verifier = match attempt.machine().await {
+    let attempt = LoginAttempt::new(shard, visitor, exchange.name());
+    let verifier = match attempt.recovery_login().await {
         Some(login) => login.verifier,
         None => attempt.verifier()?,
     };
@@ -105,8 +105,8 @@ pub(super) async fn step(
     Ok(LoginStep { message, is_done: false })
 }
 
-impl<'a> Attempt<'a> {
-    fn new(shard: &'a Rc<Shard>, visitor: &'a Visitor, name: &'a str) -> Self {
+impl<'a> LoginAttempt<'a> {
+    fn new(shard: &'a Rc<Shard>, visitor: &'a Principal, name: &'a str) -> Self {
         let address = visitor.peer.map(|peer| peer.ip().to_string()).unwrap_or_default();
         let drawn = shard.access.logins.fingerprint(address.as_bytes(), name.as_bytes());
         let slot = u16::from_le_bytes([drawn.as_bytes()[0], drawn.as_bytes()[1]]) % LOGIN_SLOTS;
@@ -120,7 +120,7 @@ impl<'a> Attempt<'a> {
 
     /// Returns the temporary credentials that `pyralog user recover` has written to the data directory, if this is that
     /// command's login.
-    async fn machine(&self) -> Option<MachineLogin> {
+    async fn recovery_login(&self) -> Option<MachineLogin> {
         let DataConfig::Dir(data) = &self.shard.config.data else { return None };
         if self.name != MACHINE_ACCOUNT || !self.visitor.is_local() {
             return None;
@@ -138,7 +138,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Waits until the attempt's slot is no longer throttled.
-    async fn turn(&self) -> Result<(), ErrorReply> {
+    async fn wait_until_unthrottled(&self) -> Result<(), ErrorReply> {
         while let Some(until) = self.paused_until() {
             if until > self.deadline {
                 return Err(busy("too many failed logins for this name"));
@@ -149,11 +149,15 @@ impl<'a> Attempt<'a> {
     }
 
     /// Returns whether a plain password is correct.
-    async fn fits(&self, verifier: &Verifier, password: &[u8]) -> Result<bool, ErrorReply> {
+    async fn verify_password(
+        &self,
+        verifier: &Verifier,
+        password: &[u8],
+    ) -> Result<bool, ErrorReply> {
         let logins = &self.shard.access.logins;
         let fingerprint = logins.fingerprint(&verifier.salt, password);
         let known = || logins.right.borrow().get(self.name).copied();
-        self.turn().await?;
+        self.wait_until_unthrottled().await?;
         match known() {
             Some(right) if right == fingerprint => return Ok(true),
             // Throttle immediately. Otherwise many guesses could be tested against the cache while this one is hashed.
@@ -186,11 +190,15 @@ impl<'a> Attempt<'a> {
     }
 
     /// Completes the login. `reply` is the server's final message if the password was correct, and `None` otherwise.
-    async fn end(&self, proof: Proof, reply: Option<Vec<u8>>) -> Result<LoginStep, ErrorReply> {
+    async fn end(
+        &self,
+        proof: Credential,
+        reply: Option<Vec<u8>>,
+    ) -> Result<LoginStep, ErrorReply> {
         let Self { shard, visitor, name, .. } = *self;
         if let Some(message) = reply {
             visitor.set_proof(Some(proof));
-            match visitor.standing(shard) {
+            match visitor.current_authorization(shard) {
                 Ok(_) => {
                     audit::logged_in(shard, visitor);
                     return Ok(LoginStep { message, is_done: true });

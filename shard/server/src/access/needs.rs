@@ -19,7 +19,7 @@ use pyralog_wire::rights::Permission::{Admin, Manage, Read, Write};
 use pyralog_wire::rights::{Rights, Scope};
 use pyralog_wire::{ErrorCode, ErrorReply, Request};
 
-use super::Visitor;
+use super::Principal;
 use crate::request::errors::unknown_id;
 use crate::service::busy;
 use crate::shard::Shard;
@@ -29,7 +29,7 @@ type Allowed = Result<(), ErrorReply>;
 /// Checks that an account with these rights may send this request.
 pub(super) fn check(
     shard: &Shard,
-    visitor: &Visitor,
+    visitor: &Principal,
     rights: &Rights,
     request: &Request,
     payload: &[u8],
@@ -41,7 +41,7 @@ pub(super) fn check(
         Request::Append(Append { log, .. }) | Request::TruncateLog(TruncateLog { log, .. })
             if shard.catalog.borrow().space(*log).is_some() =>
         {
-            Limited { shard, rights }.by_id(*log, |name| {
+            PermissionChecker { shard, rights }.by_id(*log, |name| {
                 let text =
                     format!("{name} is a key-value space: only the server can change its log");
                 Err(ErrorReply::new(ErrorCode::Denied, text))
@@ -63,16 +63,16 @@ pub(super) fn check(
         {
             rights.require(Admin, Scope::Server, "")
         }
-        _ => Limited { shard, rights }.check(request, payload),
+        _ => PermissionChecker { shard, rights }.check(request, payload),
     }
 }
 
 /// Checks that the account may still read the log from which records were fetched.
-pub(super) fn still_reads(shard: &Shard, rights: &Rights, log: LogId) -> Allowed {
+pub(super) fn recheck_read_permission(shard: &Shard, rights: &Rights, log: LogId) -> Allowed {
     if rights.are_unlimited() {
         return Ok(());
     }
-    Limited { shard, rights }.by_id(log, |name| match name {
+    PermissionChecker { shard, rights }.by_id(log, |name| match name {
         POSITIONS_LOG => Ok(()),
         name => rights.require(Read, Scope::Log, name),
     })
@@ -83,12 +83,12 @@ fn is_audit_log(shard: &Shard, log: LogId) -> bool {
 }
 
 /// The permission checks for an account with limited rights.
-struct Limited<'a> {
+struct PermissionChecker<'a> {
     shard: &'a Shard,
     rights: &'a Rights,
 }
 
-impl Limited<'_> {
+impl PermissionChecker<'_> {
     #[expect(clippy::too_many_lines, reason = "one table")]
     fn check(&self, request: &Request, payload: &[u8]) -> Allowed {
         let rights = self.rights;
@@ -108,12 +108,14 @@ impl Limited<'_> {
             | Request::JoinCluster(_) => Ok(()),
 
             Request::Metadata(Metadata { names }) | Request::MeasureLogs(MeasureLogs { names }) => {
-                names.iter().try_for_each(|name| self.sees(name))
+                names.iter().try_for_each(|name| self.check_log_visible(name))
             }
             Request::DescribeLog(DescribeLog { name })
             | Request::DescribeKey(DescribeKey { name })
             | Request::ListReplicas(ListReplicas { name })
-            | Request::DescribePartition(DescribePartition { name, .. }) => self.sees(name),
+            | Request::DescribePartition(DescribePartition { name, .. }) => {
+                self.check_log_visible(name)
+            }
             Request::FindOffset(FindOffset { log, .. })
             | Request::FindReplicas(FindReplicas { log, .. })
             | Request::GetCheckpoint(GetCheckpoint { log, .. })
@@ -123,7 +125,7 @@ impl Limited<'_> {
             }
 
             Request::Append(append) => self.by_id(append.log, |name| match name {
-                POSITIONS_LOG => self.commits(payload),
+                POSITIONS_LOG => self.check_offset_commits(payload),
                 name => on_log(Write)(name),
             }),
             Request::Fetch(fetch) => self.by_id(fetch.log, |name| match name {
@@ -173,7 +175,7 @@ impl Limited<'_> {
             | Request::DescribeCluster(_)
             | Request::DescribeHealth(_) => on_server(Read),
             Request::MoveLeader(_) | Request::ChangeMember(_) => on_server(Manage),
-            Request::ChangeAccount(change) => self.changes(change),
+            Request::ChangeAccount(change) => self.check_account_change(change),
             Request::ExportCatalog(export) => match export.section {
                 CatalogSection::Logs => on_log(Read)("*"),
                 CatalogSection::Counters => rights.require(Read, Scope::Counter, "*"),
@@ -203,7 +205,7 @@ impl Limited<'_> {
     }
 
     /// Checks that the account may know that a log exists. The log of committed offsets is visible to all accounts.
-    fn sees(&self, name: &str) -> Allowed {
+    fn check_log_visible(&self, name: &str) -> Allowed {
         if name == POSITIONS_LOG { Ok(()) } else { self.rights.require_any(Scope::Log, name) }
     }
 
@@ -211,8 +213,8 @@ impl Limited<'_> {
     fn by_id(&self, log: LogId, judge: impl FnOnce(&str) -> Allowed) -> Allowed {
         let catalog = self.shard.catalog.borrow();
         match catalog.get(log) {
-            Some(entry) if self.sees(&entry.name).is_ok() => judge(&entry.name),
-            None if self.shard.links.is_some() && !catalog.has_dealt(log) => {
+            Some(entry) if self.check_log_visible(&entry.name).is_ok() => judge(&entry.name),
+            None if self.shard.links.is_some() && !catalog.has_allocated_id(log) => {
                 Err(busy("the node does not know this log yet"))
             }
             _ => Err(unknown_id(log)),
@@ -220,7 +222,7 @@ impl Limited<'_> {
     }
 
     /// Authorizes each record of an append to the log of committed offsets against the record's consumer group.
-    fn commits(&self, payload: &[u8]) -> Allowed {
+    fn check_offset_commits(&self, payload: &[u8]) -> Allowed {
         let invalid = |error: pyralog_log::batch::BatchError| {
             ErrorReply::new(ErrorCode::InvalidBatch, error.to_string())
         };
@@ -246,7 +248,7 @@ impl Limited<'_> {
     /// Authorizes an account change. Users manage their own password and tokens, and grant or revoke permissions on
     /// objects that they administer. A token cannot set a password or create a token, because that would extend its
     /// access beyond its own lifetime.
-    fn changes(&self, change: &ChangeAccount) -> Allowed {
+    fn check_account_change(&self, change: &ChangeAccount) -> Allowed {
         let rights = self.rights;
         let is_own = user_of(change.name()) == rights.account;
         match change {

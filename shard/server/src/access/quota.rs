@@ -18,7 +18,7 @@ use pyralog_wire::name::{is_internal, user_of};
 use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Request};
 
-use super::Visitor;
+use super::Principal;
 use crate::catalog::Accounts;
 use crate::limits::{QUOTA_BURST, QUOTA_WAIT};
 use crate::metrics::Counter;
@@ -61,7 +61,7 @@ pub(crate) enum Cost {
 
 /// A guard that counts one connection against the quota until it is dropped.
 #[derive(Debug)]
-pub(super) struct Seat(Rc<Meter>);
+pub(super) struct ConnectionPermit(Rc<Meter>);
 
 impl Meters {
     /// Returns the meter of an account's user, if the user has a quota.
@@ -75,7 +75,7 @@ impl Meters {
     }
 
     /// Applies the usage report of another core.
-    pub(crate) fn heard(&self, core: usize, used: Vec<(String, Usage)>) {
+    pub(crate) fn apply_usage_report(&self, core: usize, used: Vec<(String, Usage)>) {
         for (user, usage) in used {
             if let Some(meter) = self.0.borrow().get(&user) {
                 meter.pay(usage.bytes, usage.requests);
@@ -90,7 +90,7 @@ impl Meter {
     pub(super) async fn admit(
         &self,
         shard: &Shard,
-        visitor: &Visitor,
+        visitor: &Principal,
         request: &Request,
         bytes: usize,
     ) -> Result<(), ErrorReply> {
@@ -138,7 +138,9 @@ impl Meter {
     }
 
     /// Counts a new connection, or rejects it if the user has reached the connection limit.
-    pub(super) fn seat(self: &Rc<Self>) -> Result<Seat, ErrorReply> {
+    pub(super) fn acquire_connection_permit(
+        self: &Rc<Self>,
+    ) -> Result<ConnectionPermit, ErrorReply> {
         let most = self.quota.get().connections;
         if most > 0 && self.sum(|it| it.connections) >= most {
             let text = format!(
@@ -148,7 +150,7 @@ impl Meter {
             return Err(ErrorReply::new(ErrorCode::OverQuota, text));
         }
         self.here.update(|it| Usage { connections: it.connections + 1, ..it });
-        Ok(Seat(Rc::clone(self)))
+        Ok(ConnectionPermit(Rc::clone(self)))
     }
 
     fn pay(&self, bytes: u64, requests: u64) {
@@ -177,13 +179,13 @@ impl Meter {
     }
 }
 
-impl Seat {
+impl ConnectionPermit {
     pub(super) fn is_at(&self, meter: &Rc<Meter>) -> bool {
         Rc::ptr_eq(&self.0, meter)
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.0.here.update(|it| Usage { connections: it.connections - 1, ..it });
     }
@@ -191,9 +193,9 @@ impl Drop for Seat {
 
 /// Counts one request, or returns how long it must wait first. Used by protocols that translate one request into
 /// several `Service` calls. After the first call, the `Service` no longer throttles this principal.
-pub(crate) fn pace(shard: &Shard, visitor: &Visitor, cost: Cost) -> Option<Duration> {
+pub(crate) fn throttle_request(shard: &Shard, visitor: &Principal, cost: Cost) -> Option<Duration> {
     visitor.is_paced.set(true);
-    let standing = visitor.standing(shard).ok()?;
+    let standing = visitor.current_authorization(shard).ok()?;
     let meter = standing.meter.as_ref()?;
     let debt = meter.debt(cost);
     match debt {

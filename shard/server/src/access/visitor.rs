@@ -12,28 +12,28 @@ use pyralog_wire::rights::Rights;
 use pyralog_wire::scram::{Random, ServerExchange, Verifier};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use super::quota::{Meter, Seat};
+use super::quota::{ConnectionPermit, Meter};
 use crate::service::busy;
 use crate::shard::Shard;
 
 /// The authentication state of one connection, or of one HTTP request.
 #[derive(Debug)]
-pub(crate) struct Visitor {
+pub(crate) struct Principal {
     pub(super) protocol: &'static str,
     pub(super) peer: Option<SocketAddr>,
     /// A SCRAM exchange between its two steps, with the verifier that it is checked against.
     pub(super) exchange: RefCell<Option<Box<(ServerExchange, Verifier)>>>,
     /// Whether the connection [throttles itself](super::quota::pace), so that the `Service` only counts bytes.
     pub(super) is_paced: Cell<bool>,
-    proof: RefCell<Option<Proof>>,
+    proof: RefCell<Option<Credential>>,
     /// The cached rights, with the catalog version at which they were looked up.
-    standing: RefCell<Option<(u64, Rc<Standing>)>>,
-    seat: RefCell<Option<Seat>>,
+    standing: RefCell<Option<(u64, Rc<AccountAuthorization>)>>,
+    seat: RefCell<Option<ConnectionPermit>>,
 }
 
 /// The credential with which a principal has authenticated.
 #[derive(Debug)]
-pub(super) enum Proof {
+pub(super) enum Credential {
     /// A password: the account name, and the salt that the password had at login.
     Password(String, Random),
     /// A client certificate for this account name.
@@ -44,13 +44,13 @@ pub(super) enum Proof {
 
 /// The current rights, quota meter and expiry time of an account.
 #[derive(Debug)]
-pub(super) struct Standing {
+pub(super) struct AccountAuthorization {
     pub(super) rights: Rc<Rights>,
     pub(super) meter: Option<Rc<Meter>>,
     pub(super) expires: Option<Timestamp>,
 }
 
-impl Visitor {
+impl Principal {
     /// Creates an unauthenticated principal. `protocol` is recorded in the audit log.
     pub(crate) fn new(protocol: &'static str, peer: Option<SocketAddr>) -> Rc<Self> {
         let (exchange, is_paced, proof, standing, seat) = Default::default();
@@ -59,15 +59,15 @@ impl Visitor {
 
     /// Authenticates the principal as `name`. The client has presented a certificate for this name from a trusted
     /// authority.
-    pub(crate) fn prove(&self, name: String) {
-        self.set_proof(Some(Proof::Certificate(name)));
+    pub(crate) fn authenticate_by_certificate(&self, name: String) {
+        self.set_proof(Some(Credential::Certificate(name)));
     }
 
     pub(crate) fn log_out(&self) {
         self.set_proof(None);
     }
 
-    pub(super) fn set_proof(&self, proof: Option<Proof>) {
+    pub(super) fn set_proof(&self, proof: Option<Credential>) {
         self.proof.replace(proof);
         self.standing.take();
         self.seat.take();
@@ -76,8 +76,8 @@ impl Visitor {
     /// Returns the authenticated account name, if any.
     pub(super) fn name(&self) -> Option<String> {
         self.proof.borrow().as_ref().map(|proof| match proof {
-            Proof::Password(name, _) | Proof::Certificate(name) => name.clone(),
-            Proof::Machine(_) => pyralog_wire::name::MACHINE_ACCOUNT.to_owned(),
+            Credential::Password(name, _) | Credential::Certificate(name) => name.clone(),
+            Credential::Machine(_) => pyralog_wire::name::MACHINE_ACCOUNT.to_owned(),
         })
     }
 
@@ -92,10 +92,13 @@ impl Visitor {
     /// Returns [`ErrorCode::LoginRequired`] without a valid login, or [`ErrorCode::OverQuota`] if the user has too many
     /// connections.
     pub(crate) fn rights(&self, shard: &Shard) -> Result<Rc<Rights>, ErrorReply> {
-        self.standing(shard).map(|standing| Rc::clone(&standing.rights))
+        self.current_authorization(shard).map(|standing| Rc::clone(&standing.rights))
     }
 
-    pub(super) fn standing(&self, shard: &Shard) -> Result<Rc<Standing>, ErrorReply> {
+    pub(super) fn current_authorization(
+        &self,
+        shard: &Shard,
+    ) -> Result<Rc<AccountAuthorization>, ErrorReply> {
         let version = shard.catalog.borrow().version();
         let known = self.standing.borrow().clone().filter(|(of, _)| *of == version);
         let standing = match known {
@@ -109,7 +112,7 @@ impl Visitor {
         Ok(standing)
     }
 
-    fn look_up(&self, shard: &Shard) -> Result<Standing, ErrorReply> {
+    fn look_up(&self, shard: &Shard) -> Result<AccountAuthorization, ErrorReply> {
         if shard.is_catching_up() {
             return Err(busy("this node has not received the accounts of its cluster yet"));
         }
@@ -117,16 +120,16 @@ impl Visitor {
         let accounts = catalog.accounts();
         let ended = |text: String| ErrorReply::new(ErrorCode::LoginRequired, text);
         let (rights, expires) = match &*self.proof.borrow() {
-            _ if accounts.are_open() => (Rights::of_everybody(), None),
+            _ if accounts.has_no_users() => (Rights::of_everybody(), None),
             None => return Err(ErrorCode::LoginRequired.into()),
-            Some(Proof::Machine(until)) => {
+            Some(Credential::Machine(until)) => {
                 let account = pyralog_wire::name::MACHINE_ACCOUNT.to_owned();
                 (Rights { account, ..Rights::of_everybody() }, Some(*until))
             }
-            Some(Proof::Certificate(name)) => accounts.rights(name).ok_or_else(|| {
+            Some(Credential::Certificate(name)) => accounts.rights(name).ok_or_else(|| {
                 ended(format!("the certificate is for {name:?}, but no such user exists"))
             })?,
-            Some(Proof::Password(name, salt)) => accounts
+            Some(Credential::Password(name, salt)) => accounts
                 .rights(name)
                 .filter(|_| accounts.verifier(name).is_some_and(|now| now.salt == *salt))
                 .ok_or_else(|| {
@@ -137,8 +140,8 @@ impl Visitor {
         let mut seat = self.seat.borrow_mut();
         seat.take_if(|seat| !meter.as_ref().is_some_and(|meter| seat.is_at(meter)));
         if let (Some(meter), None) = (&meter, &*seat) {
-            *seat = Some(meter.seat()?);
+            *seat = Some(meter.acquire_connection_permit()?);
         }
-        Ok(Standing { rights: Rc::new(rights), meter, expires })
+        Ok(AccountAuthorization { rights: Rc::new(rights), meter, expires })
     }
 }

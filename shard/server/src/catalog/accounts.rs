@@ -29,7 +29,7 @@ struct Entry {
 impl Accounts {
     /// Returns whether no user exists, in which case every client has all rights.
     #[must_use]
-    pub fn are_open(&self) -> bool {
+    pub fn has_no_users(&self) -> bool {
         self.users == 0
     }
 
@@ -63,7 +63,7 @@ impl Accounts {
         let (account, user) = (self.get(name)?, self.get(user_of(name))?);
         let roles = user.roles.iter().filter_map(|role| self.get(role));
         let mut grants: Vec<_> = roles.chain([user]).flat_map(|it| it.grants.clone()).collect();
-        tidy(&mut grants);
+        sort_and_dedup(&mut grants);
         let rights = Rights { account: name.to_owned(), roles: user.roles.clone(), grants };
         let expires = account.expires.into_iter().chain(user.expires).min();
         (user.kind == AccountKind::User).then_some((rights, expires))
@@ -78,7 +78,7 @@ impl Accounts {
         if self.users + usize::from(adds_user) == usize::from(is_user) {
             return Ok(()); // No user is left.
         }
-        if matches!(change, ChangeAccount::Add(..)) && !self.are_open() {
+        if matches!(change, ChangeAccount::Add(..)) && !self.has_no_users() {
             return Ok(());
         }
         let after = after.as_ref().map(|entry| &entry.account);
@@ -184,8 +184,9 @@ impl Accounts {
                 account.roles.extend_from_slice(roles);
             }
             ChangeAccount::Revoke(_, grants, roles) => {
-                let missing = take_away(&mut account.grants, grants).map(ToString::to_string);
-                let role = take_away(&mut account.roles, roles).map(|role| format!("role:{role}"));
+                let missing = remove_items(&mut account.grants, grants).map(ToString::to_string);
+                let role =
+                    remove_items(&mut account.roles, roles).map(|role| format!("role:{role}"));
                 if let Some(missing) = missing.or(role) {
                     return Err(format!(
                         "{name} was not granted {missing}: spell it exactly as `pyralog user \
@@ -196,8 +197,8 @@ impl Accounts {
             ChangeAccount::Limit(_, quota) => account.quota = *quota,
             ChangeAccount::Expire(_, expires) => account.expires = *expires,
         }
-        tidy(&mut entry.account.grants);
-        tidy(&mut entry.account.roles);
+        sort_and_dedup(&mut entry.account.grants);
+        sort_and_dedup(&mut entry.account.roles);
         self.check_account(&entry.account).map(|()| Some(entry))
     }
 
@@ -234,13 +235,13 @@ impl Accounts {
 }
 
 /// Sorts a list and removes duplicates.
-fn tidy<T: Ord>(list: &mut Vec<T>) {
+fn sort_and_dedup<T: Ord>(list: &mut Vec<T>) {
     list.sort();
     list.dedup();
 }
 
 /// Removes `unwanted` from a list. Returns the first unwanted item that was not in the list.
-fn take_away<'u, T: PartialEq>(list: &mut Vec<T>, unwanted: &'u [T]) -> Option<&'u T> {
+fn remove_items<'u, T: PartialEq>(list: &mut Vec<T>, unwanted: &'u [T]) -> Option<&'u T> {
     let missing = unwanted.iter().find(|it| !list.contains(it));
     list.retain(|it| !unwanted.contains(it));
     missing

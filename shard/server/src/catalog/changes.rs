@@ -29,12 +29,12 @@ use crate::limits::ADMIN_WAITING_MAX;
 use crate::request::available_description;
 use crate::service::busy;
 use crate::shard::{Phase, Shard};
-use apply::Replicas;
-use part::Part;
+use apply::CatalogReplicas;
+use part::ChangePart;
 
 /// A queued catalog change, with the channel for its result.
 #[derive(Debug)]
-pub(crate) struct Change {
+pub(crate) struct QueuedChange {
     request: Request,
     sender: OnceSender<Result<Response, ErrorReply>>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct Change {
 pub(crate) async fn submit(shard: &Shard, request: Request) -> Result<Response, ErrorReply> {
     let (sender, receiver) = oneshot();
     match &*shard.changes.borrow() {
-        Some(line) if line.try_send(Change { request, sender }).is_ok() => {}
+        Some(line) if line.try_send(QueuedChange { request, sender }).is_ok() => {}
         Some(_) => return Err(busy("too many catalog changes are waiting")),
         None => return Err(ErrorCode::ShuttingDown.into()),
     }
@@ -55,16 +55,16 @@ pub(crate) async fn submit(shard: &Shard, request: Request) -> Result<Response, 
 pub(crate) fn serve(shard: &Rc<Shard>, log: CatalogLog) -> Task<()> {
     let (sender, receiver) = bounded(ADMIN_WAITING_MAX);
     *shard.changes.borrow_mut() = Some(sender);
-    spawn_durable("catalog", run(Changes::new(shard, log), receiver))
+    spawn_durable("catalog", run(ChangeExecutor::new(shard, log), receiver))
 }
 
-async fn run(mut changes: Changes, mut line: Receiver<Change>) {
+async fn run(mut changes: ChangeExecutor, mut line: Receiver<QueuedChange>) {
     // The sender is dropped when the core drains, which ends this loop.
-    while let Some(Change { request, sender }) = line.recv().await {
+    while let Some(QueuedChange { request, sender }) = line.recv().await {
         let outcome = if changes.shard.phase() >= Phase::Draining {
             Err(ErrorCode::ShuttingDown.into())
         } else {
-            changes.make(&request).await
+            changes.execute_change(&request).await
         };
         // An error means that the caller is no longer waiting.
         sender.send(outcome).ok();
@@ -73,37 +73,41 @@ async fn run(mut changes: Changes, mut line: Receiver<Change>) {
 }
 
 /// The state of the task that executes catalog changes.
-struct Changes {
+struct ChangeExecutor {
     shard: Rc<Shard>,
     log: CatalogLog,
-    replicas: Replicas,
+    replicas: CatalogReplicas,
 }
 
-impl Changes {
+impl ChangeExecutor {
     fn new(shard: &Rc<Shard>, log: CatalogLog) -> Self {
-        Self { shard: Rc::clone(shard), log, replicas: Replicas::new(shard) }
+        Self { shard: Rc::clone(shard), log, replicas: CatalogReplicas::new(shard) }
     }
 
-    async fn make(&mut self, request: &Request) -> Result<Response, ErrorReply> {
+    async fn execute_change(&mut self, request: &Request) -> Result<Response, ErrorReply> {
         let applied = match self.shard.cluster() {
             Some(cluster) => cluster.change_logs(request).await?,
-            None => self.change_alone(request).await?,
+            None => self.execute_standalone(request).await?,
         };
-        answer(&self.shard, request.kind(), applied).await
+        build_change_response(&self.shard, request.kind(), applied).await
     }
 
     /// Executes a change on a standalone node.
-    async fn change_alone(&mut self, request: &Request) -> Result<Applied, ErrorReply> {
-        self.replicas.require_equal().await?;
+    async fn execute_standalone(&mut self, request: &Request) -> Result<Applied, ErrorReply> {
+        self.replicas.require_all_applied().await?;
         let command = propose::command(&self.shard, request).await?;
         self.log.persist(&self.shard, &command).await?;
-        let applied = self.replicas.apply(vec![Part::Log(command)]).await?;
+        let applied = self.replicas.apply(vec![ChangePart::Log(command)]).await?;
         applied.ok_or_else(|| ErrorCode::Internal.into())
     }
 }
 
 /// Builds the response to an applied change. `kind` is the kind of the client's request.
-async fn answer(shard: &Rc<Shard>, kind: Kind, applied: Applied) -> Result<Response, ErrorReply> {
+async fn build_change_response(
+    shard: &Rc<Shard>,
+    kind: Kind,
+    applied: Applied,
+) -> Result<Response, ErrorReply> {
     let entry = match applied {
         Applied::Created(entry) | Applied::Altered(entry) | Applied::Extended(entry) => entry,
         Applied::Deleted(entry) => return Ok(Response::DeleteLog(Deleted { id: entry.id })),

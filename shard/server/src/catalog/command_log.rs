@@ -8,7 +8,7 @@ use std::rc::Rc;
 use pyralog_log::batch::{Batch, BuilderConfig, Decoder, Flags, Item, Items, Record, RowsBuilder};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{LogId, PartitionId, Timestamp};
-use pyralog_log::partition::{AppendError, AppendNow, PartitionConfig, Storage};
+use pyralog_log::partition::{AppendError, ImmediateAppendResult, PartitionConfig, Storage};
 use pyralog_log::partition_file::Partition;
 use pyralog_log::recovery::RecoveryReport;
 use pyralog_log::reserve;
@@ -24,7 +24,7 @@ use crate::partitions::disk_space;
 use crate::partitions::{log_folder, recovery_line, recycle_folder};
 use crate::request::errors::append_error;
 use crate::shard::Shard;
-use crate::shard::in_flight::{Landing, PendingOperation};
+use crate::shard::in_flight::{PendingOperation, ShardCompletions};
 
 /// The bytes per read when the command log is replayed at startup.
 const REPLAY_BYTES: usize = 1 << 20;
@@ -39,18 +39,18 @@ pub(crate) struct CatalogLog {
 
 /// The state of a replay of the command log.
 #[derive(Default)]
-pub(crate) struct Replayed {
+pub(crate) struct CatalogReplay {
     /// The catalog after all commands so far.
     pub(crate) catalog: Catalog,
     decoder: Decoder,
 }
 
-impl Replayed {
+impl CatalogReplay {
     /// Applies the commands of the next batch.
     ///
     /// # Errors
     /// Returns a description of the problem if the batch is invalid. The preceding commands remain applied.
-    pub(crate) fn take(&mut self, batch: &Batch<'_>) -> Result<(), String> {
+    pub(crate) fn apply_batch(&mut self, batch: &Batch<'_>) -> Result<(), String> {
         let batch = batch.verify().map_err(|error| error.to_string())?;
         let rows = self.decoder.rows(&batch).map_err(|error| error.to_string())?;
         for record in rows.iter() {
@@ -74,9 +74,9 @@ impl CatalogLog {
     /// # Errors
     /// Returns a one-sentence message if the log cannot be read to its end. Serving with a partial catalog would
     /// allocate ids twice.
-    pub(crate) async fn open(shard: &Rc<Shard>) -> Result<(Self, Replayed), String> {
+    pub(crate) async fn open(shard: &Rc<Shard>) -> Result<(Self, CatalogReplay), String> {
         let DataConfig::Dir(data) = &shard.config.data else {
-            return Ok((Self::in_memory(), Replayed::default()));
+            return Ok((Self::in_memory(), CatalogReplay::default()));
         };
         let storage = Storage::Durable { dir: data.join("catalog"), recycle: recycle_folder(data) };
         let config = PartitionConfig {
@@ -84,10 +84,10 @@ impl CatalogLog {
             tail_bytes: REPLAY_BYTES,
             ..PartitionConfig::new(CATALOG_LOG, PartitionId::ZERO, storage)
         };
-        let (partition, report) = Partition::open(config, Rc::new(Landing::new(shard)))
+        let (partition, report) = Partition::open(config, Rc::new(ShardCompletions::new(shard)))
             .await
             .map_err(|error| format!("the catalog cannot be opened: {error}"))?;
-        refuse_damage(&report)?;
+        reject_corruption(&report)?;
         let replayed = replay(&partition).await?;
         refuse_later_logs(data, &replayed.catalog).await?;
         Ok((Self { partition: Some(partition) }, replayed))
@@ -110,7 +110,7 @@ impl CatalogLog {
             && persisted.as_ref().is_err_and(is_full)
             && reserve::release(&recycle).await
         {
-            partition.look_for_space();
+            partition.retry_after_space_freed();
             return self.append(shard, command).await;
         }
         persisted
@@ -122,9 +122,9 @@ impl CatalogLog {
         let (sender, receiver) = oneshot();
         let key = shard.flights.borrow_mut().insert(PendingOperation::Internal(sender));
         match partition.append(&batch, Durability::Synced, PendingOperation::ticket(key)) {
-            AppendNow::Pending => {}
-            AppendNow::Done(appended) => shard.landed(key, Ok(appended)),
-            AppendNow::Refused(error) => shard.landed(key, Err(error)),
+            ImmediateAppendResult::Pending => {}
+            ImmediateAppendResult::Done(appended) => shard.complete_append(key, Ok(appended)),
+            ImmediateAppendResult::Refused(error) => shard.complete_append(key, Err(error)),
         }
         match receiver.await {
             Ok(Ok(_)) => Ok(()),
@@ -141,7 +141,7 @@ impl CatalogLog {
     }
 }
 
-fn refuse_damage(report: &RecoveryReport) -> Result<(), String> {
+fn reject_corruption(report: &RecoveryReport) -> Result<(), String> {
     let line = recovery_line(report);
     if let Some(line) = &line {
         tracing::warn!("recovery of the catalog: {line}");
@@ -160,7 +160,7 @@ fn refuse_damage(report: &RecoveryReport) -> Result<(), String> {
 /// torn write. The next new log would get the same id, and with it the records of another log.
 async fn refuse_later_logs(data: &Path, catalog: &Catalog) -> Result<(), String> {
     let ids = logs_with_folders(data).await?.into_iter();
-    let Some(log) = ids.filter(|id| !catalog.has_dealt(*id)).min() else { return Ok(()) };
+    let Some(log) = ids.filter(|id| !catalog.has_allocated_id(*id)).min() else { return Ok(()) };
     Err(format!(
         "the catalog ends before log {log}, but {} exists: the catalog has lost its last \
          commands, or is an older copy. Restore the directory `catalog` in the data directory \
@@ -184,8 +184,8 @@ pub(crate) fn command_batch(command: &Command, now: Timestamp) -> Result<Vec<u8>
     builder.finish(None).map_err(|error| internal(error.to_string()))
 }
 
-async fn replay(partition: &Partition) -> Result<Replayed, String> {
-    let mut replayed = Replayed::default();
+async fn replay(partition: &Partition) -> Result<CatalogReplay, String> {
+    let mut replayed = CatalogReplay::default();
     let mut next = partition.watermarks().low;
     while next < partition.watermarks().high {
         let read = partition
@@ -197,7 +197,7 @@ async fn replay(partition: &Partition) -> Result<Replayed, String> {
                 |error| format!("the catalog cannot be replayed after offset {next}: {error}");
             for item in Items::new(slice) {
                 if let Item::Batch(batch) = item.map_err(|error| problem(error.to_string()))? {
-                    replayed.take(&batch).map_err(problem)?;
+                    replayed.apply_batch(&batch).map_err(problem)?;
                 }
             }
         }
@@ -216,8 +216,9 @@ pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
     let DataConfig::Dir(data) = &shard.config.data else { return };
     let logs = logs_with_folders(data).await;
     let logs = logs.inspect_err(|problem| tracing::warn!("{problem}")).unwrap_or_default();
-    let is_deleted =
-        |log: &LogId| *log != CATALOG_LOG && catalog.has_dealt(*log) && catalog.get(*log).is_none();
+    let is_deleted = |log: &LogId| {
+        *log != CATALOG_LOG && catalog.has_allocated_id(*log) && catalog.get(*log).is_none()
+    };
     for log in logs.into_iter().filter(is_deleted) {
         match deleted_logs::remove_folder(shard, log, &log_folder(data, log)).await {
             Ok(()) => {

@@ -42,7 +42,7 @@ const VERSION_WITH_GROWTH: u8 = 4;
 /// The version of all other commands. The archive layout is that of version 4.
 const VERSION_WITHOUT_GROWTH: u8 = 3;
 /// The version without the lifecycle settings of logs: retention, compaction, tiering and proofs. It can still be read.
-const VERSION_WITHOUT_LIFE: u8 = 2;
+const VERSION_WITHOUT_LIFECYCLE: u8 = 2;
 /// The version without the key index setting. It can still be read, and its logs have no key index.
 const VERSION_WITHOUT_KEYS: u8 = 1;
 
@@ -69,7 +69,7 @@ enum StoredCommand<C> {
 
 #[derive(Archive, Serialize, Deserialize)]
 struct StoredConfig {
-    without_life: ConfigWithoutLife,
+    without_life: ConfigWithoutLifecycle,
     segment_age_ms: u64,
     retention_ms: u64,
     retention_bytes: u64,
@@ -83,7 +83,7 @@ struct StoredConfig {
 }
 
 #[derive(Archive, Serialize, Deserialize)]
-struct ConfigWithoutLife {
+struct ConfigWithoutLifecycle {
     without_keys: ConfigWithoutKeys,
     key_index: bool,
 }
@@ -223,7 +223,7 @@ pub fn decode(bytes: &[u8]) -> Result<Command, MalformedCommand> {
         | VERSION_WITH_NAMES
         | VERSION_WITH_GROWTH
         | VERSION_WITHOUT_GROWTH => read::<StoredConfig>(archive),
-        VERSION_WITHOUT_LIFE => read::<ConfigWithoutLife>(archive),
+        VERSION_WITHOUT_LIFECYCLE => read::<ConfigWithoutLifecycle>(archive),
         VERSION_WITHOUT_KEYS => read::<ConfigWithoutKeys>(archive),
         other => Err(MalformedCommand::UnknownVersion { found: Some(other) }),
     }
@@ -283,7 +283,7 @@ impl From<&LogConfig> for StoredConfig {
         };
         let LogConfig { retention, compaction, .. } = *config;
         Self {
-            without_life: ConfigWithoutLife { without_keys, key_index: config.key_index },
+            without_life: ConfigWithoutLifecycle { without_keys, key_index: config.key_index },
             segment_age_ms: config.segment_age_ms,
             retention_ms: retention.age_ms,
             retention_bytes: retention.bytes,
@@ -331,10 +331,10 @@ impl TryFrom<StoredConfig> for LogConfig {
     }
 }
 
-impl TryFrom<ConfigWithoutLife> for LogConfig {
+impl TryFrom<ConfigWithoutLifecycle> for LogConfig {
     type Error = MalformedCommand;
 
-    fn try_from(stored: ConfigWithoutLife) -> Result<Self, MalformedCommand> {
+    fn try_from(stored: ConfigWithoutLifecycle) -> Result<Self, MalformedCommand> {
         let key_index = stored.key_index;
         Ok(Self { key_index, ..stored.without_keys.try_into()? })
     }

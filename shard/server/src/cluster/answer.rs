@@ -19,15 +19,15 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Request, Response};
 
 use super::members::can_have_replicas;
-use super::{Cluster, Home};
+use super::{Cluster, ServingNode};
 use crate::catalog::LogEntry;
-use crate::catalog::changes::part::Part;
+use crate::catalog::changes::part::ChangePart;
 use crate::data_dir::membership;
 use crate::limits::CALL_WAIT;
 use crate::request::errors::{unknown_log, unknown_partition};
 use crate::service::{CoreReply, Outcome, Payload, busy};
 use crate::shard::Shard;
-use crate::shard::message::{Answer, Question};
+use crate::shard::message::{ShardRequest, ShardResponse};
 
 /// Executes a cluster request.
 pub(crate) async fn answer(
@@ -50,7 +50,7 @@ pub(crate) async fn answer(
         Request::ReportEpochs(report) => {
             let copyset = cluster.copysets.borrow().get(&GroupId::new(report.group)).cloned();
             let copyset = copyset.ok_or(ErrorCode::NotOwner)?;
-            cluster.take_reports(&copyset, &report.partitions);
+            cluster.apply_epoch_reports(&copyset, &report.partitions);
             Ok(Response::ReportEpochs(EpochsReported {}))
         }
         Request::DescribeCluster(_) => Ok(Response::DescribeCluster(cluster.describe())),
@@ -67,7 +67,7 @@ pub(crate) async fn answer(
             cluster.move_leader(moving, is_from_node).await.map(Response::MoveLeader)
         }
         Request::JoinCluster(join) => {
-            cluster.take_member(join, is_from_node).await.map(Response::JoinCluster)
+            cluster.handle_join_request(join, is_from_node).await.map(Response::JoinCluster)
         }
         Request::ChangeMember(change) => {
             cluster.change_member(change).await.map(Response::ChangeMember)
@@ -123,7 +123,8 @@ impl Cluster {
                 group: group.get(),
                 leader: copyset.and_then(|it| it.group.status().leader).map(NodeId::get),
                 nodes: nodes.iter().map(|node| node.get()).collect(),
-                partitions: u32::try_from(members.wanted(group).len()).unwrap_or(u32::MAX),
+                partitions: u32::try_from(members.desired_replication(group).len())
+                    .unwrap_or(u32::MAX),
             }
         });
         ClusterDescription {
@@ -143,15 +144,16 @@ impl Cluster {
     /// leader.
     async fn replicas(&self, name: &str, is_from_node: bool) -> Result<LogReplicas, ErrorReply> {
         let (entry, shard) = (self.log(name)?, &self.shard);
-        let progress = shard.ask_all(Question::Progress(entry.id), |answer| match answer {
-            Answer::Progress(partitions) => Some(partitions),
-            _ => None,
-        });
+        let progress =
+            shard.call_all_shards(ShardRequest::Progress(entry.id), |answer| match answer {
+                ShardResponse::Progress(partitions) => Some(partitions),
+                _ => None,
+            });
         let mut progress: BTreeMap<_, _> = progress.await?.into_iter().flatten().collect();
         if !is_from_node {
             let list = ListReplicas { name: name.to_owned() };
             // If a leader does not respond, the progress of its replicas stays unknown.
-            let others = shard.ask_leaders(std::slice::from_ref(&entry), list.into()).await;
+            let others = shard.query_leaders(std::slice::from_ref(&entry), list.into()).await;
             for answer in others.into_iter().flatten() {
                 let Response::ListReplicas(theirs) = answer else { continue };
                 let led = theirs.partitions.into_iter();
@@ -185,8 +187,10 @@ impl Cluster {
             Some(leadership) => Some(leadership.leader),
             None => nodes.first().copied().filter(|_| place.is_none()),
         };
-        let is_known =
-            !matches!(directory.home(key.log, key.partition), Home::Unknown | Home::Nobody);
+        let is_known = !matches!(
+            directory.serving_node(key.log, key.partition),
+            ServingNode::Unknown | ServingNode::Nobody
+        );
         let leader = leader.filter(|node| is_known && !directory.is_unreachable(*node));
         let status = |node: NodeId| {
             let known = progress.iter().find(|replica| replica.node == node.get()).copied();
@@ -201,7 +205,7 @@ impl Cluster {
             group: place.map_or(0, |place| place.group.get()),
             epoch: leadership.map(|it| it.epoch).unwrap_or_default(),
             leader: leader.map(NodeId::get),
-            quorum: members.place(key.log).map_or(1, |place| place.writes),
+            quorum: members.placement_of(key.log).map_or(1, |place| place.writes),
             replicas,
         }
     }
@@ -218,8 +222,8 @@ impl Cluster {
             return Err(unknown_partition(&entry, describe.partition));
         }
         let key = PartitionKey { log: entry.id, partition: describe.partition };
-        let mine = self.shard.ask_all(Question::Replica(key), |answer| match answer {
-            Answer::Replica(replica) => Some(replica),
+        let mine = self.shard.call_all_shards(ShardRequest::Replica(key), |answer| match answer {
+            ShardResponse::Replica(replica) => Some(replica),
             _ => None,
         });
         let mut found: Vec<_> = mine.await?.into_iter().flatten().collect();
@@ -265,16 +269,16 @@ impl Cluster {
         let turn = self.placing.take().await;
         let place = {
             let members = self.shard.directory().members();
-            if replicas == 1 && members.place(entry.id).is_none() {
+            if replicas == 1 && members.placement_of(entry.id).is_none() {
                 None
             } else {
                 let counts = (replicas, quorum);
-                Some(self.find_place(Some(entry.id), entry.config.partitions, counts)?)
+                Some(self.choose_placement(Some(entry.id), entry.config.partitions, counts)?)
             }
         };
         if let Some(place) = place {
             let change = Command::Place { log: entry.id, place };
-            self.administer(&[Part::Members(change.encode())]).await?;
+            self.commit_admin_change(&[ChangePart::Members(change.encode())]).await?;
         }
         drop(turn);
         self.replicas(&name, false).await
@@ -321,7 +325,7 @@ impl Cluster {
         self.replicas(&moving.name, is_from_node).await
     }
 
-    async fn take_member(
+    async fn handle_join_request(
         &self,
         join: JoinCluster,
         is_from_node: bool,
@@ -344,7 +348,7 @@ impl Cluster {
             let text = "the token is not valid for this cluster: use the one that `pyralog cluster token` shows on a member";
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
-        self.take_node(join.node, join.abilities).await?;
+        self.register_member(join.node, join.abilities).await?;
         let ids_after_unix_ms = self.ids_until().await?;
         let members = self.shard.directory().members();
         let slot = members.get(node).map_or(0, |member| member.slot);
@@ -365,8 +369,8 @@ impl Cluster {
     /// Each member starts its ids after the bound that it received when it joined, so this node's own state is
     /// sufficient.
     async fn ids_until(&self) -> Result<u64, ErrorReply> {
-        let snapshots = self.shard.ask_all(Question::Snapshot, |answer| match answer {
-            Answer::Snapshot(snapshot) => Some(snapshot.ids),
+        let snapshots = self.shard.call_all_shards(ShardRequest::Snapshot, |answer| match answer {
+            ShardResponse::Snapshot(snapshot) => Some(snapshot.ids),
             _ => None,
         });
         let (mut until, snapshots) = (self.shard.config.ids.not_before_unix_ms, snapshots.await?);
@@ -383,8 +387,8 @@ impl Cluster {
 
     /// Commits a new join token.
     async fn renew_token(&self) -> Result<TokenRenewed, ErrorReply> {
-        let command = Command::Token { token: membership::draw_token() };
-        self.administer(&[Part::Members(command.encode())]).await?;
+        let command = Command::Token { token: membership::generate_token() };
+        self.commit_admin_change(&[ChangePart::Members(command.encode())]).await?;
         Ok(TokenRenewed {})
     }
 
@@ -392,7 +396,7 @@ impl Cluster {
     fn only_log_of(&self, node: NodeId) -> Option<String> {
         let (members, catalog) = (self.shard.directory().members(), self.shard.catalog.borrow());
         let is_here = |entry: &&LogEntry| {
-            entry.config.storage == LogStorage::Durable && members.place(entry.id).is_none()
+            entry.config.storage == LogStorage::Durable && members.placement_of(entry.id).is_none()
         };
         let is_first = members.first() == Some(node);
         catalog.iter().find(is_here).filter(|_| is_first).map(|entry| entry.name.clone())
@@ -434,8 +438,8 @@ impl Cluster {
             }
         };
         let parts: Vec<_> =
-            commands.iter().map(|command| Part::Members(command.encode())).collect();
-        self.administer(&parts).await?;
+            commands.iter().map(|command| ChangePart::Members(command.encode())).collect();
+        self.commit_admin_change(&parts).await?;
         Ok(self.describe())
     }
 }

@@ -18,7 +18,7 @@ use pyralog_log::merkle::{NODE_BYTES, Node};
 use pyralog_log::partition_file::Partition;
 use pyralog_log::proof::{NodeKey, Stated};
 use pyralog_replication::ids::{NodeId, PartitionKey};
-use pyralog_replication::leader::Leading;
+use pyralog_replication::leader::LeaderHandle;
 use pyralog_runtime::{Class, spawn_into, time};
 use pyralog_wire::Response;
 use pyralog_wire::message::{CopyTree, HandOverKey, KeepCheckpoint};
@@ -28,24 +28,28 @@ use crate::links::LinkError;
 use crate::shard::Shard;
 
 /// The backoff after the first failed call. It doubles with each further failure.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const CHECKPOINT_BACKOFF_MIN: Duration = Duration::from_millis(10);
+const CHECKPOINT_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Failures are logged once the backoff reaches this value, because a few failures are normal during an election.
-const PAUSE_TOLD: Duration = Duration::from_secs(1);
+const CHECKPOINT_BACKOFF_LOGGED: Duration = Duration::from_secs(1);
 
 /// The replicas that responded, each with its newest signed checkpoint.
-type Kept = BTreeMap<NodeId, Option<Stated>>;
-type Asked = FuturesUnordered<LocalBoxFuture<'static, (NodeId, Option<Stated>)>>;
+type ReplicaCheckpoints = BTreeMap<NodeId, Option<Stated>>;
+type PendingCheckpointCalls = FuturesUnordered<LocalBoxFuture<'static, (NodeId, Option<Stated>)>>;
 
 /// The replicas of a partition that this core leads in one epoch.
-pub(super) struct Replicas {
+pub(super) struct CheckpointReplicator {
     pub(super) shard: Rc<Shard>,
     pub(super) key: PartitionKey,
     pub(super) epoch: Epoch,
 }
 
 /// Creates and replicates the signed checkpoints of an epoch until the future is dropped.
-pub(super) async fn lead(replicas: Replicas, partition: Partition, leading: Rc<Leading>) {
+pub(super) async fn lead(
+    replicas: CheckpointReplicator,
+    partition: Partition,
+    leading: Rc<LeaderHandle>,
+) {
     loop {
         let changed = leading.changed();
         if leading.is_serving() {
@@ -54,8 +58,8 @@ pub(super) async fn lead(replicas: Replicas, partition: Partition, leading: Rc<L
         changed.await;
     }
     let epoch = replicas.epoch;
-    replicas.go_on(&partition).await;
-    let mut asked = Asked::new();
+    replicas.resume_checkpoints(&partition).await;
+    let mut asked = PendingCheckpointCalls::new();
     loop {
         let made = {
             // While waiting for the next checkpoint, keep sending the previous one to the slower replicas.
@@ -65,36 +69,38 @@ pub(super) async fn lead(replicas: Replicas, partition: Partition, leading: Rc<L
             };
             select(pin!(partition.made_checkpoint(epoch)), pin!(slower)).await.factor_first().0
         };
-        asked = replicas.ask(Some(&made));
-        replicas.most(&mut asked, Kept::from([(replicas.me(), Some(made))])).await;
-        partition.tell_checkpoint(epoch, &made);
+        asked = replicas.call_other_replicas(Some(&made));
+        replicas
+            .wait_for_majority(&mut asked, ReplicaCheckpoints::from([(replicas.me(), Some(made))]))
+            .await;
+        partition.publish_replicated_checkpoint(epoch, &made);
     }
 }
 
-impl Replicas {
+impl CheckpointReplicator {
     fn me(&self) -> NodeId {
         self.shard.directory().me
     }
 
     /// Makes the partition continue after the newest signed checkpoint that a client may have seen.
-    async fn go_on(&self, partition: &Partition) {
+    async fn resume_checkpoints(&self, partition: &Partition) {
         let own = partition.kept_checkpoint(self.epoch).await;
         // If the local checkpoint file is corrupt, this replica does not count toward the majority.
         let own = own.map(|kept| (self.me(), kept)).into_iter().collect();
-        let kept = self.most(&mut self.ask(None), own).await;
+        let kept = self.wait_for_majority(&mut self.call_other_replicas(None), own).await;
         let known = kept.values().flatten().map(|kept| *kept.checkpoint());
         let before = known.max_by_key(|checkpoint| checkpoint.time);
         if let Err(error) = partition.lead_checkpoints(self.epoch, before) {
             tracing::debug!(partition = %self.key, %error, "cannot create signed checkpoints");
         }
-        let mut pause = PAUSE_MIN;
+        let mut pause = CHECKPOINT_BACKOFF_MIN;
         for from in self.others().iter().cycle() {
             if !partition.lacks_nodes() {
                 return;
             }
             copy_tree(&self.shard, partition, self.key, *from).await;
             time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            pause = (pause * 2).min(CHECKPOINT_BACKOFF_MAX);
         }
     }
 
@@ -111,11 +117,11 @@ impl Replicas {
 
     /// Sends a signed checkpoint to all other replicas or, with `None`, queries their newest one. Each call is retried
     /// until it succeeds.
-    fn ask(&self, stated: Option<&Stated>) -> Asked {
-        self.others().into_iter().map(|node| self.ask_one(node, stated)).collect()
+    fn call_other_replicas(&self, stated: Option<&Stated>) -> PendingCheckpointCalls {
+        self.others().into_iter().map(|node| self.call_one_replica(node, stated)).collect()
     }
 
-    fn ask_one(
+    fn call_one_replica(
         &self,
         node: NodeId,
         stated: Option<&Stated>,
@@ -125,7 +131,7 @@ impl Replicas {
         let keep = KeepCheckpoint { log, partition, epoch: self.epoch, checkpoint };
         Box::pin(async move {
             let links = shard.links.as_ref().expect("the node belongs to a cluster");
-            let mut pause = PAUSE_MIN;
+            let mut pause = CHECKPOINT_BACKOFF_MIN;
             loop {
                 let problem = match links.call(node, keep.clone().into(), Vec::new()).await {
                     Ok(reply) => match decode(&reply.response) {
@@ -136,18 +142,22 @@ impl Replicas {
                     // An unreachable node is logged elsewhere.
                     Err(LinkError::Unreachable(_) | LinkError::Lost(_)) => None,
                 };
-                if let Some(problem) = problem.filter(|_| pause >= PAUSE_TOLD) {
+                if let Some(problem) = problem.filter(|_| pause >= CHECKPOINT_BACKOFF_LOGGED) {
                     tracing::warn!(%log, %partition, %node, problem, "a replica did not store a signed checkpoint; will retry");
                 }
                 time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                pause = (pause * 2).min(CHECKPOINT_BACKOFF_MAX);
             }
         })
     }
 
     /// Waits until a majority of every quorum set has responded.
-    async fn most(&self, asked: &mut Asked, mut kept: Kept) -> Kept {
-        while !self.are_most(&kept) {
+    async fn wait_for_majority(
+        &self,
+        asked: &mut PendingCheckpointCalls,
+        mut kept: ReplicaCheckpoints,
+    ) -> ReplicaCheckpoints {
+        while !self.has_checkpoint_majority(&kept) {
             match asked.next().await {
                 Some((node, stated)) => drop(kept.insert(node, stated)),
                 // The replicas have changed with a new epoch, so this task is about to be dropped.
@@ -157,7 +167,7 @@ impl Replicas {
         kept
     }
 
-    fn are_most(&self, kept: &Kept) -> bool {
+    fn has_checkpoint_majority(&self, kept: &ReplicaCheckpoints) -> bool {
         let leadership = self.shard.directory().leadership(self.key);
         leadership.is_some_and(|leadership| {
             leadership.quorums.iter().all(|quorum| {
@@ -200,7 +210,7 @@ pub(crate) async fn copy_tree(shard: &Shard, replica: &Partition, key: Partition
 }
 
 /// Runs [`copy_tree`] in the background, with the leader as the source.
-pub(crate) fn begin_to_copy(shard: &Rc<Shard>, replica: &Partition, key: PartitionKey) {
+pub(crate) fn spawn_tree_copy(shard: &Rc<Shard>, replica: &Partition, key: PartitionKey) {
     let leader = shard.directory().leadership(key).map(|leadership| leadership.leader);
     let Some(from) = leader.filter(|leader| *leader != shard.directory().me) else { return };
     let (shard, replica) = (Rc::clone(shard), replica.clone());
@@ -211,9 +221,9 @@ pub(crate) fn begin_to_copy(shard: &Rc<Shard>, replica: &Partition, key: Partiti
 impl Cluster {
     /// Fetches the cluster's signing key from any other member. A node that has just joined needs the key before it can
     /// take part.
-    pub(crate) async fn ask_for_key(&self) -> NodeKey {
-        self.meet();
-        let mut pause = PAUSE_MIN;
+    pub(crate) async fn fetch_signing_key(&self) -> NodeKey {
+        self.broadcast_member_addresses();
+        let mut pause = CHECKPOINT_BACKOFF_MIN;
         loop {
             let members = self.first.borrow().members.clone();
             for to in
@@ -229,12 +239,12 @@ impl Cluster {
                     },
                     Err(error) => error.to_string(),
                 };
-                if pause >= PAUSE_TOLD {
+                if pause >= CHECKPOINT_BACKOFF_LOGGED {
                     tracing::warn!(node = %to, problem, "cannot fetch the cluster's signing key yet; will retry");
                 }
             }
             time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            pause = (pause * 2).min(CHECKPOINT_BACKOFF_MAX);
         }
     }
 }

@@ -10,7 +10,7 @@ use pyralog_log::ids::{Epoch, LogId, Offset};
 use pyralog_log::manifest::EpochStart;
 use pyralog_log::partition::History;
 use pyralog_replication::epochs::Command as EpochCommand;
-use pyralog_replication::failover::{Command, Failover, Health, Sealed, View};
+use pyralog_replication::failover::{Command, CoordinatorView, Failover, Health, Sealed};
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::MemberState;
 use pyralog_runtime::time::{self, Monotonic};
@@ -22,10 +22,10 @@ use super::{Cluster, Copyset};
 use crate::ownership;
 use crate::request::replicas;
 use crate::shard::Shard;
-use crate::shard::message::{Answer, Question};
+use crate::shard::message::{ShardRequest, ShardResponse};
 
 /// The maximum interval between two checks of the coordinator's partitions.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+const COORDINATOR_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Coordinates a copyset whenever this node is its Raft leader.
@@ -44,10 +44,11 @@ impl Cluster {
                 let mut commands = Vec::new();
                 let next = self.plan(&copyset, &mut commands);
                 for command in commands {
-                    let work = Rc::clone(&self).carry_out(Rc::clone(&copyset), command);
+                    let work =
+                        Rc::clone(&self).execute_failover_command(Rc::clone(&copyset), command);
                     spawn_into(Class::Replication, work).detach(); // Ends when the command completes.
                 }
-                let deadline = next.min(time::now() + LOOK_AGAIN);
+                let deadline = next.min(time::now() + COORDINATOR_CHECK_INTERVAL);
                 time::timeout_at(deadline, select_all(wakes)).await.ok(); // On timeout, the next check is due.
             }
         }
@@ -72,14 +73,14 @@ impl Cluster {
                     || !member.info.has_store && is_tiered(key)
             })
         };
-        let view = View {
+        let view = CoordinatorView {
             epochs: &epochs,
-            wanted: &members.wanted(copyset.id),
+            wanted: &members.desired_replication(copyset.id),
             health: &health.collect(),
             avoids: &avoids,
             has_handed_over: &|key, node| directory.has_handed_over(key, node),
             removed: members.removed(),
-            is_deleted: &|log: LogId| catalog.has_dealt(log) && catalog.get(log).is_none(),
+            is_deleted: &|log: LogId| catalog.has_allocated_id(log) && catalog.get(log).is_none(),
         };
         copyset.failover.borrow_mut().plan(time::now(), &view, commands)
     }
@@ -93,7 +94,7 @@ impl Cluster {
         self.links.health(node)
     }
 
-    async fn carry_out(self: Rc<Self>, copyset: Rc<Copyset>, command: Command) {
+    async fn execute_failover_command(self: Rc<Self>, copyset: Rc<Copyset>, command: Command) {
         match command {
             Command::Seal { node, partitions } => self.seal(&copyset, node, &partitions).await,
             Command::Propose(command) => self.propose(&copyset, &command).await,
@@ -125,7 +126,7 @@ impl Cluster {
                 partition: key.partition,
                 epoch: *epoch,
             });
-            let answers = self.ask_to_seal(node, wanted.collect()).await.unwrap_or_default();
+            let answers = self.send_seal_request(node, wanted.collect()).await.unwrap_or_default();
             let (answered, after) = rest.split_at(answers.len().min(rest.len()));
             let mut failover = copyset.failover.borrow_mut();
             for ((key, epoch), answer) in answered.iter().zip(answers) {
@@ -145,7 +146,7 @@ impl Cluster {
     }
 
     /// Sends one seal request to a node. Returns `None` if the node does not respond.
-    async fn ask_to_seal(
+    async fn send_seal_request(
         &self,
         node: NodeId,
         partitions: Vec<PartitionEpoch>,
@@ -186,8 +187,8 @@ impl Shard {
             let answers = if core == self.index {
                 replicas::seal(self, partitions).await
             } else {
-                match self.ask(core, Question::Seal(partitions)).await {
-                    Some(Answer::Sealed(answers)) => answers,
+                match self.call_shard(core, ShardRequest::Seal(partitions)).await {
+                    Some(ShardResponse::Sealed(answers)) => answers,
                     _ => Vec::new(),
                 }
             };

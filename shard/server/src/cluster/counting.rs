@@ -7,44 +7,44 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all, select};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use pyralog_replication::counters::{Command, Reserved};
+use pyralog_replication::counters::{Command, CounterReservation};
 use pyralog_replication::failover::Health;
 use pyralog_replication::ids::NodeId;
 use pyralog_replication::members::Command as MembersChange;
-use pyralog_replication::raft::Lead;
+use pyralog_replication::raft::LeaderLease;
 use pyralog_runtime::channel::OnceReceiver;
 use pyralog_runtime::{spawn, time};
 use pyralog_seq::obelisk_file::{self, ObeliskError};
 use pyralog_wire::{ErrorCode, ErrorReply, Response, message};
 
 use super::Cluster;
-use crate::catalog::changes::part::Part;
+use crate::catalog::changes::part::ChangePart;
 use crate::config::DataConfig;
 use crate::data_dir::OBELISK_FOLDER;
 use crate::limits::OPENING_AT_ONCE;
 use crate::request::{self, IDS_MARK};
 use crate::sequencers::counters::superseded;
-use crate::shard::message::{Answer, Question};
+use crate::shard::message::{ShardRequest, ShardResponse};
 
 /// The maximum number of counters that one command imports into the cluster. With the longest names they use half of
 /// the command size limit.
 const ADOPTED_AT_ONCE: usize = 8192;
 /// The interval at which the leader checks the members' id high-water marks.
-const IDS_LOOK_AGAIN: Duration = Duration::from_mins(1);
+const ID_MARK_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// The margin by which the committed marks are ahead of the members' own, in milliseconds. Checks may fail for this
 /// long. A node that inherits the slots of a node that has just died may start with ids this far ahead of its clock.
 const IDS_AHEAD_MS: u64 = 10 * 60_000;
 
 impl Cluster {
     /// Notifies all cores of the leader of the global Raft group, which issues counter numbers.
-    pub(super) async fn tell_leader(self: Rc<Self>) {
+    pub(super) async fn publish_global_leader(self: Rc<Self>) {
         let mut told = None;
         loop {
             let changed = select(self.global.changed(), self.changed.listen());
             let leader = self.leader();
             if leader != told {
                 told = leader;
-                drop(self.tell_issuer(leader));
+                drop(self.broadcast_counter_issuer(leader));
                 let shard = Rc::clone(&self.shard);
                 // This runs as a task because it waits for the previous counters to close, and the next leader change
                 // must not wait for that.
@@ -55,10 +55,10 @@ impl Cluster {
     }
 
     /// Notifies the other cores of the node that issues counter numbers.
-    fn tell_issuer(&self, node: Option<NodeId>) -> Vec<OnceReceiver<Answer>> {
+    fn broadcast_counter_issuer(&self, node: Option<NodeId>) -> Vec<OnceReceiver<ShardResponse>> {
         let shard = &self.shard;
         let others = (0..shard.shards).filter(|to| *to != shard.index);
-        others.map(|to| shard.tell(to, Question::Issuer(node))).collect()
+        others.map(|to| shard.call_shard_reliably(to, ShardRequest::Issuer(node))).collect()
     }
 
     /// Transfers the leadership of the global Raft group, if this node has it, before the node stops. The next leader
@@ -68,7 +68,7 @@ impl Cluster {
         if !status.is_leader {
             return;
         }
-        let told = self.tell_issuer(None);
+        let told = self.broadcast_counter_issuer(None);
         let is_other = |node: &NodeId| {
             *node != self.host.node && matches!(self.health(*node), Health::Alive { .. })
         };
@@ -86,7 +86,7 @@ impl Cluster {
 
     /// Periodically commits the members' id high-water marks. A node that is lost permanently often loses its disk too,
     /// and the next owner of its slots must not issue earlier ids, whatever the two clocks show.
-    pub(super) async fn note_ids(self: Rc<Self>) {
+    pub(super) async fn commit_id_marks(self: Rc<Self>) {
         loop {
             let changed = self.global.changed();
             if !self.global.status().is_leader {
@@ -107,9 +107,9 @@ impl Cluster {
             if !until.is_empty() {
                 let change = MembersChange::Ids { until };
                 // A failure is retried in the next round.
-                self.agree(&[Part::Members(change.encode())]).await.ok();
+                self.commit_change(&[ChangePart::Members(change.encode())]).await.ok();
             }
-            time::sleep(IDS_LOOK_AGAIN).await;
+            time::sleep(ID_MARK_CHECK_INTERVAL).await;
         }
     }
 
@@ -117,7 +117,9 @@ impl Cluster {
     /// if the node does not report it.
     async fn ids_mark(&self, node: NodeId) -> Option<u64> {
         let response = if node == self.host.node {
-            request::of_node(&self.shard, message::Health {}.into(), false).await.ok()?
+            request::execute_node_request(&self.shard, message::Health {}.into(), false)
+                .await
+                .ok()?
         } else {
             self.links.call(node, message::Health {}.into(), Vec::new()).await.ok()?.response
         };
@@ -130,15 +132,15 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if this node is not the leader.
-    pub(crate) async fn lead(&self, known: u64) -> Result<(Lead, Vec<String>), ErrorReply> {
-        let lead = self.global.lead().await.map_err(|_| superseded())?;
+    pub(crate) async fn lead(&self, known: u64) -> Result<(LeaderLease, Vec<String>), ErrorReply> {
+        let lead = self.global.confirm_lease().await.map_err(|_| superseded())?;
         let counters = self.machine.counters.borrow();
         let names = counters.names().filter(|_| lead.term != known).map(str::to_owned);
         Ok((lead, names.collect()))
     }
 
     /// Returns the committed reservation of a counter.
-    pub(crate) fn reserved(&self, name: &str) -> Option<Reserved> {
+    pub(crate) fn reserved(&self, name: &str) -> Option<CounterReservation> {
         self.machine.counters.borrow().get(name)
     }
 
@@ -147,7 +149,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the change was not committed. The error indicates whether it may still take effect.
     pub(crate) async fn change_counters(&self, change: &Command) -> Result<(), ErrorReply> {
-        let agreed = self.agree(&[Part::Counters(change.encode())]).await;
+        let agreed = self.commit_change(&[ChangePart::Counters(change.encode())]).await;
         // `Busy` means that another node is the leader, and the request must go there.
         agreed
             .map(drop)
@@ -171,7 +173,7 @@ impl Cluster {
                 let found = obelisk_file::survey(folder, name).await?;
                 Ok(found.map(|it| {
                     let (mode, value, is_behind) = (it.mode, it.value, it.is_behind);
-                    (name.clone(), Reserved { mode, value, is_behind })
+                    (name.clone(), CounterReservation { mode, value, is_behind })
                 }))
             });
             let found: Vec<_> =

@@ -15,16 +15,16 @@ use pyralog_wire::message::{LogRoute, ShardAddress};
 use pyralog_wire::{Request, Response};
 
 use super::endpoints::Endpoints;
-use super::{HealthView, Reign};
+use super::{HealthView, LeaderEpoch};
 use crate::catalog::LogEntry;
 use crate::limits::SHARDS_MAX;
 use crate::links::LinkError;
 use crate::ownership;
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::shard::{Shard, shard_number};
 
 /// Partitions with their current leadership, which is `None` if the log was deleted.
-pub(crate) type Led = Vec<(PartitionKey, Option<Leadership>)>;
+pub(crate) type LeadershipUpdates = Vec<(PartitionKey, Option<Leadership>)>;
 
 /// A core's view of the cluster.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(crate) struct Directory {
 
 /// The node that executes the requests for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Home {
+pub(crate) enum ServingNode {
     /// This node.
     Here,
     /// Another node.
@@ -99,12 +99,12 @@ impl Directory {
 
     /// Returns whether this node stores the partition, as a replica or as the only copy.
     pub(crate) fn keeps(&self, log: LogId, partition: PartitionId) -> bool {
-        self.members.borrow().keeps(self.me, PartitionKey { log, partition })
+        self.members.borrow().has_replica(self.me, PartitionKey { log, partition })
     }
 
     /// Returns whether the log is replicated.
     pub(crate) fn is_replicated(&self, log: LogId) -> bool {
-        self.members.borrow().place(log).is_some()
+        self.members.borrow().placement_of(log).is_some()
     }
 
     /// Returns the current leadership of a partition, if it has a leader.
@@ -168,17 +168,17 @@ impl Directory {
     }
 
     /// Returns the node that executes the requests for a partition.
-    pub(crate) fn home(&self, log: LogId, partition: PartitionId) -> Home {
+    pub(crate) fn serving_node(&self, log: LogId, partition: PartitionId) -> ServingNode {
         let key = PartitionKey { log, partition };
         if self.is_cut_off(key) || self.has_handed_over(key, self.me) {
-            return Home::Unknown;
+            return ServingNode::Unknown;
         }
         if let Some(leadership) = self.leaders.borrow().get(&key) {
             return match leadership.leader {
-                leader if self.has_handed_over(key, leader) => Home::Nobody,
-                leader if leader != self.me => Home::Node(leader),
-                _ if leadership.life == self.life => Home::Here,
-                _ => Home::Nobody,
+                leader if self.has_handed_over(key, leader) => ServingNode::Nobody,
+                leader if leader != self.me => ServingNode::Node(leader),
+                _ if leadership.life == self.life => ServingNode::Here,
+                _ => ServingNode::Nobody,
             };
         }
         let members = self.members.borrow();
@@ -190,10 +190,10 @@ impl Directory {
                 self.turn.set(turn.wrapping_add(1));
                 place.order.get(turn % place.order.len()).copied()
             }
-            Some(_) => return Home::Nobody,
+            Some(_) => return ServingNode::Nobody,
             None => members.first(),
         };
-        node.filter(|node| *node != self.me).map_or(Home::Here, Home::Node)
+        node.filter(|node| *node != self.me).map_or(ServingNode::Here, ServingNode::Node)
     }
 
     /// Returns the client addresses of all cores of all members.
@@ -213,10 +213,10 @@ impl Directory {
     pub(crate) fn route(&self, entry: &LogEntry) -> LogRoute {
         let shard = |partition: PartitionId| {
             let key = PartitionKey { log: entry.id, partition };
-            let node = match self.home(entry.id, partition) {
-                Home::Node(node) => node,
-                Home::Here | Home::Nobody => self.me,
-                Home::Unknown => self.next_replica(key),
+            let node = match self.serving_node(entry.id, partition) {
+                ServingNode::Node(node) => node,
+                ServingNode::Here | ServingNode::Nobody => self.me,
+                ServingNode::Unknown => self.next_replica(key),
             };
             self.core_of(node, key)
         };
@@ -273,19 +273,19 @@ fn number(slot: u16, core: usize) -> u16 {
 
 impl Shard {
     /// Returns whether this node executes the requests for one of this core's partitions.
-    pub(crate) fn is_home(&self, owned: &Owned) -> bool {
-        let home = |directory: &Directory| directory.home(owned.log(), owned.number());
-        self.directory.as_ref().is_none_or(|directory| home(directory) == Home::Here)
+    pub(crate) fn is_serving_node(&self, owned: &OwnedPartition) -> bool {
+        let home = |directory: &Directory| directory.serving_node(owned.log(), owned.number());
+        self.directory.as_ref().is_none_or(|directory| home(directory) == ServingNode::Here)
     }
 
     /// Returns whether this node serves clients for one of this core's partitions now. A new leader serves only once
     /// all previously committed records are committed again. Otherwise the high watermark could move backwards.
-    pub(crate) fn serves(&self, owned: &Owned) -> bool {
+    pub(crate) fn serves(&self, owned: &OwnedPartition) -> bool {
         let is_ready = |directory: &Directory| {
             !directory.is_replicated(owned.log())
-                || owned.reign().as_ref().is_some_and(Reign::is_serving)
+                || owned.led_epoch().as_ref().is_some_and(LeaderEpoch::is_serving)
         };
-        self.is_home(owned) && self.directory.as_ref().is_none_or(is_ready)
+        self.is_serving_node(owned) && self.directory.as_ref().is_none_or(is_ready)
     }
 
     /// Returns the number by which clients identify this core.
@@ -295,14 +295,14 @@ impl Shard {
     }
 
     /// Returns the advertised client addresses of all cores, including those of other nodes.
-    pub(crate) fn told_to_clients(&self) -> Vec<ShardAddress> {
+    pub(crate) fn advertised_shard_addresses(&self) -> Vec<ShardAddress> {
         let told = self.directory.as_ref().map(Directory::shards);
         let told = told.filter(|shards| !shards.is_empty());
         told.unwrap_or_else(|| self.listening.borrow().for_clients.clone())
     }
 
     /// Queries the other nodes that lead partitions of these logs, and returns one result per node.
-    pub(crate) async fn ask_leaders(
+    pub(crate) async fn query_leaders(
         &self,
         logs: &[LogEntry],
         request: Request,
@@ -310,9 +310,10 @@ impl Shard {
         let (Some(directory), Some(links)) = (&self.directory, &self.links) else {
             return Vec::new();
         };
-        let leader = |entry: &LogEntry, partition| match directory.home(entry.id, partition) {
-            Home::Node(node) => Some(node),
-            Home::Here | Home::Nobody | Home::Unknown => None,
+        let leader = |entry: &LogEntry, partition| match directory.serving_node(entry.id, partition)
+        {
+            ServingNode::Node(node) => Some(node),
+            ServingNode::Here | ServingNode::Nobody | ServingNode::Unknown => None,
         };
         let nodes: BTreeSet<NodeId> = logs
             .iter()

@@ -28,7 +28,7 @@ const RECOVERY_PROBES: usize = 10;
 
 /// The reason why a node is unfit to lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Problem {
+pub(super) enum NodeProblem {
     DiskStalled,
     DiskSlow,
     DiskFull,
@@ -37,7 +37,7 @@ pub(super) enum Problem {
     Unreachable,
 }
 
-impl Problem {
+impl NodeProblem {
     /// Returns the label that `cluster status` shows.
     pub(super) const fn name(self) -> &'static str {
         match self {
@@ -68,8 +68,8 @@ pub(super) struct DiskHealth {
     running: Duration,
     last: Duration,
     /// The results of the most recent probes.
-    recent: VecDeque<Option<Problem>>,
-    problem: Option<Problem>,
+    recent: VecDeque<Option<NodeProblem>>,
+    problem: Option<NodeProblem>,
 }
 
 impl DiskHealth {
@@ -78,7 +78,7 @@ impl DiskHealth {
         Self { silence, running, last, recent: VecDeque::new(), problem: None }
     }
 
-    pub(super) const fn problem(&self) -> Option<Problem> {
+    pub(super) const fn problem(&self) -> Option<NodeProblem> {
         self.problem
     }
 
@@ -90,18 +90,18 @@ impl DiskHealth {
     fn wait(&mut self, time: Duration) {
         self.running += time;
         if self.running >= self.silence * STALL_SILENCES {
-            self.problem = Some(Problem::DiskStalled);
+            self.problem = Some(NodeProblem::DiskStalled);
         }
     }
 
     /// Records the end of the current probe, with its error if it failed.
-    fn finish(&mut self, error: Option<Problem>) {
+    fn finish(&mut self, error: Option<NodeProblem>) {
         self.last = std::mem::take(&mut self.running);
-        let found = error.or((self.last >= self.silence / 2).then_some(Problem::DiskSlow));
+        let found = error.or((self.last >= self.silence / 2).then_some(NodeProblem::DiskSlow));
         self.recent.push_front(found);
         self.recent.truncate(RECOVERY_PROBES);
         let bad = self.recent.iter().take(RECENT_PROBES).flatten().count();
-        if found == Some(Problem::DiskFull) || found.is_some() && bad >= BAD_PROBES {
+        if found == Some(NodeProblem::DiskFull) || found.is_some() && bad >= BAD_PROBES {
             self.problem = found;
         } else if self.recent.iter().all(Option::is_none) {
             self.problem = None;
@@ -138,7 +138,7 @@ impl Cluster {
         }
     }
 
-    async fn probe(&self, path: &Path) -> Option<Problem> {
+    async fn probe(&self, path: &Path) -> Option<NodeProblem> {
         let (me, is_confirmed) = (self.host.node, self.shard.directory().view().is_confirmed);
         let next = self.clocks.borrow().next(me, is_confirmed && !self.is_outdated());
         let written = next.store(path).await;
@@ -146,11 +146,11 @@ impl Cluster {
             self.clocks.borrow_mut().stored(me, &next);
         }
         match written {
-            _ if self.host.store.has_failed() => Some(Problem::DiskFailing),
-            Ok(()) => disk_space::is_exhausted(&self.shard).await.then_some(Problem::DiskFull),
+            _ if self.host.store.has_failed() => Some(NodeProblem::DiskFailing),
+            Ok(()) => disk_space::is_exhausted(&self.shard).await.then_some(NodeProblem::DiskFull),
             Err(error) => Some(match error.kind() {
-                IoErrorKind::NoSpace | IoErrorKind::TooManyFiles => Problem::DiskFull,
-                _ => Problem::DiskFailing,
+                IoErrorKind::NoSpace | IoErrorKind::TooManyFiles => NodeProblem::DiskFull,
+                _ => NodeProblem::DiskFailing,
             }),
         }
     }
@@ -161,7 +161,11 @@ mod tests {
     use super::*;
 
     /// Runs probes with these durations in milliseconds, and returns the problem after the last one.
-    fn after(disk: &mut DiskHealth, millis: &[u64], error: Option<Problem>) -> Option<Problem> {
+    fn after(
+        disk: &mut DiskHealth,
+        millis: &[u64],
+        error: Option<NodeProblem>,
+    ) -> Option<NodeProblem> {
         for millis in millis {
             disk.wait(Duration::from_millis(*millis));
             disk.finish(error);
@@ -173,18 +177,21 @@ mod tests {
     fn single_slow_or_failed_probes_are_no_problem_and_repeated_ones_are() {
         let mut disk = DiskHealth::new(Duration::from_secs(1));
         assert_eq!(after(&mut disk, &[2900, 1, 1, 900, 1, 1, 1, 1], None), None);
-        assert_eq!(after(&mut disk, &[1, 1], Some(Problem::DiskFailing)), None);
-        assert_eq!(after(&mut disk, &[1], Some(Problem::DiskFailing)), Some(Problem::DiskFailing));
+        assert_eq!(after(&mut disk, &[1, 1], Some(NodeProblem::DiskFailing)), None);
+        assert_eq!(
+            after(&mut disk, &[1], Some(NodeProblem::DiskFailing)),
+            Some(NodeProblem::DiskFailing)
+        );
         assert_eq!(after(&mut disk, &[1; RECOVERY_PROBES], None), None);
-        assert_eq!(after(&mut disk, &[600, 1, 600, 600], None), Some(Problem::DiskSlow));
+        assert_eq!(after(&mut disk, &[600, 1, 600, 600], None), Some(NodeProblem::DiskSlow));
     }
 
     #[test]
     fn a_stall_shows_before_its_probe_ends_and_lasts_until_the_disk_has_been_well_for_a_while() {
         let mut disk = DiskHealth::new(Duration::from_secs(1));
         disk.wait(Duration::from_secs(3));
-        assert_eq!(disk.problem(), Some(Problem::DiskStalled));
-        assert_eq!(after(&mut disk, &[1; RECOVERY_PROBES], None), Some(Problem::DiskStalled));
+        assert_eq!(disk.problem(), Some(NodeProblem::DiskStalled));
+        assert_eq!(after(&mut disk, &[1; RECOVERY_PROBES], None), Some(NodeProblem::DiskStalled));
         assert_eq!(after(&mut disk, &[1], None), None);
     }
 }

@@ -19,7 +19,7 @@ use pyralog_wire::{ErrorCode, Response};
 use super::Cluster;
 use crate::links::{Health, LinkError};
 use crate::node::server::Addresses;
-use crate::shard::message::{Listening, Question};
+use crate::shard::message::{AdvertisedAddresses, ShardRequest};
 use crate::shard::{Shard, shard_number};
 
 /// The timeout of a request for addresses. It is also the maximum delay before a health change is published.
@@ -63,7 +63,11 @@ pub(crate) fn update(shard: &Shard, endpoints: Endpoints) {
 }
 
 /// Returns the addresses that this node publishes.
-pub(crate) fn of_this_node(shard: &Shard, bound: &Addresses, ports: &Listening) -> NodeEndpoints {
+pub(crate) fn of_this_node(
+    shard: &Shard,
+    bound: &Addresses,
+    ports: &AdvertisedAddresses,
+) -> NodeEndpoints {
     let node_host = ports.node_address.rsplit_once(':').map_or("", |(host, _)| host);
     let node_host = node_host.trim_matches(['[', ']']);
     let published = |listener: Option<SocketAddr>, core_ports: &[u16]| {
@@ -173,7 +177,7 @@ impl Cluster {
         let shard = &self.shard;
         if *shard.directory().endpoints.borrow() != endpoints {
             for to in (0..shard.shards).filter(|to| *to != shard.index) {
-                drop(shard.tell(to, Question::Endpoints(endpoints.clone())));
+                drop(shard.call_shard_reliably(to, ShardRequest::Endpoints(endpoints.clone())));
             }
             update(shard, endpoints);
         }

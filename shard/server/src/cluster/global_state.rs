@@ -4,7 +4,7 @@ use pyralog_replication::counters::Counters;
 use pyralog_replication::members::Members;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
-use crate::catalog::changes::part::{self, Part};
+use crate::catalog::changes::part::{self, ChangePart};
 use crate::catalog::{Applied, Catalog};
 
 /// The complete replicated state of the global Raft group. A running node keeps these parts on its cores instead.
@@ -48,20 +48,20 @@ impl GlobalState {
     pub(crate) fn apply(&mut self, command: &[u8]) -> Result<(), String> {
         for part in part::decode(command).map_err(|error| error.to_string())? {
             let applied = match part {
-                Part::Begin(catalog) => {
+                ChangePart::Begin(catalog) => {
                     self.catalog = catalog;
                     Ok(())
                 }
-                Part::Log(command) if self.catalog.apply(&command).is_ok() => Ok(()),
-                Part::Placed { creation, place }
+                ChangePart::Log(command) if self.catalog.apply(&command).is_ok() => Ok(()),
+                ChangePart::Placed { creation, place }
                     if let Ok(Applied::Created(log)) = self.catalog.apply(&creation) =>
                 {
                     self.members.put(log.id, &place)
                 }
                 // The catalog has rejected this part, which cancels the remaining parts.
-                Part::Log(_) | Part::Placed { .. } => break,
-                Part::Members(command) => self.members.apply(&command),
-                Part::Counters(command) => self.counters.apply(&command).map(drop),
+                ChangePart::Log(_) | ChangePart::Placed { .. } => break,
+                ChangePart::Members(command) => self.members.apply(&command),
+                ChangePart::Counters(command) => self.counters.apply(&command).map(drop),
             };
             applied.map_err(|error| error.to_string())?;
         }

@@ -18,11 +18,11 @@ use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::ErrorReply;
 use pyralog_wire::message::{ClusterHealth, MemberCondition};
 
-use super::disk::Problem;
-use super::{Cluster, HealthView, Home};
+use super::disk::NodeProblem;
+use super::{Cluster, HealthView, ServingNode};
 use crate::service::busy;
 use crate::shard::Shard;
-use crate::shard::message::Question;
+use crate::shard::message::ShardRequest;
 
 /// The number of `cluster.silence` periods for which this node may be unreachable, or the global Raft group may have no
 /// leader, before that counts as a problem. It is longer than a reconnection or an election takes.
@@ -34,7 +34,7 @@ const SLOWER_TIMES: u32 = 4;
 /// The state that is carried from one health assessment to the next.
 #[derive(Debug, Default)]
 pub(super) struct Assessment {
-    problem: Option<Problem>,
+    problem: Option<NodeProblem>,
     /// The time since which a majority of voters reports that it cannot reach this node.
     unreachable_since: Option<Monotonic>,
     /// The last time at which the global Raft group had a leader.
@@ -126,7 +126,7 @@ impl Cluster {
         self.addresses().iter().map(|it| it.node).filter(|node| *node != self.host.node).collect()
     }
 
-    fn find_problem(&self, voters: &BTreeSet<NodeId>) -> Option<Problem> {
+    fn find_problem(&self, voters: &BTreeSet<NodeId>) -> Option<NodeProblem> {
         let (now, mut state) = (time::now(), self.assessment.borrow_mut());
         let misses_me = |node| {
             let report = self.links.report(node);
@@ -137,7 +137,7 @@ impl Cluster {
         state.unreachable_since = is_majority(voters, misses_me).then_some(since);
         let is_unreachable = state.unreachable_since.is_some() && now.since(since) >= self.grace();
         let problem = self.disk.borrow().problem();
-        let problem = problem.or(is_unreachable.then_some(Problem::Unreachable));
+        let problem = problem.or(is_unreachable.then_some(NodeProblem::Unreachable));
         match problem {
             _ if problem == state.problem => {}
             Some(problem) => tracing::error!("{}", problem.explanation()),
@@ -154,11 +154,11 @@ impl Cluster {
 
     fn should_stand_by(
         &self,
-        problem: Problem,
+        problem: NodeProblem,
         voters: &BTreeSet<NodeId>,
         view: &HealthView,
     ) -> bool {
-        let is_relative = matches!(problem, Problem::DiskSlow | Problem::DiskStalled)
+        let is_relative = matches!(problem, NodeProblem::DiskSlow | NodeProblem::DiskStalled)
             && !self.shard.directory().is_standby();
         let is_faster = |node| {
             let theirs = self.links.report(node).map_or(0, |report| report.disk_latency_ms);
@@ -191,9 +191,9 @@ impl Cluster {
             _ => {}
         }
         for to in (0..self.shard.shards).filter(|to| *to != self.shard.index) {
-            drop(self.shard.tell(to, Question::Health(view.clone())));
+            drop(self.shard.call_shard_reliably(to, ShardRequest::Health(view.clone())));
         }
-        self.shard.take_health(view);
+        self.shard.apply_health_view(view);
         self.changed.notify_all();
     }
 
@@ -228,7 +228,7 @@ impl Cluster {
     pub(super) fn describe_health(&self) -> ClusterHealth {
         let me = MemberCondition {
             node: self.host.node.get(),
-            problem: self.assessment.borrow().problem.map_or("", Problem::name).to_owned(),
+            problem: self.assessment.borrow().problem.map_or("", NodeProblem::name).to_owned(),
             is_standby: self.shard.directory().is_standby(),
             disk_clock: self.clocks.borrow().seen(self.host.node),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -285,10 +285,10 @@ impl Cluster {
         let directory = self.shard.directory();
         for entry in self.shard.catalog.borrow().iter().filter(|_| !directory.is_standby()) {
             let is_leaderless =
-                |partition: &u32| match directory.home(entry.id, (*partition).into()) {
-                    Home::Here => false,
-                    Home::Node(node) => directory.is_unreachable(node),
-                    Home::Nobody | Home::Unknown => true,
+                |partition: &u32| match directory.serving_node(entry.id, (*partition).into()) {
+                    ServingNode::Here => false,
+                    ServingNode::Node(node) => directory.is_unreachable(node),
+                    ServingNode::Nobody | ServingNode::Unknown => true,
                 };
             let (name, all) = (&entry.name, entry.config.partitions);
             if let count @ 1.. = (0..all).filter(is_leaderless).count() {
@@ -319,7 +319,7 @@ impl Shard {
     }
 
     /// Installs a new health view, by which this core routes requests from now on.
-    pub(crate) fn take_health(self: &Rc<Self>, view: HealthView) {
+    pub(crate) fn apply_health_view(self: &Rc<Self>, view: HealthView) {
         let directory = self.directory();
         let before = directory.replace_view(view);
         if let Some(links) = &self.links {
@@ -332,10 +332,10 @@ impl Shard {
         let is_concerned = directory.is_standby() || before.standby.contains(&directory.me);
         for owned in self.partitions.all() {
             if is_concerned {
-                self.reign(&owned);
+                self.update_leadership(&owned);
             }
-            owned.waiting.look();
+            owned.waiting.notify_leader_change();
         }
-        self.relieve();
+        self.notify_capacity_released();
     }
 }

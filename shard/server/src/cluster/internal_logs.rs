@@ -8,15 +8,15 @@ use std::rc::Rc;
 
 use futures_util::future::select_all;
 use pyralog_replication::ids::{NodeId, PartitionKey};
-use pyralog_replication::members::{Command, Irreplaceable, Place};
+use pyralog_replication::members::{Command, Irreplaceable, LogPlacement};
 use pyralog_replication::placement::{internal_replicas, shrink_internal};
 use pyralog_runtime::time;
 use pyralog_wire::name::is_internal;
 
 use super::Cluster;
-use super::members::{TRY_AGAIN, can_have_replicas};
+use super::members::{MEMBERSHIP_RETRY_BACKOFF, can_have_replicas};
 use crate::catalog::LogEntry;
-use crate::catalog::changes::part::Part;
+use crate::catalog::changes::part::ChangePart;
 
 impl Cluster {
     /// Adds the missing replicas of internal logs whenever this node leads the global Raft group.
@@ -31,16 +31,16 @@ impl Cluster {
             // Compute this again, because a change that held the lock before may have removed a node.
             let parts = self.missing_replicas();
             if !parts.is_empty() {
-                let is_agreed = self.agree(&parts).await.is_ok();
+                let is_agreed = self.commit_change(&parts).await.is_ok();
                 tracing::info!(logs = parts.len(), is_agreed, "adding replicas to internal logs");
             }
             drop(turn);
-            time::sleep(TRY_AGAIN).await;
+            time::sleep(MEMBERSHIP_RETRY_BACKOFF).await;
         }
     }
 
     /// Returns new placements for the internal logs that have fewer replicas than the available nodes allow.
-    fn missing_replicas(&self) -> Vec<Part> {
+    fn missing_replicas(&self) -> Vec<ChangePart> {
         let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
         // With two replicas, the loss of either node would stop all consumer groups and transactions. With three, one
         // may be unavailable.
@@ -53,12 +53,13 @@ impl Cluster {
         // A log without a placement is stored only on the first node.
         let can_be_copied = members.first().is_some_and(|first| !unavailable.contains(&first));
         let grow = |entry: LogEntry| {
-            let present = members.place(entry.id).map_or(1, Place::replicas);
+            let present = members.placement_of(entry.id).map_or(1, LogPlacement::replicas);
             if present >= replicas || present == 1 && !can_be_copied {
                 return None;
             }
-            let place = self.find_place(Some(entry.id), entry.config.partitions, (replicas, 0));
-            Some(Part::Members(Command::Place { log: entry.id, place: place.ok()? }.encode()))
+            let place =
+                self.choose_placement(Some(entry.id), entry.config.partitions, (replicas, 0));
+            Some(ChangePart::Members(Command::Place { log: entry.id, place: place.ok()? }.encode()))
         };
         self.internal_logs().into_iter().filter_map(grow).collect()
     }

@@ -1,10 +1,10 @@
 //! Queries of a node's local state after it has lost its quorum, so that it can still be backed up.
 
 use pyralog_log::ids::{LogId, PartitionId};
-use pyralog_replication::counters::Reserved;
+use pyralog_replication::counters::CounterReservation;
 use pyralog_replication::ids::{NodeId, PartitionKey};
 
-use super::{Cluster, Home};
+use super::{Cluster, ServingNode};
 use crate::catalog::LogEntry;
 use crate::links::Health;
 use crate::shard::Shard;
@@ -33,7 +33,11 @@ impl Cluster {
     }
 
     /// Returns up to `count` counters whose names sort after `after`, from this node's applied state.
-    pub(crate) fn counters_after(&self, after: &str, count: usize) -> Vec<(String, Reserved)> {
+    pub(crate) fn counters_after(
+        &self,
+        after: &str,
+        count: usize,
+    ) -> Vec<(String, CounterReservation)> {
         let counters = self.machine.counters.borrow();
         let names = counters.names().skip_while(|name| *name <= after).take(count);
         names.filter_map(|name| Some((name.to_owned(), counters.get(name)?))).collect()
@@ -43,6 +47,8 @@ impl Cluster {
 impl Shard {
     /// Returns whether this node cannot reach the quorum that elects the leader of a partition.
     pub(crate) fn is_cut_off_from(&self, log: LogId, partition: PartitionId) -> bool {
-        self.directory.as_ref().is_some_and(|it| it.home(log, partition) == Home::Unknown)
+        self.directory
+            .as_ref()
+            .is_some_and(|it| it.serving_node(log, partition) == ServingNode::Unknown)
     }
 }

@@ -16,7 +16,7 @@ use pyralog_log::partition_file::Partition;
 use pyralog_replication::epochs::Leadership;
 use pyralog_replication::failover::Health;
 use pyralog_replication::ids::{GroupId, PartitionKey};
-use pyralog_replication::leader::{EpochState, Leading, Position};
+use pyralog_replication::leader::{EpochState, LeaderHandle, Position};
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::{Class, Task, spawn, spawn_into, time};
 use pyralog_wire::message::{
@@ -24,16 +24,16 @@ use pyralog_wire::message::{
 };
 
 use super::Cluster;
-use super::checkpoints::{self, Replicas};
-use super::directory::{Home, Led};
+use super::checkpoints::{self, CheckpointReplicator};
+use super::directory::{LeadershipUpdates, ServingNode};
 use super::objects::key_of;
 use crate::metrics::ClusterSnapshot;
 use crate::ownership::CATALOG_SHARD;
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::partitions::tiering;
 use crate::request::replicas;
 use crate::shard::Shard;
-use crate::shard::message::Question;
+use crate::shard::message::ShardRequest;
 
 /// The interval at which a report is sent again until the coordinator acts on it. The coordinator may have changed in
 /// the meantime.
@@ -41,15 +41,15 @@ const REPORT_AGAIN: Duration = Duration::from_millis(500);
 
 /// An epoch that this core leads.
 #[derive(Debug)]
-pub(crate) struct Reign {
+pub(crate) struct LeaderEpoch {
     epoch: Epoch,
-    leading: Rc<Leading>,
+    leading: Rc<LeaderHandle>,
     _watch: Task<()>,
     /// The task that replicates signed checkpoints, for a log with proofs.
     _checkpoints: Option<Task<()>>,
 }
 
-impl Reign {
+impl LeaderEpoch {
     pub(crate) const fn epoch(&self) -> Epoch {
         self.epoch
     }
@@ -58,48 +58,49 @@ impl Reign {
         self.leading.is_serving()
     }
 
-    pub(crate) fn leading(&self) -> Rc<Leading> {
+    pub(crate) fn leading(&self) -> Rc<LeaderHandle> {
         Rc::clone(&self.leading)
     }
 }
 
 impl Shard {
     /// Applies leadership changes to this core's directory and partitions.
-    pub(crate) fn take_leaders(self: &Rc<Self>, led: Led) {
+    pub(crate) fn apply_leadership_updates(self: &Rc<Self>, led: LeadershipUpdates) {
         for (key, leadership) in led {
             self.directory().set_leader(key, leadership);
             if let Some(owned) = self.partitions.get(key.log, key.partition) {
-                self.reign(&owned);
-                owned.waiting.look();
-                self.leave_what_moved([owned]);
+                self.update_leadership(&owned);
+                owned.waiting.notify_leader_change();
+                self.remove_moved_replicas([owned]);
             }
         }
         // Wake the requests that are waiting for a leader.
-        self.relieve();
+        self.notify_capacity_released();
     }
 
     /// Starts or stops leading one of this core's partitions, according to its current leadership.
-    pub(crate) fn reign(self: &Rc<Self>, owned: &Rc<Owned>) {
+    pub(crate) fn update_leadership(self: &Rc<Self>, owned: &Rc<OwnedPartition>) {
         let (Some(directory), Some(links)) = (&self.directory, &self.links) else { return };
-        self.give_objects(owned);
+        self.pass_objects_to_partition(owned);
         let key = key_of(owned);
         let is_mine = |it: &Leadership| it.leader == directory.me && it.life == directory.life;
         let Some(leadership) = directory.leadership(key).filter(is_mine) else {
-            owned.set_reign(None);
-            return self.coordinator.look();
+            owned.set_led_epoch(None);
+            return self.coordinator.recheck_term();
         };
         let epoch = leadership.epoch;
-        let current = owned.reign().as_ref().filter(|it| it.epoch == epoch).map(Reign::leading);
+        let current =
+            owned.led_epoch().as_ref().filter(|it| it.epoch == epoch).map(LeaderEpoch::leading);
         if let Some(leading) = current {
             if leading.is_serving() && directory.has_handed_over(key, directory.me) {
                 leading.give_up();
             }
-            return self.coordinator.look();
+            return self.coordinator.recheck_term();
         }
         let led = replicas::lead(self, links, owned, &leadership);
         match led.and_then(|leading| Ok((Rc::new(leading), owned.partition()?))) {
             Ok((leading, partition)) => {
-                let replicas = Replicas { shard: Rc::clone(self), key, epoch };
+                let replicas = CheckpointReplicator { shard: Rc::clone(self), key, epoch };
                 let checkpoints = partition.tree_status().map(|_tree| {
                     let leading = Rc::clone(&leading);
                     let work = checkpoints::lead(replicas, partition.clone(), leading);
@@ -107,9 +108,10 @@ impl Shard {
                 });
                 let watch = watch(Rc::clone(self), key, epoch, Rc::clone(&leading), partition);
                 let watch = spawn(watch);
-                let reign = Reign { epoch, leading, _watch: watch, _checkpoints: checkpoints };
-                owned.set_reign(Some(reign));
-                self.coordinator.look();
+                let reign =
+                    LeaderEpoch { epoch, leading, _watch: watch, _checkpoints: checkpoints };
+                owned.set_led_epoch(Some(reign));
+                self.coordinator.recheck_term();
             }
             Err(error) => {
                 tracing::error!(partition = %key, %epoch, %error, "cannot become the partition's leader");
@@ -119,21 +121,21 @@ impl Shard {
     }
 
     /// Wakes the requests that are waiting for the leader of a partition.
-    fn serves_now(&self, key: PartitionKey) {
+    fn wake_leader_waiters(&self, key: PartitionKey) {
         if let Some(owned) = self.partitions.get(key.log, key.partition) {
-            owned.waiting.look();
+            owned.waiting.notify_leader_change();
         }
-        self.relieve();
+        self.notify_capacity_released();
     }
 
     fn report(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
-        drop(self.tell(CATALOG_SHARD, Question::Report { key, epoch, is_led }));
+        drop(self.call_shard_reliably(CATALOG_SHARD, ShardRequest::Report { key, epoch, is_led }));
     }
 }
 
 impl Shard {
     /// Queues a core's report that its epoch is established or has ended. Called on shard 0.
-    pub(crate) fn take_report(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
+    pub(crate) fn queue_epoch_report(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
         if let Some(cluster) = self.cluster() {
             cluster.reports.add(key, epoch, is_led);
         }
@@ -142,19 +144,20 @@ impl Shard {
     /// Makes the partitions that this core leads retry their unresponsive replicas, because a node may have come back.
     pub(crate) fn call_replicas_again(&self) {
         for owned in self.partitions.all() {
-            owned.reign().iter().for_each(|reign| reign.leading.call_again());
+            owned.led_epoch().iter().for_each(|reign| reign.leading.retry_followers());
         }
     }
 
     /// Returns the progress of the replicas for each partition of a log that this core leads.
     pub(crate) fn progress_of(&self, log: LogId) -> Vec<(PartitionId, Vec<ReplicaStatus>)> {
-        let owned = self.partitions.of_log(log).into_iter().filter(|owned| self.is_home(owned));
+        let owned =
+            self.partitions.of_log(log).into_iter().filter(|owned| self.is_serving_node(owned));
         let progress = owned.filter_map(|owned| {
             let partition = owned.partition().ok()?;
             let (end, reached) =
                 (partition.watermarks().end, partition.reached(owned.config().durability));
             let me = ReplicaStatus { node: self.identity.node_id, end, reached };
-            let reign = owned.reign();
+            let reign = owned.led_epoch();
             let others = reign.iter().flat_map(|reign| reign.leading.progress());
             let others = others.map(|(node, at)| ReplicaStatus {
                 node: node.get(),
@@ -198,14 +201,14 @@ impl Shard {
             if !directory.is_replicated(log) {
                 continue;
             }
-            match directory.home(log, number) {
-                Home::Node(_) => found.followed += 1,
-                Home::Nobody | Home::Unknown => found.without_leader += 1,
-                Home::Here => {
+            match directory.serving_node(log, number) {
+                ServingNode::Node(_) => found.followed += 1,
+                ServingNode::Nobody | ServingNode::Unknown => found.without_leader += 1,
+                ServingNode::Here => {
                     found.led += 1;
                     let end = owned.partition().map_or(Offset::ZERO, |it| it.watermarks().end);
                     let missing = |(_, at): (_, Position)| end.get().saturating_sub(at.end.get());
-                    let reign = owned.reign();
+                    let reign = owned.led_epoch();
                     let others = reign.iter().flat_map(|reign| reign.leading.progress());
                     found.missing_records += others.map(missing).sum::<u64>();
                 }
@@ -227,7 +230,7 @@ async fn watch(
     shard: Rc<Shard>,
     key: PartitionKey,
     epoch: Epoch,
-    leading: Rc<Leading>,
+    leading: Rc<LeaderHandle>,
     partition: Partition,
 ) {
     loop {
@@ -235,7 +238,7 @@ async fn watch(
         match leading.state() {
             EpochState::Beginning => {}
             EpochState::Serving => {
-                shard.serves_now(key);
+                shard.wake_leader_waiters(key);
                 spawn(tiering::introduce_objects(Rc::clone(&shard), key)).detach(); // Ends when the replicas know the objects, or with the epoch.
             }
             // This node was chosen despite being on standby, because only it had all records. Other replicas have them
@@ -246,10 +249,10 @@ async fn watch(
                 leading.give_up();
             }
             EpochState::Established => {
-                shard.serves_now(key);
+                shard.wake_leader_waiters(key);
                 // Delay the report, because the previous replicas may be the only ones that have the newest signed
                 // checkpoint.
-                match select(pin!(partition.until_told()), changed).await {
+                match select(pin!(partition.until_checkpoint_published()), changed).await {
                     Either::Left(((), changed)) => {
                         shard.report(key, epoch, true);
                         changed.await;
@@ -266,12 +269,12 @@ async fn watch(
 
 /// The epoch reports of this node's leaders that their Raft groups have not yet committed.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+pub(super) struct PendingEpochReports {
     waiting: RefCell<BTreeMap<PartitionKey, (Epoch, bool)>>,
     added: Event,
 }
 
-impl Reports {
+impl PendingEpochReports {
     /// Queues a leader's report that its epoch is established (`is_led`) or has ended.
     pub(super) fn add(&self, key: PartitionKey, epoch: Epoch, is_led: bool) {
         self.waiting.borrow_mut().insert(key, (epoch, is_led));
@@ -318,7 +321,9 @@ impl Cluster {
         let copyset = self.copysets.borrow().get(&group).cloned();
         let Some(copyset) = copyset else { return };
         match copyset.group.status().leader {
-            Some(leader) if leader == self.host.node => self.take_reports(&copyset, &partitions),
+            Some(leader) if leader == self.host.node => {
+                self.apply_epoch_reports(&copyset, &partitions)
+            }
             Some(leader) => {
                 let (node, life) = (self.host.node.get(), self.shard.directory().life);
                 let report = ReportEpochs { group: group.get(), node, life, partitions };
@@ -330,7 +335,7 @@ impl Cluster {
     }
 
     /// Records the leaders' reports about their epochs. Called on the coordinator.
-    pub(super) fn take_reports(&self, copyset: &super::Copyset, partitions: &[EpochReport]) {
+    pub(super) fn apply_epoch_reports(&self, copyset: &super::Copyset, partitions: &[EpochReport]) {
         let mut failover = copyset.failover.borrow_mut();
         for EpochReport { log, partition, epoch, is_led } in partitions {
             let key = PartitionKey { log: *log, partition: *partition };

@@ -13,19 +13,19 @@ use pyralog_runtime::channel::Event;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::GlobalState;
-use super::directory::Led;
-use crate::catalog::changes::apply::{Replicas, record};
-use crate::catalog::changes::part::{self, Part};
+use super::directory::LeadershipUpdates;
+use crate::catalog::changes::apply::{CatalogReplicas, record};
+use crate::catalog::changes::part::{self, ChangePart};
 use crate::catalog::{Applied, Command};
 use crate::request::errors::refusal;
 use crate::sequencers::counters::superseded;
-use crate::shard::message::Question;
+use crate::shard::message::ShardRequest;
 use crate::shard::{Phase, Shard};
 
 /// The state machine of the global Raft group: logs, members, partition placement and the reserved numbers of counters.
-pub(crate) struct Global {
+pub(crate) struct GlobalStateMachine {
     shard: Rc<Shard>,
-    replicas: RefCell<Option<Replicas>>,
+    replicas: RefCell<Option<CatalogReplicas>>,
     /// The counter reservations. They exist only here, and other cores query them.
     pub(super) counters: RefCell<Counters>,
     /// The catalog version since which the accounts have not changed.
@@ -33,9 +33,9 @@ pub(crate) struct Global {
     changed: Event,
 }
 
-impl Global {
+impl GlobalStateMachine {
     pub(super) fn new(shard: &Rc<Shard>, changed: &Event) -> Self {
-        let replicas = RefCell::new(Some(Replicas::new(shard)));
+        let replicas = RefCell::new(Some(CatalogReplicas::new(shard)));
         let (shard, changed) = (Rc::clone(shard), changed.clone());
         Self {
             shard,
@@ -64,7 +64,7 @@ impl Global {
     }
 }
 
-impl StateMachine for Global {
+impl StateMachine for GlobalStateMachine {
     /// The same result as that of a catalog change on a standalone server.
     type Outcome = Result<Option<Applied>, ErrorReply>;
 
@@ -77,10 +77,10 @@ impl StateMachine for Global {
                  other nodes",
         );
         Box::pin(async move {
-            if let [Part::Counters(command)] = &parts[..] {
+            if let [ChangePart::Counters(command)] = &parts[..] {
                 return self.change_counters(command);
             }
-            if let [Part::Log(Command::Account(_))] = &parts[..] {
+            if let [ChangePart::Log(Command::Account(_))] = &parts[..] {
                 self.accounts_version.set(self.shard.catalog.borrow().version() + 1);
             }
             if self.shard.phase() == Phase::Booting {
@@ -101,7 +101,7 @@ impl StateMachine for Global {
     /// removed. Counter reservations are exempt: they are frequent, and only the leader reads them, which has all
     /// committed entries.
     fn must_outlast_restart(&self, command: &[u8]) -> bool {
-        !part::decode(command).is_ok_and(|parts| matches!(parts[..], [Part::Counters(_)]))
+        !part::decode(command).is_ok_and(|parts| matches!(parts[..], [ChangePart::Counters(_)]))
     }
 
     fn save(&self) -> Vec<u8> {
@@ -135,38 +135,38 @@ impl StateMachine for Global {
 /// A copyset that this node belongs to, with the failover work in progress if this node is its coordinator.
 pub(crate) struct Copyset {
     pub(super) id: GroupId,
-    pub(super) group: Group<Leaders>,
-    pub(super) machine: Rc<Leaders>,
+    pub(super) group: Group<CopysetStateMachine>,
+    pub(super) machine: Rc<CopysetStateMachine>,
     pub(super) failover: RefCell<Failover>,
 }
 
 /// The state machine of a copyset's Raft group: the leaders of its partitions.
-pub(crate) struct Leaders {
+pub(crate) struct CopysetStateMachine {
     shard: Rc<Shard>,
     pub(super) epochs: RefCell<Epochs>,
     changed: Event,
 }
 
-impl Leaders {
+impl CopysetStateMachine {
     pub(super) fn new(shard: &Rc<Shard>, changed: &Event) -> Self {
         let (shard, changed) = (Rc::clone(shard), changed.clone());
         Self { shard, epochs: RefCell::default(), changed }
     }
 
     /// Notifies all cores of the leaders of these partitions.
-    fn tell(&self, led: Led) {
+    fn broadcast_leaders(&self, led: LeadershipUpdates) {
         if !led.is_empty() {
             let shard = &self.shard;
             for to in (0..shard.shards).filter(|to| *to != shard.index) {
-                drop(shard.tell(to, Question::Led(led.clone())));
+                drop(shard.call_shard_reliably(to, ShardRequest::Led(led.clone())));
             }
-            shard.take_leaders(led);
+            shard.apply_leadership_updates(led);
         }
         self.changed.notify_all();
     }
 }
 
-impl StateMachine for Leaders {
+impl StateMachine for CopysetStateMachine {
     type Outcome = ();
 
     /// # Panics
@@ -181,10 +181,10 @@ impl StateMachine for Leaders {
         if let Some((key, agreed)) =
             changed.objects.and_then(|key| Some((key, epochs.objects(key)?)))
         {
-            self.shard.tell_objects(key, agreed);
+            self.shard.send_objects_to_owner(key, agreed);
         }
         drop(epochs);
-        self.tell(led);
+        self.broadcast_leaders(led);
         Box::pin(async {})
     }
 
@@ -196,10 +196,10 @@ impl StateMachine for Leaders {
         let restored = Epochs::restore(state).map_err(|error| error.to_string());
         let restored = restored.map(|epochs| {
             // Send the objects first, because a leader needs them when its epoch starts.
-            epochs.stored().for_each(|(key, agreed)| self.shard.tell_objects(key, agreed));
+            epochs.stored().for_each(|(key, agreed)| self.shard.send_objects_to_owner(key, agreed));
             let led = epochs.iter().map(|(key, it)| (key, Some(it.clone()))).collect();
             self.epochs.replace(epochs);
-            self.tell(led);
+            self.broadcast_leaders(led);
         });
         Box::pin(async move { restored })
     }

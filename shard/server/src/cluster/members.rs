@@ -10,7 +10,7 @@ use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_replication::failover::Health;
 use pyralog_replication::ids::NodeId;
 use pyralog_replication::limits::MEMBERS_MAX;
-use pyralog_replication::members::{Command, Member, Members, NodeInfo, NodeLimits, Place};
+use pyralog_replication::members::{Command, LogPlacement, Member, Members, NodeInfo, NodeLimits};
 use pyralog_replication::placement;
 use pyralog_replication::raft::{Group, ProposeError, StateMachine};
 use pyralog_runtime::net::PeerKey;
@@ -20,8 +20,8 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, LogStorage, Request, Response};
 
-use super::{Cluster, Home, objects};
-use crate::catalog::changes::part::{self, Part};
+use super::{Cluster, ServingNode, objects};
+use crate::catalog::changes::part::{self, ChangePart};
 use crate::catalog::changes::propose;
 use crate::catalog::{self, Applied, Catalog, LogEntry};
 use crate::config::DataConfig;
@@ -30,23 +30,23 @@ use crate::limits::{CALL_WAIT, LEADER_LOOK, LEADER_WAIT};
 use crate::links::{LinkError, LinkReply, NodeAddress};
 use crate::service::busy;
 use crate::shard::Phase;
-use crate::shard::message::Question;
+use crate::shard::message::ShardRequest;
 
 /// The default number of replicas of a new log.
 const REPLICAS_DEFAULT: u32 = 3;
 /// The backoff before a node retries announcing its address or changing the voters.
-pub(super) const TRY_AGAIN: Duration = Duration::from_millis(500);
+pub(super) const MEMBERSHIP_RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 impl Cluster {
     /// Bootstraps the cluster, or announces this node's current address to it. Announces again whenever another member
     /// does not recognize this node.
     pub(super) async fn join(self: Rc<Self>, logs: Option<Catalog>) {
         if let Some(logs) = logs {
-            self.begin(logs).await;
+            self.bootstrap_cluster(logs).await;
         }
         let mut is_doubted = false;
         loop {
-            let doubted = self.links.doubted();
+            let doubted = self.links.membership_rejected();
             let changed = self.changed.listen();
             let (me, abilities) = (self.describe_node(), self.abilities());
             let directory = self.shard.directory();
@@ -56,14 +56,14 @@ impl Cluster {
                 doubted.await;
                 is_doubted = true;
             }
-            time::timeout(TRY_AGAIN, changed).await.ok(); // On timeout, try again.
+            time::timeout(MEMBERSHIP_RETRY_BACKOFF, changed).await.ok(); // On timeout, try again.
         }
     }
 
     /// Bootstraps the global Raft group. Its first command contains the existing logs and this node.
-    async fn begin(&self, logs: Catalog) {
+    async fn bootstrap_cluster(&self, logs: Catalog) {
         let me = self.host.node;
-        if let Err(error) = self.global.found([me].into()).await {
+        if let Err(error) = self.global.initialize_with_voters([me].into()).await {
             tracing::error!(%error, "cannot bootstrap the cluster");
         }
         while self.machine.is_new() {
@@ -72,20 +72,20 @@ impl Cluster {
             let join = Command::Join { node: me, info };
             let token = Command::Token { token: self.first.borrow().token.clone() };
             let parts = [
-                Part::Begin(logs.clone()),
-                Part::Members(token.encode()),
-                Part::Members(join.encode()),
+                ChangePart::Begin(logs.clone()),
+                ChangePart::Members(token.encode()),
+                ChangePart::Members(join.encode()),
             ];
             let begin = async {
                 self.adopt_counters().await?;
-                self.agree(&parts).await
+                self.commit_change(&parts).await
             };
             if self.global.status().is_leader
                 && let Err(error) = begin.await
             {
                 tracing::warn!(%error, "the cluster is not bootstrapped yet");
             }
-            time::timeout(TRY_AGAIN, changed).await.ok(); // On timeout, try again.
+            time::timeout(MEMBERSHIP_RETRY_BACKOFF, changed).await.ok(); // On timeout, try again.
         }
     }
 
@@ -93,7 +93,7 @@ impl Cluster {
     /// retry.
     async fn announce(&self, node: ClusterNode, abilities: NodeAbilities) -> bool {
         if self.global.status().is_leader {
-            return self.take_node(node, abilities).await.is_ok();
+            return self.register_member(node, abilities).await.is_ok();
         }
         let known: Vec<_> =
             self.first.borrow().members.iter().map(|member| NodeId::new(member.node)).collect();
@@ -130,31 +130,31 @@ impl Cluster {
              join with an empty data directory"
         );
         self.first.borrow_mut().was_removed = true;
-        self.write_down().await;
+        self.save_bootstrap_file().await;
         self.must_stop.set(true);
         self.changed.notify_all();
     }
 
     /// Fetches the member list from other members whenever an unknown node connects. That node may have joined while
     /// this node was down, and may now lead the cluster. This node would have no other way to learn of it.
-    pub(super) async fn meet_strangers(self: Rc<Self>) {
+    pub(super) async fn discover_unknown_members(self: Rc<Self>) {
         loop {
-            self.links.strange().await;
+            self.links.unknown_peer_connected().await;
             for to in self.addresses() {
                 let call = self.links.call(to.node, DescribeCluster {}.into(), Vec::new()).await;
                 if let Ok(LinkReply { response: Response::DescribeCluster(told), .. }) = call
-                    && self.note_members(told.members.into_iter().map(|it| it.node))
+                    && self.add_known_members(told.members.into_iter().map(|it| it.node))
                 {
-                    self.meet();
+                    self.broadcast_member_addresses();
                     break;
                 }
             }
-            time::sleep(TRY_AGAIN).await;
+            time::sleep(MEMBERSHIP_RETRY_BACKOFF).await;
         }
     }
 
     /// Adds the members that this node did not know. Returns whether there were any.
-    fn note_members(&self, members: impl Iterator<Item = ClusterNode>) -> bool {
+    fn add_known_members(&self, members: impl Iterator<Item = ClusterNode>) -> bool {
         let known: BTreeSet<u64> = self.addresses().iter().map(|it| it.node.get()).collect();
         let new = members.filter(|it| it.node != self.host.node.get() && !known.contains(&it.node));
         let new = new.map(|it| {
@@ -179,16 +179,16 @@ impl Cluster {
     }
 
     /// Adds a node as a member, or updates its address.
-    pub(super) async fn take_node(
+    pub(super) async fn register_member(
         &self,
         node: ClusterNode,
         abilities: NodeAbilities,
     ) -> Result<(), ErrorReply> {
         let (info, node) = (info_of(&node, abilities), NodeId::new(node.node));
-        if let Some(text) = unfit(&self.shard.directory().members(), &info) {
+        if let Some(text) = release_incompatibility(&self.shard.directory().members(), &info) {
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
         }
-        self.agree(&[Part::Members(Command::Join { node, info }.encode())]).await?;
+        self.commit_change(&[ChangePart::Members(Command::Join { node, info }.encode())]).await?;
         let members = self.shard.directory().members();
         if members.get(node).is_some() {
             return Ok(());
@@ -227,12 +227,12 @@ impl Cluster {
     }
 
     /// Sends the members' inter-node addresses to all cores.
-    pub(super) fn meet(&self) {
+    pub(super) fn broadcast_member_addresses(&self) {
         let nodes = self.addresses();
         for to in (0..self.shard.shards).filter(|to| *to != self.shard.index) {
-            drop(self.shard.tell(to, Question::Meet(nodes.clone())));
+            drop(self.shard.call_shard_reliably(to, ShardRequest::Meet(nodes.clone())));
         }
-        self.links.learn(nodes);
+        self.links.set_members(nodes);
     }
 
     /// Returns the members' inter-node addresses, as far as this node knows them.
@@ -270,7 +270,7 @@ impl Cluster {
 
     /// Persists the members' addresses for the next start, because a restarted node must be able to find another
     /// member.
-    pub(super) async fn remember(&self) {
+    pub(super) async fn persist_member_addresses(&self) {
         if self.global.status().leader.is_none() {
             return;
         }
@@ -292,24 +292,25 @@ impl Cluster {
             }
             (first.members, first.token) = (members, token);
         }
-        self.write_down().await;
+        self.save_bootstrap_file().await;
     }
 
-    async fn write_down(&self) {
+    async fn save_bootstrap_file(&self) {
         let first = self.first.borrow().clone();
         if let DataConfig::Dir(data) = &self.shard.config.data
-            && let Err(error) = membership::remember(data, &first).await
+            && let Err(error) = membership::save_bootstrap_info(data, &first).await
         {
             tracing::warn!(%error, "cannot save the addresses of the members");
         }
     }
 
     /// Keeps the voters of the Raft groups that this node leads in line with the placement rules.
-    pub(super) async fn govern(self: Rc<Self>) {
+    pub(super) async fn reconcile_voters(self: Rc<Self>) {
         loop {
             let wakes = [self.changed.listen(), self.global.changed(), self.links.health_changed()];
             let wanted = placement::voters(&self.shard.directory().members());
-            let mut is_settled = self.give_votes(&self.global, self.members_but([]), wanted).await;
+            let mut is_settled =
+                self.reconcile_group_voters(&self.global, self.members_but([]), wanted).await;
             let copysets: Vec<_> = self.copysets.borrow().values().cloned().collect();
             for copyset in copysets {
                 let nodes = {
@@ -318,12 +319,12 @@ impl Cluster {
                     of_it.map(|(_, nodes)| nodes.clone()).unwrap_or_default()
                 };
                 let wanted = placement::voters_of(&self.shard.directory().members(), &nodes);
-                is_settled &= self.give_votes(&copyset.group, nodes, wanted).await;
+                is_settled &= self.reconcile_group_voters(&copyset.group, nodes, wanted).await;
             }
             if is_settled {
                 select_all(wakes).await;
             } else {
-                time::timeout(TRY_AGAIN, select_all(wakes)).await.ok(); // On timeout, try again.
+                time::timeout(MEMBERSHIP_RETRY_BACKOFF, select_all(wakes)).await.ok(); // On timeout, try again.
             }
         }
     }
@@ -335,7 +336,7 @@ impl Cluster {
 
     /// Makes `nodes` the members of a Raft group and `voters` its voters, if this node leads it. Returns `false` if the
     /// caller should retry.
-    async fn give_votes<S: StateMachine>(
+    async fn reconcile_group_voters<S: StateMachine>(
         &self,
         group: &Group<S>,
         nodes: BTreeSet<NodeId>,
@@ -367,7 +368,10 @@ impl Cluster {
     }
 
     /// Commits a change in the global Raft group. Returns the effect of the last catalog command in it.
-    pub(super) async fn agree(&self, parts: &[Part]) -> Result<Option<Applied>, ErrorReply> {
+    pub(super) async fn commit_change(
+        &self,
+        parts: &[ChangePart],
+    ) -> Result<Option<Applied>, ErrorReply> {
         let command = part::encode(parts)
             .map_err(|error| ErrorReply::new(ErrorCode::Internal, error.to_string()))?;
         match self.global.propose(command).await {
@@ -378,13 +382,16 @@ impl Cluster {
         }
     }
 
-    /// Commits an operator's change like [`Cluster::agree`], but first confirms the quorum and fails without an effect
+    /// Commits an operator's change like [`Cluster::commit_change`], but first confirms the quorum and fails without an effect
     /// if there is none. A leader without a quorum would append the change, report a timeout, and possibly commit it
     /// hours later.
-    pub(super) async fn administer(&self, parts: &[Part]) -> Result<Option<Applied>, ErrorReply> {
+    pub(super) async fn commit_admin_change(
+        &self,
+        parts: &[ChangePart],
+    ) -> Result<Option<Applied>, ErrorReply> {
         let confirmed = self.global.confirm().await;
         confirmed.map_err(|_| busy("the node has no quorum, and nothing was changed"))?;
-        self.agree(parts).await
+        self.commit_change(parts).await
     }
 
     /// Executes a client's catalog change through the global Raft group.
@@ -396,26 +403,30 @@ impl Cluster {
         let part = match command {
             _ if let Some(config) = created.filter(can_have_replicas) => {
                 let place = self.place_new(config.partitions)?.encode();
-                Part::Placed { creation: command, place }
+                ChangePart::Placed { creation: command, place }
             }
             catalog::Command::Alter { id, config }
                 if self.shard.directory().is_replicated(id) && !can_have_replicas(&config) =>
             {
                 return Err(objects::cannot_be_shared());
             }
-            command => Part::Log(command),
+            command => ChangePart::Log(command),
         };
         let mut parts = vec![part];
-        parts.extend(self.follow_log(&parts[0])?.map(|change| Part::Members(change.encode())));
-        let applied = self.administer(&parts).await?.ok_or(ErrorCode::Internal)?;
+        parts.extend(
+            self.placement_change_for(&parts[0])?
+                .map(|change| ChangePart::Members(change.encode())),
+        );
+        let applied = self.commit_admin_change(&parts).await?.ok_or(ErrorCode::Internal)?;
         drop(turn);
         if let Applied::Created(entry) | Applied::Extended(entry) = &applied {
             let directory = self.shard.directory();
-            let is_led = |partition| directory.home(entry.id, partition) != Home::Nobody;
+            let is_led =
+                |partition| directory.serving_node(entry.id, partition) != ServingNode::Nobody;
             self.until(|| (0..entry.config.partitions).map(PartitionId::new).all(is_led)).await;
         }
         if let Applied::Altered(entry) = &applied {
-            self.until_followed(entry).await?;
+            self.until_leaders_applied(entry).await?;
         }
         Ok(applied)
     }
@@ -425,14 +436,14 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails on timeout, or if this node is stopping. The nodes still apply the change later.
-    async fn until_followed(&self, entry: &LogEntry) -> Result<(), ErrorReply> {
+    async fn until_leaders_applied(&self, entry: &LogEntry) -> Result<(), ErrorReply> {
         let (failed_over, deadline) = (time::now() + LEADER_WAIT, time::now() + CALL_WAIT);
         while time::now() < deadline && self.shard.phase() < Phase::Quiet {
             // Use the current configuration, because another client may have altered the log in the meantime.
             let config = self.shard.catalog.borrow().get(entry.id).map(|entry| entry.config);
             let Some(config) = config else { return Ok(()) };
             let describe = DescribeLog { name: entry.name.clone() };
-            let answers = self.shard.ask_leaders(slice::from_ref(entry), describe.into()).await;
+            let answers = self.shard.query_leaders(slice::from_ref(entry), describe.into()).await;
             let follows = |answer: &Result<Response, LinkError>| match answer {
                 Ok(answer) => matches!(answer, Response::DescribeLog(it) if it.config == config),
                 // No other replica has taken over: the partition is unavailable, and its leader applies the change when it returns.
@@ -449,44 +460,46 @@ impl Cluster {
     }
 
     /// Returns the placement change that must accompany a change to a log, if any.
-    fn follow_log(&self, part: &Part) -> Result<Option<Command>, ErrorReply> {
+    fn placement_change_for(&self, part: &ChangePart) -> Result<Option<Command>, ErrorReply> {
         let members = self.shard.directory().members();
         Ok(match part {
-            Part::Log(catalog::Command::Delete { id }) => {
-                members.place(*id).map(|_| Command::Forget { log: *id })
+            ChangePart::Log(catalog::Command::Delete { id }) => {
+                members.placement_of(*id).map(|_| Command::Forget { log: *id })
             }
-            Part::Log(catalog::Command::AddPartitions { id, partitions }) => {
-                let Some(place) = members.place(*id) else { return Ok(None) };
+            ChangePart::Log(catalog::Command::AddPartitions { id, partitions }) => {
+                let Some(place) = members.placement_of(*id) else { return Ok(None) };
                 let counts = (place.replicas(), place.writes);
-                let place = self.find_place(Some(*id), *partitions, counts)?;
+                let place = self.choose_placement(Some(*id), *partitions, counts)?;
                 Some(Command::Place { log: *id, place })
             }
             _ => None,
         })
     }
 
-    fn place_new(&self, partitions: u32) -> Result<Place, ErrorReply> {
+    fn place_new(&self, partitions: u32) -> Result<LogPlacement, ErrorReply> {
         let nodes = self.shard.directory().members().by_slot().len();
         let replicas = REPLICAS_DEFAULT.min(u32::try_from(nodes).unwrap_or(u32::MAX));
-        self.find_place(None, partitions, (replicas, 0))
+        self.choose_placement(None, partitions, (replicas, 0))
     }
 
     /// Chooses a placement for a log. A `writes` of 0 means a majority of the replicas.
-    pub(super) fn find_place(
+    pub(super) fn choose_placement(
         &self,
         log: Option<LogId>,
         partitions: u32,
         (replicas, writes): (u32, u32),
-    ) -> Result<Place, ErrorReply> {
+    ) -> Result<LogPlacement, ErrorReply> {
         let writes = if writes == 0 { replicas / 2 + 1 } else { writes };
         let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
-        members.find_place(log, partitions, (replicas, writes), &unavailable).map_err(|nodes| {
-            let text = format!(
-                "{replicas} replicas were requested, but only {nodes} nodes can hold one: add \
+        members.compute_placement(log, partitions, (replicas, writes), &unavailable).map_err(
+            |nodes| {
+                let text = format!(
+                    "{replicas} replicas were requested, but only {nodes} nodes can hold one: add \
                  nodes, or use fewer replicas"
-            );
-            ErrorReply::new(ErrorCode::InvalidConfig, text)
-        })
+                );
+                ErrorReply::new(ErrorCode::InvalidConfig, text)
+            },
+        )
     }
 }
 
@@ -496,9 +509,9 @@ pub(super) fn can_have_replicas(config: &LogConfig) -> bool {
 }
 
 /// Returns an error message if a node's release is too old for it to become a member.
-fn unfit(members: &Members, info: &NodeInfo) -> Option<String> {
+fn release_incompatibility(members: &Members, info: &NodeInfo) -> Option<String> {
     let (theirs, limits) = (info.limits, members.limits());
-    if members.fits(info) {
+    if members.is_compatible(info) {
         return None;
     }
     let problem = if info.level < members.level() {

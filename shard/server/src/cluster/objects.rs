@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use pyralog_log::partition_file::ObjectsWanted;
+use pyralog_log::partition_file::ObjectListProposal;
 use pyralog_log::tier::AgreedObjects;
 use pyralog_replication::epochs;
 use pyralog_replication::ids::PartitionKey;
@@ -11,12 +11,12 @@ use pyralog_wire::{ErrorCode, ErrorReply, Integrity, LogConfig};
 
 use super::Cluster;
 use crate::ownership;
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::shard::Shard;
-use crate::shard::message::Question;
+use crate::shard::message::ShardRequest;
 
 /// Returns the key that identifies one of this core's partitions in its Raft group.
-pub(crate) fn key_of(owned: &Owned) -> PartitionKey {
+pub(crate) fn key_of(owned: &OwnedPartition) -> PartitionKey {
     PartitionKey { log: owned.log(), partition: owned.number() }
 }
 
@@ -34,11 +34,11 @@ pub(super) fn cannot_be_shared() -> ErrorReply {
 
 impl Cluster {
     /// Commits the objects that a partition's leader on this node has uploaded or dropped.
-    pub(crate) async fn agree_on_objects(&self, partition: PartitionKey, wanted: ObjectsWanted) {
+    pub(crate) async fn commit_objects(&self, partition: PartitionKey, wanted: ObjectListProposal) {
         let group = self.shard.directory().members().partition(partition).map(|place| place.group);
         let copyset = group.and_then(|group| self.copysets.borrow().get(&group).cloned());
         let Some(copyset) = copyset else { return };
-        let ObjectsWanted { epoch, low, objects } = wanted;
+        let ObjectListProposal { epoch, low, objects } = wanted;
         let command = epochs::Command::Store { partition, epoch, low, objects };
         if let Err(error) = copyset.group.submit(command.encode()).await {
             tracing::warn!(%partition, %error, "cannot commit the list of a partition's objects in the object store; will retry");
@@ -48,17 +48,21 @@ impl Cluster {
 
 impl Shard {
     /// Sends a partition's committed objects to the core that owns the partition. Called on shard 0.
-    pub(super) fn tell_objects(self: &Rc<Self>, partition: PartitionKey, agreed: &AgreedObjects) {
+    pub(super) fn send_objects_to_owner(
+        self: &Rc<Self>,
+        partition: PartitionKey,
+        agreed: &AgreedObjects,
+    ) {
         let owner = ownership::owner(partition.log, partition.partition, self.shards);
         if owner == self.index {
-            self.take_objects(partition, agreed.clone());
+            self.apply_committed_objects(partition, agreed.clone());
         } else {
-            drop(self.tell(owner, Question::Objects(partition, agreed.clone())));
+            drop(self.call_shard_reliably(owner, ShardRequest::Objects(partition, agreed.clone())));
         }
     }
 
     /// Applies the committed list of objects for one of this core's partitions.
-    pub(crate) fn take_objects(&self, key: PartitionKey, agreed: AgreedObjects) {
+    pub(crate) fn apply_committed_objects(&self, key: PartitionKey, agreed: AgreedObjects) {
         let has_objects = !agreed.objects.is_empty();
         let before = self.directory().set_objects(key, Rc::new(agreed));
         let Some(owned) = self.partitions.get(key.log, key.partition) else { return };
@@ -68,14 +72,14 @@ impl Shard {
                  node, so the node leads it only if no other node can: start it with the same \
                  tier.url as the other nodes");
         }
-        self.give_objects(&owned);
+        self.pass_objects_to_partition(&owned);
     }
 
     /// Passes the committed list of objects to a partition, if the list is known.
-    pub(crate) fn give_objects(&self, owned: &Owned) {
+    pub(crate) fn pass_objects_to_partition(&self, owned: &OwnedPartition) {
         let agreed = self.directory.as_ref().and_then(|it| it.objects(key_of(owned)));
         if let (Some(agreed), Ok(partition)) = (agreed, owned.partition()) {
-            partition.take_agreed(&agreed);
+            partition.apply_agreed_objects(&agreed);
         }
     }
 }

@@ -14,7 +14,7 @@ use pyralog_wire::message::SetReplicas;
 
 use super::Cluster;
 use crate::limits::{LEADER_WAIT, LOGS_MAX};
-use crate::service::asking::ask;
+use crate::service::asking::submit_request;
 use crate::shard::Shard;
 
 /// The name of the file in the data directory. Each line has the four numbers of a [`ReplicaCount`].
@@ -74,9 +74,9 @@ pub(crate) async fn pending(shard: &Shard) -> Result<Vec<ReplicaCount>, String> 
 }
 
 /// Returns the number of replicas of a log and its write quorum.
-pub(crate) fn present(shard: &Shard, log: LogId) -> (u32, u32) {
+pub(crate) fn current_replication(shard: &Shard, log: LogId) -> (u32, u32) {
     let members = shard.directory.as_ref().map(|directory| directory.members());
-    let place = members.as_ref().and_then(|members| members.place(log));
+    let place = members.as_ref().and_then(|members| members.placement_of(log));
     let replicas = place.and_then(|it| u32::try_from(it.partitions.first()?.order.len()).ok());
     (replicas.unwrap_or(1), place.map_or(1, |place| place.writes))
 }
@@ -119,12 +119,14 @@ impl Cluster {
         }
         let name = self.shard.catalog.borrow().get(count.log)?.name.clone();
         // The log may already have `replicas` from an earlier request whose response was lost.
-        if ![count.applied, replicas].contains(&present(&self.shard, count.log).0) {
+        if ![count.applied, replicas].contains(&current_replication(&self.shard, count.log).0) {
             return None;
         }
         let quorum = if replicas == count.replicas { count.quorum } else { 0 };
         let set = SetReplicas { name: name.clone(), replicas, quorum };
-        if let Err(error) = Box::pin(ask(&self.shard, set.into(), Vec::new())).await.await {
+        if let Err(error) =
+            Box::pin(submit_request(&self.shard, set.into(), Vec::new())).await.await
+        {
             tracing::warn!(log = name, %error, "cannot add the replicas of a restored log yet");
             return Some(count);
         }

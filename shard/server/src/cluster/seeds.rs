@@ -45,7 +45,7 @@ impl Cluster {
                 }
             }
             if self.moved.replace(moved.clone()) != moved {
-                self.meet();
+                self.broadcast_member_addresses();
             }
         }
     }

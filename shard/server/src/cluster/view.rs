@@ -43,7 +43,8 @@ impl HealthView {
         if !self.standby.contains(&node) {
             return false;
         }
-        let (Some(place), Some(partition)) = (members.place(key.log), members.partition(key))
+        let (Some(place), Some(partition)) =
+            (members.placement_of(key.log), members.partition(key))
         else {
             return false;
         };

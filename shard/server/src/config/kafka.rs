@@ -26,7 +26,7 @@ impl KafkaConfig {
     /// Returns a human-readable description of the addresses that a server with `shards` shards advertises to Kafka
     /// clients.
     #[must_use]
-    pub fn told(&self, shards: usize) -> String {
+    pub fn describe_advertised(&self, shards: usize) -> String {
         let above = |port: u16| match (usize::from(port), shards) {
             (0, _) => "a port for each shard".to_owned(),
             (port, 1) => format!("the port {}", port + 1),

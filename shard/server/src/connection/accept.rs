@@ -10,7 +10,7 @@ use pyralog_wire::{Correlation, ErrorCode, ErrorReply, encode_error};
 use crate::connection::reader;
 use crate::connection::tls;
 use crate::connection::writer;
-use crate::connection::{Connection, Port, unless};
+use crate::connection::{Connection, ListenerKind, run_until_interrupted};
 use crate::limits::{ACCEPT_RETRY, LINGER, NODE_CONNECTIONS_MAX, REFUSING_AT_ONCE};
 use crate::metrics::Counter;
 use crate::protocols::kafka;
@@ -18,8 +18,8 @@ use crate::protocols::redis;
 use crate::shard::{Phase, Shard};
 
 /// Accepts connections until the core is quiesced. Dropping the future loses no accepted connection.
-pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: Port) {
-    if port != Port::Nodes {
+pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: ListenerKind) {
+    if port != ListenerKind::Nodes {
         shard.until_caught_up().await;
     }
     let refusing = Rc::new(Cell::new(0_usize));
@@ -28,7 +28,7 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: Port) {
         if shard.phase() >= Phase::Quiet {
             return;
         }
-        match unless(changed, listener.accept()).await {
+        match run_until_interrupted(changed, listener.accept()).await {
             None => {}
             Some(Ok(stream)) => admit(&shard, stream, port, &refusing),
             Some(Err(error)) if error.kind() == IoErrorKind::ConnectionReset => {}
@@ -40,22 +40,22 @@ pub(crate) async fn run(shard: Rc<Shard>, listener: Listener, port: Port) {
     }
 }
 
-fn admit(shard: &Rc<Shard>, stream: Stream, port: Port, refusing: &Rc<Cell<usize>>) {
+fn admit(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, refusing: &Rc<Cell<usize>>) {
     let most = shard.config.limits.connections_max
         + match port {
-            Port::Clients | Port::Kafka | Port::Redis => 0,
+            ListenerKind::Clients | ListenerKind::Kafka | ListenerKind::Redis => 0,
             // Nodes have an extra allowance, so that clients can never prevent them from connecting to each other.
-            Port::Nodes => NODE_CONNECTIONS_MAX,
+            ListenerKind::Nodes => NODE_CONNECTIONS_MAX,
         };
-    if matches!(port, Port::Kafka | Port::Redis) {
-        let open = if port == Port::Kafka {
+    if matches!(port, ListenerKind::Kafka | ListenerKind::Redis) {
+        let open = if port == ListenerKind::Kafka {
             &shard.coordinator.connections
         } else {
             &shard.spaces.connections
         };
         if open.get() >= most || is_closed(shard, port) {
             shard.metrics.add(Counter::ConnectionsRefused, 1);
-        } else if port == Port::Kafka {
+        } else if port == ListenerKind::Kafka {
             spawn(kafka::serve(Rc::clone(shard), stream)).detach(); // The task counts as a connection until it ends.
         } else {
             spawn(redis::serve(Rc::clone(shard), stream)).detach(); // The task counts as a connection until it ends.
@@ -89,13 +89,13 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: Port, refusing: &Rc<Cell<usize
 
 /// Returns whether the Kafka or Redis port is closed until accounts exist. The certificate needs no check, because a
 /// server that exposes such a port does not start without one.
-fn is_closed(shard: &Shard, port: Port) -> bool {
+fn is_closed(shard: &Shard, port: ListenerKind) -> bool {
     let address = match port {
-        Port::Kafka => shard.config.kafka.as_ref().map(|kafka| kafka.listen),
+        ListenerKind::Kafka => shard.config.kafka.as_ref().map(|kafka| kafka.listen),
         _ => shard.config.redis.map(|redis| redis.listen),
     };
-    let is_closed = address.is_some_and(|address| shard.config.needs_both(address))
-        && shard.catalog.borrow().accounts().are_open();
+    let is_closed = address.is_some_and(|address| shard.config.requires_accounts_and_tls(address))
+        && shard.catalog.borrow().accounts().has_no_users();
     if is_closed && shard.coordinator.complaints.is_due("accounts", time::now()) {
         tracing::warn!(
             "refused a {port:?} client: the port is exposed to the network, and stays closed \
@@ -109,12 +109,12 @@ fn is_closed(shard: &Shard, port: Port) -> bool {
 pub(crate) async fn refuse(stream: Stream, error: &ErrorReply) {
     let mut bytes = Vec::new();
     if encode_error(&mut bytes, 0, Correlation::CONNECTION, error).is_ok() {
-        say_last(stream, &bytes).await;
+        send_and_close(stream, &bytes).await;
     }
 }
 
 /// Sends `bytes` and closes the connection, after giving the peer time to read them.
-pub(crate) async fn say_last(mut stream: Stream, bytes: &[u8]) {
+pub(crate) async fn send_and_close(mut stream: Stream, bytes: &[u8]) {
     let told = async {
         stream.write_all(bytes).await?;
         stream.shutdown(Shutdown::Write)?;
@@ -127,31 +127,34 @@ pub(crate) async fn say_last(mut stream: Stream, bytes: &[u8]) {
 }
 
 /// Serves one connection until it closes.
-async fn serve(shard: Rc<Shard>, stream: Stream, port: Port) {
+async fn serve(shard: Rc<Shard>, stream: Stream, port: ListenerKind) {
     let peer = stream.peer_addr().ok(); // An error is ignored, because the address is optional.
     let connection = Rc::new(Connection::new(peer, port, shard.protocol_config(port)));
     let key = shard.connections.borrow_mut().insert(Rc::clone(&connection));
     if let Some(stream) = secure(&shard, &connection, stream).await {
-        talk(&shard, &connection, stream).await;
+        run_reader_and_writer(&shard, &connection, stream).await;
     }
     drop(shard.connections.borrow_mut().remove(key));
-    shard.relieve();
+    shard.notify_capacity_released();
 }
 
 /// Performs the TLS handshake on the inter-node port, or if the client starts one. Returns `None` if the handshake
 /// fails.
 async fn secure(shard: &Shard, connection: &Connection, stream: Stream) -> Option<Stream> {
-    let links = shard.links.as_ref().filter(|_links| connection.port() == Port::Nodes);
+    let links = shard.links.as_ref().filter(|_links| connection.port() == ListenerKind::Nodes);
     let Some(links) = links else {
-        let stream =
-            unless(connection.nudged(), tls::accept(shard, stream, Port::Clients)).await??;
+        let stream = run_until_interrupted(
+            connection.nudged(),
+            tls::accept(shard, stream, ListenerKind::Clients),
+        )
+        .await??;
         tls::identify(&stream, &connection.visitor);
         return Some(stream);
     };
     let securing = stream.secure(links.identity(), Peers::Any);
-    match unless(connection.nudged(), securing).await? {
+    match run_until_interrupted(connection.nudged(), securing).await? {
         Ok(stream) => {
-            connection.prove(links, stream.peer_key()?);
+            connection.set_peer_key(links, stream.peer_key()?);
             Some(stream)
         }
         Err(error) => {
@@ -163,7 +166,7 @@ async fn secure(shard: &Shard, connection: &Connection, stream: Stream) -> Optio
 }
 
 /// Runs the reader and the writer of a connection to completion.
-async fn talk(shard: &Rc<Shard>, connection: &Rc<Connection>, stream: Stream) {
+async fn run_reader_and_writer(shard: &Rc<Shard>, connection: &Rc<Connection>, stream: Stream) {
     let (read, write) = stream.split();
     let reading = spawn(reader::run(Rc::clone(shard), Rc::clone(connection), read));
     let writing = spawn(writer::run(Rc::clone(shard), Rc::clone(connection), write));
@@ -174,12 +177,12 @@ async fn talk(shard: &Rc<Shard>, connection: &Rc<Connection>, stream: Stream) {
     }
     let read = reading.await;
     if read.is_err() {
-        connection.cut();
+        connection.close_immediately();
     }
     let written = writing.await;
     if read.is_err() || written.is_err() {
         shard.metrics.add(Counter::ConnectionPanics, 1);
         tracing::error!(peer = connection.peer(), "a connection panicked and was closed");
-        connection.cut();
+        connection.close_immediately();
     }
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use pyralog_runtime::buffer::Slice;
 
-use crate::admission::Hold;
+use crate::admission::BudgetReservation;
 use crate::limits::COPY_BYTES_MAX;
 
 /// The bytes that one socket write combines. The limit keeps progress visible and lets other tasks use the core.
@@ -30,7 +30,7 @@ pub(crate) enum Piece {
     /// A marker that is not sent. When the writer reaches it, the memory budget of the preceding pieces is released.
     Release {
         /// Releases the budget when it is dropped.
-        _held: Hold,
+        _held: BudgetReservation,
     },
 }
 

@@ -11,7 +11,7 @@ use pyralog_wire::ErrorCode;
 use pyralog_wire::server::{Admitted, ServerStep};
 
 use crate::connection::receive::ReceiveBuffer;
-use crate::connection::{Connection, End, unless};
+use crate::connection::{CloseState, Connection, run_until_interrupted};
 use crate::limits::{APPEND_WAIT, LINGER, STOP_WAIT};
 use crate::metrics::Counter;
 use crate::service::{self, PendingRequest, busy, relay};
@@ -34,7 +34,7 @@ pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket
         if !reader.receive(&mut socket, at_least).await {
             break;
         }
-        match reader.take_frames().await {
+        match reader.process_frames().await {
             Some(needed) => at_least = needed,
             None => break,
         }
@@ -50,12 +50,12 @@ async fn linger(connection: &Connection, socket: &mut ReadHalf) {
     let mut deadline = None;
     loop {
         let nudged = connection.nudged();
-        if connection.end() == End::Cut && deadline.is_none() {
+        if connection.end() == CloseState::Cut && deadline.is_none() {
             deadline = Some(time::now() + LINGER);
         }
         let until = deadline.unwrap_or_else(|| time::now() + STOP_WAIT);
         let receiving = time::timeout_at(until, socket.read(&mut scratch));
-        match unless(nudged, receiving).await {
+        match run_until_interrupted(nudged, receiving).await {
             None | Some(Ok(Ok(1..))) => {}
             Some(Ok(Ok(0) | Err(_)) | Err(_)) => return,
         }
@@ -67,11 +67,12 @@ impl Reader {
     async fn receive(&mut self, socket: &mut ReadHalf, at_least: usize) -> bool {
         loop {
             let nudged = self.connection.nudged();
-            if self.connection.end() != End::Open {
+            if self.connection.end() != CloseState::Open {
                 return false;
             }
             self.shrink_if_due();
-            let received = unless(nudged, socket.read(self.buffer.room(at_least))).await;
+            let received =
+                run_until_interrupted(nudged, socket.read(self.buffer.room(at_least))).await;
             match received {
                 None => {}
                 Some(Ok(0)) => {
@@ -91,7 +92,7 @@ impl Reader {
                 }
                 Some(Err(error)) => {
                     tracing::debug!(peer = self.connection.peer(), %error, "the connection broke");
-                    self.connection.cut();
+                    self.connection.close_immediately();
                     return false;
                 }
             }
@@ -108,9 +109,9 @@ impl Reader {
 
     /// Executes every complete frame in the buffer. Returns the bytes that the buffer must hold for the next step, or
     /// `None` if the connection accepts no more requests.
-    async fn take_frames(&mut self) -> Option<usize> {
+    async fn process_frames(&mut self) -> Option<usize> {
         loop {
-            if self.connection.end() != End::Open {
+            if self.connection.end() != CloseState::Open {
                 return None;
             }
             if self.skip > 0 {
@@ -138,12 +139,17 @@ impl Reader {
                 ServerStep::Request { admitted, payload, consumed } => {
                     self.connection.note_partial(false);
                     let pending = self.pending(&admitted);
-                    if !self.connection.may_ask(admitted.request.kind()) {
+                    if !self.connection.allows_request(admitted.request.kind()) {
                         pending.refuse(ErrorCode::NodesOnly);
-                    } else if relay::concerns(&self.connection, &admitted.request) {
-                        relay::take(&self.connection, pending, admitted.request, payload);
+                    } else if relay::is_relay_request(&self.connection, &admitted.request) {
+                        relay::handle_relay_request(
+                            &self.connection,
+                            pending,
+                            admitted.request,
+                            payload,
+                        );
                     } else {
-                        service::enter(pending, admitted.request, payload).await;
+                        service::handle_request(pending, admitted.request, payload).await;
                     }
                     self.buffer.consume(consumed);
                 }
@@ -166,7 +172,7 @@ impl Reader {
     async fn pause(&self) {
         loop {
             let relief = self.connection.relief();
-            if self.connection.may_read() || self.connection.end() != End::Open {
+            if self.connection.may_read() || self.connection.end() != CloseState::Open {
                 return;
             }
             relief.await;

@@ -9,7 +9,7 @@
 //! 0        start                                             end   len
 //! ```
 
-use crate::admission::Hold;
+use crate::admission::BudgetReservation;
 use crate::limits::{RECEIVE_BYTES, SMALL_FRAMES_TO_SHRINK};
 
 /// The buffer grows in multiples of this many bytes.
@@ -22,7 +22,7 @@ pub(crate) struct ReceiveBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
-    hold: Option<Hold>,
+    hold: Option<BudgetReservation>,
     small_frames: u32,
 }
 
@@ -49,7 +49,7 @@ impl ReceiveBuffer {
 
     /// Grows the buffer for a frame of `len` bytes that starts at the first unconsumed byte. `hold` must cover
     /// [`Self::growth`].
-    pub(crate) fn grow(&mut self, len: usize, hold: Hold) {
+    pub(crate) fn grow(&mut self, len: usize, hold: BudgetReservation) {
         assert!(!self.fits(len), "{len} bytes already fit in the buffer of {}", self.bytes.len());
         let mut bytes = vec![0; len.next_multiple_of(GROWTH_BYTES)];
         bytes[..self.end - self.start].copy_from_slice(self.filled());

@@ -9,16 +9,16 @@ use pyralog_runtime::net::Stream;
 use pyralog_runtime::time;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use crate::access::Visitor;
-use crate::connection::Port;
-use crate::connection::accept::{refuse, say_last};
+use crate::access::Principal;
+use crate::connection::ListenerKind;
+use crate::connection::accept::{refuse, send_and_close};
 use crate::metrics::Counter;
 use crate::shard::{Phase, Shard};
 
 /// Returns the stream to serve, encrypted or plain. Returns `None` if the handshake failed, plain text was rejected, or
 /// the core is stopping. A node without a certificate returns immediately, without reading.
-pub(crate) async fn accept(shard: &Shard, stream: Stream, port: Port) -> Option<Stream> {
-    let certificate = shard.certificates.current().filter(|_| port != Port::Nodes);
+pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) -> Option<Stream> {
+    let certificate = shard.certificates.current().filter(|_| port != ListenerKind::Nodes);
     let Some(certificate) = certificate else { return Some(stream) };
     let peer = stream.peer_addr().ok()?; // An error means that the peer has disconnected.
     let complain = |problem: &str| {
@@ -29,7 +29,7 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: Port) -> Option<
     };
     let time_max = shard.config.limits.handshake_timeout;
     // Kafka and Redis clients may connect long before their first request.
-    let patience = if port == Port::Clients { time_max } else { IDLE_MAX };
+    let patience = if port == ListenerKind::Clients { time_max } else { IDLE_MAX };
     let accepting = time::timeout(patience, stream.accept_tls(certificate.rustls(), time_max));
     let stream = match select(Box::pin(accepting), pin!(shard.reached(Phase::Quiet))).await {
         Either::Left((Ok(accepted), _)) => accepted.map_err(|it| complain(&it.to_string())).ok()?,
@@ -45,18 +45,18 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: Port) -> Option<
     complain(text);
     shard.metrics.failed(None, ErrorCode::TlsRequired.number());
     // The Kafka protocol has no error for this. Kafka clients suggest TLS when their first request gets no response.
-    if port == Port::Clients {
+    if port == ListenerKind::Clients {
         Box::pin(refuse(stream, &ErrorReply::new(ErrorCode::TlsRequired, text))).await;
-    } else if port == Port::Redis {
-        Box::pin(say_last(stream, format!("-ERR {text}\r\n").as_bytes())).await;
+    } else if port == ListenerKind::Redis {
+        Box::pin(send_and_close(stream, format!("-ERR {text}\r\n").as_bytes())).await;
     }
     None
 }
 
 /// Authenticates the principal with the common name of the client's certificate, if the client presented one.
-pub(crate) fn identify(stream: &Stream, visitor: &Visitor) {
+pub(crate) fn identify(stream: &Stream, visitor: &Principal) {
     if let Some(name) = stream.peer_certificate().and_then(|it| Subject::from_der(it)?.common_name)
     {
-        visitor.prove(name);
+        visitor.authenticate_by_certificate(name);
     }
 }

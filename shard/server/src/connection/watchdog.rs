@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyralog_runtime::time;
 
 use crate::access;
-use crate::connection::{End, Overdue};
+use crate::connection::{CloseState, MissedDeadline};
 use crate::limits::{RECEIVE_SILENCE, WATCH_PERIOD, WATCH_PERIOD_MIN};
 use crate::metrics::Counter;
 use crate::service::threads;
@@ -21,37 +21,37 @@ pub(crate) async fn run(shard: Rc<Shard>) {
         time::sleep(period).await;
         access::tick(&shard);
         crate::spaces::tick(&shard);
-        shard.forget_masters();
-        look(&shard, period);
+        shard.evict_master_keys();
+        check_connections(&shard, period);
     }
 }
 
-fn look(shard: &Shard, period: Duration) {
+fn check_connections(shard: &Shard, period: Duration) {
     let now = time::now();
     let limits = &shard.config.limits;
     if shard.ahead.expire(now) {
-        shard.relieve();
+        shard.notify_capacity_released();
     }
     // This covers the threads whose cancellation message did not fit in its lane.
-    threads::give_up_gone(shard);
+    threads::cancel_abandoned_requests(shard);
     // Closing a connection may wake others, but the list changes only later, in their tasks, so this borrow is safe.
     for connection in shard.connections.borrow().iter() {
         connection.shrink_if_silent(now, RECEIVE_SILENCE.max(period));
-        if connection.end() == End::Open
+        if connection.end() == CloseState::Open
             && let Some(error) = connection.is_late_for_login(shard, now)
         {
             shard.metrics.failed(None, error.number);
             connection.fail(&error);
         }
         let Some(overdue) = connection.overdue(now, limits) else { continue };
-        if overdue == Overdue::Stalled {
+        if overdue == MissedDeadline::Stalled {
             shard.metrics.add(Counter::ConnectionsFailed, 1);
             tracing::info!(peer = connection.peer(), "closed: {}", overdue.error(limits));
-            connection.cut();
-        } else if connection.end() == End::Open {
+            connection.close_immediately();
+        } else if connection.end() == CloseState::Open {
             let error = overdue.error(limits);
             shard.metrics.failed(None, error.number);
-            if overdue != Overdue::Idle {
+            if overdue != MissedDeadline::Idle {
                 shard.metrics.add(Counter::ConnectionsFailed, 1);
             }
             tracing::info!(peer = connection.peer(), "closing: {error}");

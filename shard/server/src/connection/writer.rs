@@ -6,14 +6,14 @@ use pyralog_runtime::net::{Shutdown, WriteHalf};
 use pyralog_runtime::time;
 
 use crate::connection::outbox::{Piece, SEND_BYTES, SEND_PIECES};
-use crate::connection::{Connection, End, unless};
+use crate::connection::{CloseState, Connection, run_until_interrupted};
 use crate::shard::Shard;
 
 /// Sends responses until the connection has finished and everything is sent, or until it is aborted. If the future is
 /// dropped midway, the stream is unusable and must be closed.
 pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket: WriteHalf) {
     let mut pieces = Vec::with_capacity(SEND_PIECES);
-    while connection.end() != End::Cut {
+    while connection.end() != CloseState::Cut {
         let outgoing = connection.outgoing();
         connection.take_pieces(&mut pieces);
         if pieces.is_empty() {
@@ -25,17 +25,17 @@ pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket
         }
         let sent = send(&connection, &mut socket, &pieces).await;
         if connection.recycle(&mut pieces) {
-            shard.relieve();
+            shard.notify_capacity_released();
         }
         if sent.is_none() {
-            connection.cut();
+            connection.close_immediately();
         }
     }
     connection.set_sending(None);
     // An error means that the peer has already closed. The reader continues briefly: see `reader::linger`.
     socket.shutdown(Shutdown::Write).ok();
-    connection.cut();
-    shard.relieve();
+    connection.close_immediately();
+    shard.notify_capacity_released();
 }
 
 /// Writes the pieces in chunks of [`SEND_BYTES`]. Returns `None` if the connection broke or was aborted.
@@ -50,16 +50,16 @@ async fn send(connection: &Connection, socket: &mut WriteHalf, pieces: &[Piece])
             bytes += piece.bytes().len();
             continue;
         }
-        portion(connection, socket, &parts[..used], bytes).await?;
+        write_chunk(connection, socket, &parts[..used], bytes).await?;
         (used, bytes) = (0, 0);
         for part in piece.bytes().chunks(SEND_BYTES) {
-            portion(connection, socket, &[part], part.len()).await?;
+            write_chunk(connection, socket, &[part], part.len()).await?;
         }
     }
-    portion(connection, socket, &parts[..used], bytes).await
+    write_chunk(connection, socket, &parts[..used], bytes).await
 }
 
-async fn portion(
+async fn write_chunk(
     connection: &Connection,
     socket: &mut WriteHalf,
     parts: &[&[u8]],
@@ -69,16 +69,16 @@ async fn portion(
         return Some(());
     }
     let nudged = connection.nudged();
-    if connection.end() == End::Cut {
+    if connection.end() == CloseState::Cut {
         return None;
     }
     connection.set_sending(Some(time::now()));
     let mut writing = std::pin::pin!(socket.write_all_parts(parts));
     let mut interrupt = nudged;
     let written = loop {
-        match unless(interrupt, writing.as_mut()).await {
+        match run_until_interrupted(interrupt, writing.as_mut()).await {
             Some(written) => break written,
-            None if connection.end() == End::Cut => return None,
+            None if connection.end() == CloseState::Cut => return None,
             None => interrupt = connection.nudged(),
         }
     };

@@ -26,9 +26,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::Catalog;
 use crate::config::IdsConfig;
-use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, Foundation, Identity, failed};
+use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, Identity, PendingDataDir, failed};
 use crate::limits::{FIRST_FILE_BYTES_MAX, ID_SLOTS_PER_NODE, NODE_ID_MAX};
-use crate::links::{Member, NodeAddress};
+use crate::links::{MemberProcess, NodeAddress};
 
 const FOLDER: &str = "cluster";
 const FILE: &str = "first.toml";
@@ -37,7 +37,7 @@ const FILE_NEW: &str = "first.toml.new";
 /// A node's bootstrap information: what it knows about its cluster before it contacts another member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct First {
+pub(crate) struct BootstrapInfo {
     /// The join token, as last seen by this node. The first node proposes it to the cluster.
     #[serde(default)]
     pub(crate) token: String,
@@ -63,7 +63,7 @@ pub(crate) struct First {
     pub(crate) was_removed: bool,
 }
 
-impl First {
+impl BootstrapInfo {
     /// Returns the inter-node port that `node` last listened on, if it is known.
     pub(crate) fn port_of(&self, node: u64) -> Option<u16> {
         let member = self.members.iter().find(|member| member.node == node)?;
@@ -111,7 +111,7 @@ impl KnownMember {
 
 /// The first node of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founded {
+pub struct FoundedCluster {
     /// The identity of the node and its cluster.
     pub identity: Identity,
     /// The token that other nodes need to join.
@@ -123,7 +123,7 @@ pub struct Founded {
 ///
 /// # Errors
 /// [`DataDirError`]: a server runs on it, or it belongs to a cluster already. It is as before then.
-pub fn found(data: &Path) -> Result<Founded, DataDirError> {
+pub fn found(data: &Path) -> Result<FoundedCluster, DataDirError> {
     found_as(data, ExpectedOwner::default())
 }
 
@@ -131,15 +131,18 @@ pub fn found(data: &Path) -> Result<Founded, DataDirError> {
 ///
 /// # Errors
 /// Fails in the same cases as [`found`], and if the directory has different ids.
-pub fn found_as(data: &Path, owner: ExpectedOwner) -> Result<Founded, DataDirError> {
-    let mut directory = DataDir::open(data, owner, draw())?;
+pub fn found_as(data: &Path, owner: ExpectedOwner) -> Result<FoundedCluster, DataDirError> {
+    let mut directory = DataDir::open(data, owner, generate_identity())?;
     if directory.is_member() {
         return Err(DataDirError::Member { path: data.into() });
     }
-    let token = draw_token();
-    write(data, &First { token: token.clone(), is_founder: true, ..First::default() })?;
+    let token = generate_token();
+    write(
+        data,
+        &BootstrapInfo { token: token.clone(), is_founder: true, ..BootstrapInfo::default() },
+    )?;
     directory.become_member()?;
-    Ok(Founded { identity: directory.identity(), token })
+    Ok(FoundedCluster { identity: directory.identity(), token })
 }
 
 /// Checks that a server with this catalog can found a cluster, whose first Raft command carries the whole catalog.
@@ -162,21 +165,21 @@ pub fn check_founding_catalog(catalog: &Catalog) -> Result<(), String> {
 /// A new directory whose node is joining a cluster. It becomes a data directory only after the cluster has accepted the
 /// node.
 #[derive(Debug)]
-pub struct Joining {
-    foundation: Foundation,
+pub struct JoiningNode {
+    foundation: PendingDataDir,
     identity: Identity,
     key: PeerKey,
 }
 
-impl Joining {
+impl JoiningNode {
     /// Locks the directory at `data`, which must be missing or empty.
     ///
     /// # Errors
-    /// Returns a [`DataDirError`] in the same cases as [`Foundation::lay`].
+    /// Returns a [`DataDirError`] in the same cases as [`PendingDataDir::prepare_directory`].
     pub fn begin(data: &Path) -> Result<Self, DataDirError> {
-        let foundation = Foundation::lay(data)?;
-        let key = Member::open(data)?.identity.public();
-        Ok(Self { foundation, identity: draw(), key })
+        let foundation = PendingDataDir::prepare_directory(data)?;
+        let key = MemberProcess::open(data)?.identity.public();
+        Ok(Self { foundation, identity: generate_identity(), key })
     }
 
     /// Returns the id of the new node.
@@ -203,12 +206,12 @@ impl Joining {
             key: PeerKey(member.key).to_string(),
         };
         let others = joined.members.iter().filter(|member| member.node != self.identity.node_id);
-        let first = First {
+        let first = BootstrapInfo {
             token: String::new(),
             members: others.map(known).collect(),
             slot: joined.slot,
             ids_after_unix_ms: joined.ids_after_unix_ms,
-            ..First::default()
+            ..BootstrapInfo::default()
         };
         write(self.foundation.path(), &first)?;
         let identity = Identity { cluster_id: joined.cluster, ..self.identity };
@@ -235,7 +238,7 @@ pub(crate) fn folder(data: &Path) -> PathBuf {
 }
 
 /// Returns the directory of the node's Raft state: the replicated data and its votes.
-pub(crate) fn agreed(data: &Path) -> PathBuf {
+pub(crate) fn raft_directory(data: &Path) -> PathBuf {
     folder(data).join("raft")
 }
 
@@ -244,8 +247,8 @@ pub(crate) fn agreed(data: &Path) -> PathBuf {
 /// # Errors
 /// Fails if the information cannot be read, the node was removed, or it has lost its Raft votes and so could vote a
 /// second time, for another leader.
-pub(crate) fn enter(data: &Path) -> Result<First, DataDirError> {
-    let (mut first, agreed) = (read(data)?, agreed(data));
+pub(crate) fn prepare_member_start(data: &Path) -> Result<BootstrapInfo, DataDirError> {
+    let (mut first, agreed) = (read(data)?, raft_directory(data));
     if first.was_removed {
         return Err(DataDirError::Removed { path: data.into() });
     }
@@ -262,25 +265,25 @@ pub(crate) fn enter(data: &Path) -> Result<First, DataDirError> {
 }
 
 /// Generates a random join token.
-pub(crate) fn draw_token() -> String {
+pub(crate) fn generate_token() -> String {
     format!("{:016x}{:016x}", rng::entropy_u64(), rng::entropy_u64())
 }
 
-fn draw() -> Identity {
+fn generate_identity() -> Identity {
     let id = || rng::entropy_u64() % NODE_ID_MAX + 1;
     Identity { node_id: id(), cluster_id: id(), created_us: time::unix_us() }
 }
 
 /// Saves the bootstrap information of a running node.
-pub(crate) async fn remember(data: &Path, first: &First) -> Result<(), IoError> {
+pub(crate) async fn save_bootstrap_info(data: &Path, first: &BootstrapInfo) -> Result<(), IoError> {
     write_small_atomic(folder(data).join(FILE), text_of(first)).await
 }
 
-fn text_of(first: &First) -> Vec<u8> {
+fn text_of(first: &BootstrapInfo) -> Vec<u8> {
     toml::to_string(first).expect("TOML can represent strings and numbers").into_bytes()
 }
 
-fn write(data: &Path, first: &First) -> Result<(), DataDirError> {
+fn write(data: &Path, first: &BootstrapInfo) -> Result<(), DataDirError> {
     let folder = folder(data);
     // The token is sensitive, because it allows any node to join. It is stored in this file and in the Raft state.
     blocking::create_dir_all(&folder).map_err(|source| failed(&folder, source))?;
@@ -292,7 +295,7 @@ fn write(data: &Path, first: &First) -> Result<(), DataDirError> {
 ///
 /// # Errors
 /// Fails if the file cannot be read.
-pub(crate) fn read(data: &Path) -> Result<First, DataDirError> {
+pub(crate) fn read(data: &Path) -> Result<BootstrapInfo, DataDirError> {
     let path = folder(data).join(FILE);
     let bytes = blocking::read_start(&path, FIRST_FILE_BYTES_MAX)
         .map_err(|source| failed(&path, source))?;
@@ -309,7 +312,7 @@ mod tests {
     #[test]
     fn a_node_begins_a_cluster_once_and_keeps_its_identity() {
         let data = tempfile::tempdir().unwrap();
-        let before = DataDir::open(data.path(), ExpectedOwner::default(), draw());
+        let before = DataDir::open(data.path(), ExpectedOwner::default(), generate_identity());
         let before = before.unwrap().identity();
         let founded = found(data.path()).unwrap();
         assert_eq!(founded.identity, before);
@@ -317,14 +320,14 @@ mod tests {
         assert_eq!(blocking::mode_of_others(&folder(data.path())).unwrap(), 0);
         assert!(DataDir::open_existing(data.path()).unwrap().is_member());
         assert!(matches!(found(data.path()), Err(DataDirError::Member { .. })));
-        assert!(matches!(Joining::begin(data.path()), Err(DataDirError::Taken { .. })));
+        assert!(matches!(JoiningNode::begin(data.path()), Err(DataDirError::Taken { .. })));
     }
 
     #[test]
     fn a_node_that_joins_knows_its_share_and_must_not_forget_its_votes() {
         let data = tempfile::tempdir().unwrap();
-        drop(Joining::begin(data.path()).unwrap());
-        let joining = Joining::begin(data.path()).unwrap();
+        drop(JoiningNode::begin(data.path()).unwrap());
+        let joining = JoiningNode::begin(data.path()).unwrap();
         let member = ClusterNode {
             node: 3,
             name: "a".into(),
@@ -349,10 +352,10 @@ mod tests {
 
         let ids = first.ids(IdsConfig::default());
         assert_eq!((ids.slots.to_string().as_str(), ids.not_before_unix_ms), ("64-95", 5));
-        enter(data.path()).unwrap();
-        assert!(enter(data.path()).unwrap().has_started);
-        std::fs::remove_dir(agreed(data.path())).unwrap();
-        assert!(matches!(enter(data.path()), Err(DataDirError::NoVotes { .. })));
+        prepare_member_start(data.path()).unwrap();
+        assert!(prepare_member_start(data.path()).unwrap().has_started);
+        std::fs::remove_dir(raft_directory(data.path())).unwrap();
+        assert!(matches!(prepare_member_start(data.path()), Err(DataDirError::NoVotes { .. })));
 
         let own = IdsConfig { slots: "0-7".parse().unwrap(), ..IdsConfig::default() };
         assert_eq!(first.ids(own), own);

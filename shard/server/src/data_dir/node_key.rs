@@ -24,7 +24,7 @@ pub const KEY_FILE: &str = "node.ed25519";
 const KEY_FILE_NEW: &str = "node.ed25519.new";
 
 /// Generates a random key.
-pub(crate) fn draw() -> NodeKey {
+pub(crate) fn generate_node_key() -> NodeKey {
     let mut seed = [0; KEY_BYTES];
     for word in seed.as_chunks_mut().0 {
         *word = rng::entropy_u64().to_le_bytes();
@@ -40,8 +40,8 @@ pub(crate) fn open(data: &Path) -> Result<NodeKey, DataDirError> {
     if let Some(key) = read(data)? {
         return Ok(key);
     }
-    let key = draw();
-    keep(data, &key)?;
+    let key = generate_node_key();
+    store_node_key(data, &key)?;
     tracing::info!(public_key = %key.public(), "created the node's key");
     Ok(key)
 }
@@ -50,7 +50,7 @@ pub(crate) fn open(data: &Path) -> Result<NodeKey, DataDirError> {
 ///
 /// # Errors
 /// Fails if the directory already has a key, or cannot be written.
-pub(crate) fn keep(data: &Path, key: &NodeKey) -> Result<(), DataDirError> {
+pub(crate) fn store_node_key(data: &Path, key: &NodeKey) -> Result<(), DataDirError> {
     let folder = data.join(KEY_FOLDER);
     blocking::create_dir_all(&folder).map_err(|source| failed(&folder, source))?;
     let path = folder.join(KEY_FILE);
@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(open(data.path()).unwrap().public(), key.public());
         assert_eq!(read(data.path()).unwrap().unwrap().public(), key.public());
-        assert_ne!(draw().public(), key.public());
+        assert_ne!(generate_node_key().public(), key.public());
     }
 
     #[test]

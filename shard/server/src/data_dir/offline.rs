@@ -17,10 +17,10 @@ use pyralog_log::partition::{
     AppendError, Appended, Completions, PartitionConfig, Storage, Ticket,
 };
 use pyralog_log::partition_file::Partition;
-use pyralog_log::recovery::{Extent, RecoveryReport};
+use pyralog_log::recovery::{RecoveryExtent, RecoveryReport};
 use pyralog_runtime::{MachineConfig, Pin};
 
-use crate::catalog::command_log::Replayed;
+use crate::catalog::command_log::CatalogReplay;
 use crate::catalog::{Catalog, LogEntry};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::limits::OFFLINE_BUFFER_BYTES;
@@ -70,7 +70,7 @@ pub fn partition_folder(data: &Path, log: LogId, partition: PartitionId) -> Path
 
 /// A reader that rebuilds the catalog by replaying the batches of its partition in order.
 #[derive(Default)]
-pub struct CatalogReader(Replayed);
+pub struct CatalogReader(CatalogReplay);
 
 impl fmt::Debug for CatalogReader {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -83,9 +83,9 @@ impl CatalogReader {
     ///
     /// # Errors
     /// Returns a description of the problem if the batch is invalid. The preceding commands remain applied.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<(), String> {
+    pub fn replay_batch(&mut self, bytes: &[u8]) -> Result<(), String> {
         let (batch, _) = Batch::split_first(bytes).map_err(|error| error.to_string())?;
-        self.0.take(&batch)
+        self.0.apply_batch(&batch)
     }
 
     /// Returns the catalog after the commands applied so far.
@@ -128,11 +128,11 @@ async fn repair_all(data: PathBuf, partitions: Vec<(LogEntry, PartitionId)>) -> 
             recycle: recycle_folder(&data),
         };
         let config = PartitionConfig {
-            extent: Extent::Everything,
+            extent: RecoveryExtent::Everything,
             key_index: false,
             ..partition_config(&entry, partition, storage)
         };
-        let outcome = match Partition::open(config, Rc::new(Nobody)).await {
+        let outcome = match Partition::open(config, Rc::new(NoopCompletions)).await {
             Ok((opened, report)) => {
                 opened.close().await;
                 Ok(report)
@@ -145,9 +145,9 @@ async fn repair_all(data: PathBuf, partitions: Vec<(LogEntry, PartitionId)>) -> 
 }
 
 /// A completion handler that does nothing, for callers that wait for no append.
-struct Nobody;
+struct NoopCompletions;
 
-impl Completions for Nobody {
+impl Completions for NoopCompletions {
     fn completed(&self, _ticket: Ticket, _outcome: Result<Appended, AppendError>) {}
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn dial(
 ) -> Result<(ClientConnection, Stream), DialError> {
     let address = peer.address.borrow().clone();
     let mut stream = connect(me, peer, &address).await?;
-    let (machine, welcome) = greet(me, peer, &mut stream).await?;
+    let (machine, welcome) = exchange_hello(me, peer, &mut stream).await?;
     peer.shards.set(welcome.shards.len());
     if usize::from(welcome.shard) == core {
         return Ok((machine, stream));
@@ -58,7 +58,7 @@ pub(super) async fn dial(
     // A refused connection on this port does not prove that the node is down, because it may just have restarted.
     let mut stream =
         connect(me, peer, &own).await.map_err(|error| DialError::new(error.problem))?;
-    let (machine, welcome) = greet(me, peer, &mut stream).await?;
+    let (machine, welcome) = exchange_hello(me, peer, &mut stream).await?;
     if usize::from(welcome.shard) != core {
         return Err(DialError::new("the port of one of its cores is served by another core"));
     }
@@ -110,7 +110,7 @@ async fn resolve(address: &str) -> Result<Vec<SocketAddr>, DialError> {
 }
 
 /// Performs the `Hello` handshake, and checks the peer's node id and cluster id.
-async fn greet(
+async fn exchange_hello(
     me: &LocalNode,
     peer: &Peer,
     stream: &mut Stream,

@@ -54,9 +54,9 @@ struct WaitingCall {
 }
 
 /// A guard that removes an unsent call from the queue when its caller is dropped.
-struct Forgotten<'a>(&'a Link, u64);
+struct QueuedCallGuard<'a>(&'a Link, u64);
 
-impl Drop for Forgotten<'_> {
+impl Drop for QueuedCallGuard<'_> {
     fn drop(&mut self) {
         let call = self.0.state.borrow_mut().waiting.remove(&self.1);
         drop(call);
@@ -68,7 +68,7 @@ impl Link {
     pub(super) async fn call(&self, request: Request, payload: Vec<Slice>) -> Outcome {
         let (sender, receiver) = oneshot();
         let number = self.enqueue(WaitingCall { request, payload, sender });
-        let _forgotten = Forgotten(self, number);
+        let _forgotten = QueuedCallGuard(self, number);
         self.send();
         receiver
             .await
@@ -139,7 +139,7 @@ impl Link {
     }
 
     /// Closes the connection.
-    pub(super) fn cut(&self) {
+    pub(super) fn close_connection(&self) {
         self.cut.notify_all();
     }
 
@@ -216,7 +216,7 @@ impl Link {
                     let is_wanted = self.is_wanted(correlation);
                     let len = payload_len as usize;
                     let payload = self.payload(socket, &mut buffer, len, is_wanted).await?;
-                    self.answered(correlation, reply, payload);
+                    self.complete_call(correlation, reply, payload);
                 }
                 ClientStep::Failed(error) => return Err(error.to_string()),
                 ClientStep::Welcome { .. } => return Err("it sent a second Welcome".to_owned()),
@@ -268,7 +268,7 @@ impl Link {
         self.state.borrow().sent.get(&correlation).is_some_and(|sender| !sender.is_closed())
     }
 
-    fn answered(&self, correlation: Correlation, reply: Reply, payload: Bytes) {
+    fn complete_call(&self, correlation: Correlation, reply: Reply, payload: Bytes) {
         let sender = self.state.borrow_mut().sent.remove(&correlation);
         let outcome = match reply {
             Reply::Done(response) => Ok(LinkReply { response, payload }),

@@ -18,7 +18,7 @@ use pyralog_wire::message::{Relay, Reply};
 
 use super::dial::{DialError, dial};
 use super::link::Link;
-use super::{Health, Links, Peer, Purpose};
+use super::{Health, LinkPurpose, Links, Peer};
 use crate::limits::LEADER_LOOK;
 use crate::ownership::CATALOG_SHARD;
 
@@ -94,7 +94,7 @@ async fn find(links: &Links, peer: &Peer) -> Option<NodeId> {
 
 /// Returns whether a new connection over this route reaches the node.
 async fn probe(links: &Links, peer: &Peer, relay: Option<NodeId>) -> bool {
-    let connecting = connect(links, peer, relay, (Purpose::Control, CATALOG_SHARD));
+    let connecting = connect(links, peer, relay, (LinkPurpose::Control, CATALOG_SHARD));
     matches!(time::timeout(links.0.silence, Box::pin(connecting)).await, Ok(Ok(_)))
 }
 
@@ -103,11 +103,11 @@ pub(super) async fn connect(
     links: &Links,
     peer: &Peer,
     relay: Option<NodeId>,
-    (purpose, core): (Purpose, usize),
+    (purpose, core): (LinkPurpose, usize),
 ) -> Result<(ClientConnection, Stream), DialError> {
-    let Some(relay) = relay.filter(|_| purpose != Purpose::Proxy) else {
+    let Some(relay) = relay.filter(|_| purpose != LinkPurpose::Proxy) else {
         let (mut machine, mut stream) = dial(&links.0.me, peer, core).await?;
-        if purpose == Purpose::Proxy {
+        if purpose == LinkPurpose::Proxy {
             request_relay(&mut machine, &mut stream, None).await?;
         }
         return Ok((machine, stream));

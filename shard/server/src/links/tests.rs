@@ -15,7 +15,7 @@ use pyralog_wire::message::{
 use pyralog_wire::server::{ServerConfig as Protocol, ServerConnection, ServerStep};
 
 use super::*;
-use crate::connection::{Connection, Port};
+use crate::connection::{Connection, ListenerKind};
 
 const CLUSTER: u64 = 9;
 const BEAT: Duration = Duration::from_millis(100);
@@ -201,7 +201,7 @@ impl Caller {
         world.boot(place, &MachineConfig::default(), move |_core| {
             let (links, jobs, others) = (theirs.clone(), Rc::clone(&given), others.clone());
             async move {
-                links.learn(others);
+                links.set_members(others);
                 loop {
                     jobs.take().into_iter().for_each(|job| spawn(job).detach());
                     time::sleep(Duration::from_millis(1)).await;
@@ -258,7 +258,7 @@ fn pair(world: &Simulation) -> (Server, Caller) {
 
 /// Creates the links of one of the caller's cores.
 fn links(shard: usize) -> Links {
-    let member = Member { life: 7, identity: NodeIdentity::ephemeral(), port: 0 };
+    let member = MemberProcess { life: 7, identity: NodeIdentity::ephemeral(), port: 0 };
     Links::new(LocalNode { node: CALLER, cluster: CLUSTER, member, shard }, BEAT, SILENCE)
 }
 
@@ -404,17 +404,17 @@ fn another_node_at_the_same_address_is_refused() {
 #[test]
 fn the_port_for_nodes_takes_nothing_of_strangers_but_their_wish_to_join() {
     let (links, key) = (links(1), NodeIdentity::ephemeral().public());
-    let connection = Connection::new(None, Port::Nodes, Protocol::default());
-    connection.prove(&links, key);
+    let connection = Connection::new(None, ListenerKind::Nodes, Protocol::default());
+    connection.set_peer_key(&links, key);
     let asked = [Kind::JoinCluster, Kind::Stats, Kind::Append, Kind::Replicate];
-    let taken = || asked.map(|kind| connection.may_ask(kind));
+    let taken = || asked.map(|kind| connection.allows_request(kind));
     let member = |id, key| NodeAddress { node: NodeId::new(id), address: String::new(), key };
     let other = member(3, NodeIdentity::ephemeral().public());
-    links.learn(vec![other.clone()]);
+    links.set_members(vec![other.clone()]);
     assert_eq!(taken(), [true, false, false, false]);
-    links.learn(vec![other.clone(), member(2, key)]);
+    links.set_members(vec![other.clone(), member(2, key)]);
     assert_eq!(taken(), [true; 4]);
-    links.learn(vec![other]);
+    links.set_members(vec![other]);
     assert_eq!(taken(), [true, false, false, false], "it was removed from the cluster");
 }
 

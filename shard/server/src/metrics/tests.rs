@@ -8,12 +8,12 @@ use std::fmt::Write as _;
 
 fn node() -> NodeSnapshot {
     let (first, second) = (Metrics::default(), Metrics::default());
-    first.wrote(Durability::Synced, 1000, 4096, Duration::from_micros(420));
-    second.wrote(Durability::Synced, 10, 64, Duration::from_hours(1));
-    second.wrote(Durability::Memory, 1, 64, Duration::ZERO);
+    first.record_append(Durability::Synced, 1000, 4096, Duration::from_micros(420));
+    second.record_append(Durability::Synced, 10, 64, Duration::from_hours(1));
+    second.record_append(Durability::Memory, 1, 64, Duration::ZERO);
     second.failed(Some(Kind::Append), ErrorCode::Busy.number());
     first.failed(Some(Kind::Append), ErrorCode::Busy.number());
-    first.answered(Kind::Append, Duration::from_micros(420));
+    first.record_request(Kind::Append, Duration::from_micros(420));
     let partition = PartitionSnapshot {
         log: LogId::new(1),
         name: "a".into(),

@@ -21,12 +21,12 @@ use crate::catalog::changes;
 use crate::catalog::command_log::{self, CatalogLog};
 use crate::cluster::{Cluster, endpoints};
 use crate::config::DataConfig;
-use crate::connection::Port;
+use crate::connection::ListenerKind;
 use crate::connection::accept;
 use crate::connection::watchdog;
 use crate::data_dir::node_key;
 use crate::limits::BOOT_WAIT;
-use crate::node::Started;
+use crate::node::StartedNode;
 use crate::node::server::{Addresses, StartError};
 use crate::ownership::CATALOG_SHARD;
 use crate::partitions::deleted_logs;
@@ -35,28 +35,33 @@ use crate::partitions::housekeeping;
 use crate::partitions::recycle_folder;
 use crate::partitions::scrubber;
 use crate::partitions::tiering;
-use crate::shard::message::{Answer, Boot, Booted, Listening, Question};
+use crate::shard::message::{AdvertisedAddresses, Boot, Booted, ShardRequest, ShardResponse};
 use crate::shard::{Phase, Shard, shard_number};
 use crate::spaces;
 
 /// Starts the node from shard 0. Resolves when every shard accepts connections. The returned task executes catalog
 /// changes.
-pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), StartError> {
-    let address = listen(shard, Port::Clients, shard.config.listen, true)?;
+pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()>), StartError> {
+    let address = listen(shard, ListenerKind::Clients, shard.config.listen, true)?;
     let for_nodes = shard.links.as_ref().map(|links| {
         let mut address = shard.config.cluster.listen;
         if address.port() == 0 {
             address.set_port(links.port());
         }
-        listen(shard, Port::Nodes, address, true)
+        listen(shard, ListenerKind::Nodes, address, true)
     });
     let for_nodes = for_nodes.transpose()?;
     let kafka = shard.config.kafka.as_ref();
-    let kafka = kafka.map(|kafka| listen(shard, Port::Kafka, kafka.listen, true)).transpose()?;
-    let redis =
-        shard.config.redis.map(|it| listen(shard, Port::Redis, it.listen, true)).transpose()?;
+    let kafka =
+        kafka.map(|kafka| listen(shard, ListenerKind::Kafka, kafka.listen, true)).transpose()?;
+    let redis = shard
+        .config
+        .redis
+        .map(|it| listen(shard, ListenerKind::Redis, it.listen, true))
+        .transpose()?;
     make_folders(shard).await.map_err(|problem| StartError::Shard { shard: 0, problem })?;
-    let Opened { log, catalog, begun } = open_catalog(shard).await.map_err(StartError::Catalog)?;
+    let OpenedCatalog { log, catalog, begun } =
+        open_catalog(shard).await.map_err(StartError::Catalog)?;
     command_log::remove_leftovers(shard, &catalog).await;
     refuse_logs(shard, &catalog).map_err(StartError::Catalog)?;
     let members = shard.directory.as_ref().map(|directory| directory.members().clone());
@@ -73,7 +78,7 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
         listen_for_redis: redis,
     };
     let booted = boot_all(shard, order).await?;
-    disk_space::remove_old(shard).await;
+    disk_space::remove_legacy_recycle_dirs(shard).await;
     // Opening the partitions may have used the disk space reserve. Restore it before appends take the space.
     shard.keep_reserve().await;
     let own: Vec<SocketAddr> = booted.iter().filter_map(|booted| booted.address).collect();
@@ -84,7 +89,7 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
     let recovery = booted.into_iter().flat_map(|booted| booted.recovery).collect();
     let changes = changes::serve(shard, log);
     for to in 1..shard.shards {
-        if shard.ask(to, Question::Serve(told.clone())).await.is_none() {
+        if shard.call_shard(to, ShardRequest::Serve(told.clone())).await.is_none() {
             return Err(StartError::Shard {
                 shard: to,
                 problem: "the follower does not respond".into(),
@@ -96,12 +101,12 @@ pub(crate) async fn lead(shard: &Rc<Shard>) -> Result<(Started, Task<()>), Start
         cluster.run(begun);
     }
     deleted_logs::start(shard);
-    let has_accounts = !shard.catalog.borrow().accounts().are_open();
-    Ok((Started { addresses, recovery, key: public, has_accounts }, changes))
+    let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
+    Ok((StartedNode { addresses, recovery, key: public, has_accounts }, changes))
 }
 
 /// The opened catalog and its command log.
-struct Opened {
+struct OpenedCatalog {
     log: CatalogLog,
     catalog: Catalog,
     /// The standalone catalog, if this node bootstraps a cluster with it.
@@ -109,19 +114,19 @@ struct Opened {
 }
 
 /// Opens the catalog. A cluster member uses the catalog that the global Raft group has committed.
-async fn open_catalog(shard: &Rc<Shard>) -> Result<Opened, String> {
+async fn open_catalog(shard: &Rc<Shard>) -> Result<OpenedCatalog, String> {
     if let Some(links) = &shard.links {
         let cluster = Cluster::open(shard, links).await?;
-        let begins = cluster.begins();
+        let begins = cluster.is_bootstrapping();
         shard.set_cluster(Some(cluster));
         if !begins {
             let catalog = shard.catalog.borrow().clone();
-            return Ok(Opened { log: CatalogLog::in_memory(), catalog, begun: None });
+            return Ok(OpenedCatalog { log: CatalogLog::in_memory(), catalog, begun: None });
         }
     }
     let (log, replayed) = CatalogLog::open(shard).await?;
     let begun = shard.links.is_some().then(|| replayed.catalog.clone());
-    Ok(Opened { log, catalog: replayed.catalog, begun })
+    Ok(OpenedCatalog { log, catalog: replayed.catalog, begun })
 }
 
 /// Returns the node's signing key. A node that has just joined a cluster fetches it from another member and stores it.
@@ -132,9 +137,9 @@ async fn signing_key(shard: &Rc<Shard>) -> Result<NodeKey, String> {
     let (Some(cluster), DataConfig::Dir(data)) = (shard.cluster(), &shard.config.data) else {
         return Err("the node has no signing key".into());
     };
-    let key = cluster.ask_for_key().await;
+    let key = cluster.fetch_signing_key().await;
     let (data, kept) = (data.clone(), key.clone());
-    let keeping = spawn_blocking(move || node_key::keep(&data, &kept)).await;
+    let keeping = spawn_blocking(move || node_key::store_node_key(&data, &kept)).await;
     keeping.map_err(|panicked| panicked.to_string())?.map_err(|error| error.to_string())?;
     Ok(key)
 }
@@ -158,10 +163,10 @@ async fn boot_all(shard: &Rc<Shard>, order: Boot) -> Result<Vec<Booted>, StartEr
         let order = order.clone();
         async move {
             if to == shard.index {
-                return follow(shard, order).await;
+                return boot_shard(shard, order).await;
             }
-            match shard.ask_within(to, Question::Boot(order), BOOT_WAIT).await {
-                Some(Answer::Booted(outcome)) => outcome,
+            match shard.call_shard_within(to, ShardRequest::Boot(order), BOOT_WAIT).await {
+                Some(ShardResponse::Booted(outcome)) => outcome,
                 _ => Err("the follower does not respond".into()),
             }
         }
@@ -173,7 +178,7 @@ async fn boot_all(shard: &Rc<Shard>, order: Boot) -> Result<Vec<Booted>, StartEr
 }
 
 /// Returns the shard addresses that are advertised to clients and other nodes.
-fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> Listening {
+fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> AdvertisedAddresses {
     let told = |own: &mut dyn Iterator<Item = SocketAddr>, host: Option<&String>| {
         let host = host.cloned().unwrap_or_default();
         let told = own.enumerate().map(|(index, address)| ShardAddress {
@@ -189,18 +194,18 @@ fn listening(shard: &Shard, addresses: &Addresses, booted: &[Booted]) -> Listeni
         Some(host) => format!("{host}:{}", address.port()),
         None => address.to_string(),
     });
-    Listening {
+    AdvertisedAddresses {
         for_clients: told(&mut addresses.shards.iter().copied(), shard.config.advertised.as_ref()),
         for_nodes: told(own_for_nodes, cluster.advertised.as_ref()),
         for_kafka: booted.iter().filter_map(|booted| booted.port_for_kafka).collect(),
         for_redis: booted.iter().filter_map(|booted| booted.port_for_redis).collect(),
         node_address: node_address.unwrap_or_default(),
-        ..Listening::default()
+        ..AdvertisedAddresses::default()
     }
 }
 
 /// Starts this shard: binds its listeners, and opens its ids, counters and partitions.
-pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, String> {
+pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: Boot) -> Result<Booted, String> {
     let listen_on = |port, shared, configured| {
         if shard.index != CATALOG_SHARD {
             listen(shard, port, shared, true)?;
@@ -208,10 +213,11 @@ pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, Str
         listen(shard, port, own_address(configured, shard.index), false)
     };
     let told = |error: StartError| error.to_string();
-    let address = listen_on(Port::Clients, order.listen, shard.config.listen).map_err(told)?;
+    let address =
+        listen_on(ListenerKind::Clients, order.listen, shard.config.listen).map_err(told)?;
     let for_nodes = order.listen_for_nodes;
     let for_nodes =
-        for_nodes.map(|shared| listen_on(Port::Nodes, shared, shard.config.cluster.listen));
+        for_nodes.map(|shared| listen_on(ListenerKind::Nodes, shared, shard.config.cluster.listen));
     let address_for_nodes = for_nodes.transpose().map_err(told)?;
     // Listens on the shared port, and returns this shard's own port if each shard has one.
     let listen_too = |port, all: Option<SocketAddr>, own: Option<SocketAddr>| {
@@ -221,11 +227,13 @@ pub(crate) async fn follow(shard: &Rc<Shard>, order: Boot) -> Result<Booted, Str
             .transpose()
     };
     let kafka = shard.config.kafka.as_ref().filter(|it| it.has_core_ports).map(|it| it.listen);
-    let port_for_kafka = listen_too(Port::Kafka, order.listen_for_kafka, kafka).map_err(told)?;
+    let port_for_kafka =
+        listen_too(ListenerKind::Kafka, order.listen_for_kafka, kafka).map_err(told)?;
     let redis = shard.config.redis.filter(|it| it.has_core_ports).map(|it| it.listen);
-    let port_for_redis = listen_too(Port::Redis, order.listen_for_redis, redis).map_err(told)?;
+    let port_for_redis =
+        listen_too(ListenerKind::Redis, order.listen_for_redis, redis).map_err(told)?;
     make_folders(shard).await?;
-    shard.take_key(*order.key);
+    shard.set_signing_key(*order.key);
     shard.open_ids().await;
     shard.list_counters().await?;
     let logs: Vec<_> = order.catalog.iter().cloned().collect();
@@ -252,7 +260,7 @@ async fn make_folders(shard: &Shard) -> Result<(), String> {
 }
 
 /// Starts accepting connections, and starts the background tasks.
-pub(crate) fn serve(shard: &Rc<Shard>, listening: Listening) {
+pub(crate) fn serve(shard: &Rc<Shard>, listening: AdvertisedAddresses) {
     *shard.listening.borrow_mut() = listening;
     shard.advance(Phase::Serving);
     for (port, listener) in shard.listeners.borrow_mut().drain(..) {
@@ -279,7 +287,7 @@ fn own_address(mut address: SocketAddr, index: usize) -> SocketAddr {
 /// Listens on an address, which the other shards share if `is_shared`. Returns the address with the bound port.
 fn listen(
     shard: &Shard,
-    port: Port,
+    port: ListenerKind,
     address: SocketAddr,
     is_shared: bool,
 ) -> Result<SocketAddr, StartError> {

@@ -15,7 +15,7 @@ use pyralog_wire::service::Service;
 use crate::config::{ConfigError, KafkaConfig, RedisConfig, ServerConfig};
 use crate::data_dir::{DataDir, DataDirError, Identity};
 use crate::limits::{OPTIONAL_PORT_TRIES, PORT_RELEASE_STEP, PORT_RELEASE_WAIT};
-use crate::node::{Node, Started};
+use crate::node::{Node, StartedNode};
 use crate::service::threads::ThreadService;
 
 /// The addresses on which a server listens.
@@ -160,17 +160,30 @@ impl Server {
         require_free(config.listen, config.shards)?;
         let shards = config.shards;
         if let Some(KafkaConfig { listen, is_optional, has_core_ports, .. }) = config.kafka
-            && !takes("Kafka", listen, is_optional, if has_core_ports { shards } else { 0 })?
+            && !can_listen_for(
+                "Kafka",
+                listen,
+                is_optional,
+                if has_core_ports { shards } else { 0 },
+            )?
         {
             config.kafka = None;
         }
         if let Some(RedisConfig { listen, is_optional, has_core_ports }) = config.redis
-            && !takes("Redis", listen, is_optional, if has_core_ports { shards } else { 0 })?
+            && !can_listen_for(
+                "Redis",
+                listen,
+                is_optional,
+                if has_core_ports { shards } else { 0 },
+            )?
         {
             config.redis = None;
         }
         if let Some(kafka) = &config.kafka {
-            tracing::info!("Kafka clients are directed to {}", kafka.told(config.shards));
+            tracing::info!(
+                "Kafka clients are directed to {}",
+                kafka.describe_advertised(config.shards)
+            );
         }
         let (http, cluster) = (config.http_config(), config.cluster.listen);
         let certificates = Certificates::watch(&config.tls, config.data.path());
@@ -182,7 +195,7 @@ impl Server {
         node.certificates = certificates.map_err(StartError::Tls)?;
         if node.is_member() {
             require_free(cluster, shards)?;
-            node.listen_as_before(|address| require_free(address, 0).is_ok());
+            node.reuse_previous_port(|address| require_free(address, 0).is_ok());
         }
         let machine = pyralog_runtime::start(&node.machine_config(), node.main())
             .map_err(StartError::Runtime)?;
@@ -208,7 +221,7 @@ impl Server {
             _data: node.take_data(),
         };
         // From here on, an error drops the server, which stops and joins everything that is running.
-        let Started { addresses, recovery, key, has_accounts } = node.started()?;
+        let StartedNode { addresses, recovery, key, has_accounts } = node.started()?;
         server.had_accounts = has_accounts;
         (server.addresses, server.recovery) = (addresses, recovery);
         if let Some(http) = http {
@@ -337,7 +350,7 @@ fn require_free(listen: SocketAddr, shards: usize) -> Result<(), StartError> {
 }
 
 /// Returns whether the server can listen for another protocol on `address` and on the next `above` ports.
-fn takes(
+fn can_listen_for(
     protocol: &str,
     address: SocketAddr,
     is_optional: bool,
@@ -358,7 +371,9 @@ fn refuse_open_ports(config: &ServerConfig) -> Result<(), StartError> {
     let kafka = config.kafka.as_ref().map(|kafka| ("kafka.listen", kafka.listen));
     let mut ports =
         kafka.into_iter().chain(config.redis.map(|redis| ("redis.listen", redis.listen)));
-    let Some((key, port)) = ports.find(|(_, port)| config.needs_both(*port)) else { return Ok(()) };
+    let Some((key, port)) = ports.find(|(_, port)| config.requires_accounts_and_tls(*port)) else {
+        return Ok(());
+    };
     let problem = "other machines could read and write everything: run `pyralog user add` and `pyralog tls init` first, \
                    or allow it with --insecure";
     Err(StartError::Config(ConfigError {

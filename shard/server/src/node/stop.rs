@@ -16,17 +16,17 @@ use futures_util::future::{join, join_all};
 use pyralog_runtime::{Task, time};
 
 use crate::limits::{CALL_WAIT, LINGER, STOP_WAIT};
-use crate::shard::message::{Answer, Question};
+use crate::shard::message::{ShardRequest, ShardResponse};
 use crate::shard::{Phase, Shard};
 
 /// Shuts the node down from shard 0. `changes` is the task that executes catalog changes, if startup got that far.
-pub(crate) async fn lead(shard: &Rc<Shard>, changes: Option<Task<()>>) {
+pub(crate) async fn stop_node(shard: &Rc<Shard>, changes: Option<Task<()>>) {
     tracing::info!("stopping: draining connections and syncing partitions");
     if let Some(cluster) = shard.cluster() {
         cluster.resign().await;
     }
     quiesce(shard);
-    ask_all(shard, || Question::Quiesce).await;
+    call_other_shards(shard, || ShardRequest::Quiesce).await;
     shard.changes.borrow_mut().take();
     // A timeout means that another core is unresponsive. Commands in the command log are applied at the next start.
     if let Some(changes) = changes
@@ -38,15 +38,15 @@ pub(crate) async fn lead(shard: &Rc<Shard>, changes: Option<Task<()>>) {
     if let Some(cluster) = shard.cluster() {
         cluster.stop().await;
     }
-    join(finish_connections(shard), ask_all(shard, || Question::Close)).await;
+    join(finish_connections(shard), call_other_shards(shard, || ShardRequest::Close)).await;
     shard.advance(Phase::Closed);
 }
 
 /// Sends a call to all other shards, and waits for their responses for at most [`STOP_WAIT`].
-async fn ask_all(shard: &Rc<Shard>, question: impl Fn() -> Question) {
+async fn call_other_shards(shard: &Rc<Shard>, question: impl Fn() -> ShardRequest) {
     let questions = (0..shard.shards).filter(|to| *to != shard.index).map(|to| {
         let question = question();
-        async move { (to, shard.ask_within(to, question, STOP_WAIT).await) }
+        async move { (to, shard.call_shard_within(to, question, STOP_WAIT).await) }
     });
     for (to, answer) in join_all(questions).await {
         if answer.is_none() {
@@ -58,11 +58,12 @@ async fn ask_all(shard: &Rc<Shard>, question: impl Fn() -> Question) {
 /// Makes all other shards sync everything to stable storage, and waits for them.
 async fn drain_others(shard: &Rc<Shard>) {
     let draining = (0..shard.shards).filter(|to| *to != shard.index).map(|to| async move {
-        let left = async || match shard.ask_within(to, Question::Snapshot, CALL_WAIT).await {
-            Some(Answer::Snapshot(snapshot)) => Some(snapshot.unwritten_bytes),
-            _ => None,
-        };
-        if !until_drained(shard.tell(to, Question::Drain), left).await {
+        let left =
+            async || match shard.call_shard_within(to, ShardRequest::Snapshot, CALL_WAIT).await {
+                Some(ShardResponse::Snapshot(snapshot)) => Some(snapshot.unwritten_bytes),
+                _ => None,
+            };
+        if !until_drained(shard.call_shard_reliably(to, ShardRequest::Drain), left).await {
             tracing::error!(
                 shard = to,
                 "a shard is making no progress with its writes during shutdown"
@@ -117,7 +118,7 @@ async fn finish_connections(shard: &Shard) {
     };
     let emptied = || async {
         loop {
-            let relief = shard.relief();
+            let relief = shard.capacity_released();
             if shard.connections.borrow().len() == 0 {
                 return;
             }
@@ -135,7 +136,7 @@ async fn finish_connections(shard: &Shard) {
         "connections did not read their last responses in time"
     );
     for connection in shard.connections.borrow().iter() {
-        connection.cut();
+        connection.close_immediately();
     }
     // After a timeout, the remaining connections are cancelled when the core ends.
     time::timeout(LINGER * 2, emptied()).await.ok();

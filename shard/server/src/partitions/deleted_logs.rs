@@ -30,13 +30,13 @@ fn folder(data: &Path) -> PathBuf {
 }
 
 /// Writes the marker file for a deleted log, if the server has or once had an object store.
-pub(crate) async fn note(shard: &Shard, log: LogId) {
-    if let Err(error) = try_note(shard, log).await {
+pub(crate) async fn mark_deleted(shard: &Shard, log: LogId) {
+    if let Err(error) = try_mark_deleted(shard, log).await {
         tracing::warn!(log = log.get(), %error, "objects of a deleted log may be left in the object store");
     }
 }
 
-async fn try_note(shard: &Shard, log: LogId) -> Result<(), IoError> {
+async fn try_mark_deleted(shard: &Shard, log: LogId) -> Result<(), IoError> {
     let DataConfig::Dir(data) = &shard.config.data else { return Ok(()) };
     let folder = folder(data);
     if shard.tier.is_some() {
@@ -50,7 +50,7 @@ async fn try_note(shard: &Shard, log: LogId) -> Result<(), IoError> {
 /// Removes the directory that an incomplete log deletion left behind, after writing a marker because its objects may
 /// remain too.
 pub(crate) async fn remove_folder(shard: &Shard, log: LogId, folder: &Path) -> Result<(), IoError> {
-    try_note(shard, log).await?;
+    try_mark_deleted(shard, log).await?;
     file::remove_dir_all(folder).await
 }
 
@@ -68,7 +68,7 @@ async fn run(shard: &Shard) {
              will leave their objects behind");
     }
     let pause = OBJECTS_RETRY_AFTER.min(shard.config.housekeeping.interval);
-    let mut work = Work { tier, folder: &folder, empty_since: BTreeMap::new() };
+    let mut work = ObjectCleanup { tier, folder: &folder, empty_since: BTreeMap::new() };
     loop {
         let left = shard.objects_left.listen();
         if work.round().await {
@@ -80,14 +80,14 @@ async fn run(shard: &Shard) {
 }
 
 /// The state of the task that deletes the objects of deleted logs.
-struct Work<'a> {
+struct ObjectCleanup<'a> {
     tier: &'a Tier,
     folder: &'a Path,
     /// For each log id, the time since which no objects have been found.
     empty_since: BTreeMap<u64, Monotonic>,
 }
 
-impl Work<'_> {
+impl ObjectCleanup<'_> {
     /// Runs one cleanup pass over all markers. Returns whether no marker remains.
     async fn round(&mut self) -> bool {
         let entries = match file::exists(self.folder).await {
@@ -99,7 +99,7 @@ impl Work<'_> {
             let Some(log) = entry.name.strip_suffix(ENDING).and_then(|id| id.parse().ok()) else {
                 continue;
             };
-            if self.is_empty(log).await {
+            if self.delete_objects(log).await {
                 tracing::info!(log, "all objects of a deleted log have been removed");
                 // If this fails, the next start checks the log again and finds no objects.
                 file::remove_file(self.folder.join(&entry.name)).await.ok();
@@ -113,7 +113,7 @@ impl Work<'_> {
 
     /// Deletes the objects of a log. Returns whether it has had none for `OBJECTS_LATE_MAX`, so that no late upload can
     /// arrive.
-    async fn is_empty(&mut self, log: u64) -> bool {
+    async fn delete_objects(&mut self, log: u64) -> bool {
         match self.tier.delete_log(LogId::new(log)).await {
             Ok(0) => {
                 let since = *self.empty_since.entry(log).or_insert_with(time::now);

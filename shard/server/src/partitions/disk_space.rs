@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::select;
 use pyralog_log::limits::{NO_SPACE_RETRY_AFTER, PREALLOCATE_STEP_MIN, RESERVE_BYTES};
-use pyralog_log::partition::Fault;
+use pyralog_log::partition::StorageFault;
 use pyralog_log::reserve;
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::{self, Monotonic};
@@ -22,28 +22,28 @@ use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, LogStorage};
 use crate::config::DataConfig;
 use crate::ownership::CATALOG_SHARD;
 use crate::partitions::recycle_folder;
-use crate::shard::message::Question;
+use crate::shard::message::ShardRequest;
 use crate::shard::{Phase, Shard};
 
 /// The interval at which a core checks whether disk space is available again.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// The time without a failure after which the shortage counts as over: three retry intervals of a partition.
-const QUIET: Duration = NO_SPACE_RETRY_AFTER.saturating_mul(3);
+const FAULT_CLEAR_DELAY: Duration = NO_SPACE_RETRY_AFTER.saturating_mul(3);
 
 /// Tracks whether partitions reject appends because their files cannot grow or cannot be opened.
 #[derive(Debug, Default)]
-pub(crate) struct Space {
+pub(crate) struct DiskSpaceMonitor {
     /// The cause and the time of the latest such failure on this core.
-    starved: Cell<Option<(Fault, Monotonic)>>,
+    starved: Cell<Option<(StorageFault, Monotonic)>>,
     began: Event,
     /// Shard 0 only: the cores whose partitions reject appends.
     cores: RefCell<BTreeSet<usize>>,
 }
 
-impl Space {
+impl DiskSpaceMonitor {
     /// Records that a partition of this core could not grow or open a file.
-    pub(crate) fn starve(&self, fault: Fault, now: Monotonic) {
+    pub(crate) fn record_disk_fault(&self, fault: StorageFault, now: Monotonic) {
         if self.starved.replace(Some((fault, now))).is_none() {
             self.began.notify_all();
         }
@@ -55,7 +55,7 @@ impl Space {
     }
 
     /// Records on shard 0 that a core has started (`Some`) or stopped (`None`) rejecting appends.
-    pub(crate) fn heard(&self, core: usize, fault: Option<Fault>) {
+    pub(crate) fn update_core_fault(&self, core: usize, fault: Option<StorageFault>) {
         let mut cores = self.cores.borrow_mut();
         let was_starved = !cores.is_empty();
         if let Some(fault) = fault {
@@ -81,28 +81,28 @@ pub(crate) async fn watch(shard: Rc<Shard>) {
             select(began, changed).await;
             continue;
         };
-        tell(&shard, Some(fault));
+        report_disk_fault(&shard, Some(fault));
         while shard.phase() < Phase::Quiet && !is_over(&shard).await {
             time::sleep(CHECK_PERIOD).await;
         }
         shard.partitions.space.starved.set(None);
-        tell(&shard, None);
+        report_disk_fault(&shard, None);
     }
 }
 
-fn tell(shard: &Shard, fault: Option<Fault>) {
+fn report_disk_fault(shard: &Shard, fault: Option<StorageFault>) {
     if shard.index == CATALOG_SHARD {
-        shard.partitions.space.heard(shard.index, fault);
+        shard.partitions.space.update_core_fault(shard.index, fault);
     } else {
         // The response carries no information.
-        drop(shard.tell(CATALOG_SHARD, Question::Starved(shard.index, fault)));
+        drop(shard.call_shard_reliably(CATALOG_SHARD, ShardRequest::Starved(shard.index, fault)));
     }
 }
 
 /// Returns whether no partition has failed for a while and, if the disk was full, it has free space again.
 async fn is_over(shard: &Shard) -> bool {
     let Some((fault, last)) = shard.partitions.space.starved.get() else { return true };
-    if time::now().since(last) < QUIET {
+    if time::now().since(last) < FAULT_CLEAR_DELAY {
         return false;
     }
     let Some(recycle) = recycle(shard) else { return true };
@@ -116,7 +116,10 @@ pub(crate) async fn is_exhausted(shard: &Shard) -> bool {
     const FREE_BYTES_MIN: u64 = 2 * RESERVE_BYTES;
     let Some(recycle) = recycle(shard) else { return false };
     let is_starved = !shard.partitions.space.cores.borrow().is_empty();
-    is_starved || reserve::room(&recycle, FREE_BYTES_MIN).await.is_ok_and(|it| it < FREE_BYTES_MIN)
+    is_starved
+        || reserve::space_for_new_partitions(&recycle, FREE_BYTES_MIN)
+            .await
+            .is_ok_and(|it| it < FREE_BYTES_MIN)
 }
 
 /// Returns whether the smallest segment fits on the disk.
@@ -142,11 +145,11 @@ impl Shard {
         }
         if let Some(recycle) = recycle(self) {
             reserve::trim(&recycle).await;
-            reserve::keep(&recycle).await;
+            reserve::ensure_reserve(&recycle).await;
             if !has_room(&recycle).await {
                 // Report the full disk even if no append has failed yet.
-                let fault = Fault { kind: IoErrorKind::NoSpace, operation: "reserve" };
-                self.partitions.space.starve(fault, time::now());
+                let fault = StorageFault { kind: IoErrorKind::NoSpace, operation: "reserve" };
+                self.partitions.space.record_disk_fault(fault, time::now());
             }
         }
     }
@@ -154,7 +157,7 @@ impl Shard {
 
 /// Removes the per-core recycle directories of earlier releases. Call this only after the node has opened its
 /// partitions. Opening syncs their directories, so a power failure cannot bring back files that were moved out of them.
-pub(crate) async fn remove_old(shard: &Shard) {
+pub(crate) async fn remove_legacy_recycle_dirs(shard: &Shard) {
     let Some(kept) = recycle(shard) else { return };
     let Some(parent) = kept.parent() else { return };
     for folder in file::list_dir(parent).await.unwrap_or_default() {
@@ -180,7 +183,7 @@ pub(crate) async fn require(
     // The catalog also writes, so it counts as one more partition.
     let wanted = u64::from(partitions + 1) * PREALLOCATE_STEP_MIN;
     // If the free space is unknown, proceed. A partition that cannot be created reports its own error.
-    let Ok(free) = reserve::room(&recycle, wanted).await else { return Ok(()) };
+    let Ok(free) = reserve::space_for_new_partitions(&recycle, wanted).await else { return Ok(()) };
     if wanted <= free {
         return Ok(());
     }
@@ -199,15 +202,15 @@ mod tests {
 
     #[test]
     fn a_node_is_full_from_the_first_core_to_the_last() {
-        let space = Space::default();
-        let full = Fault { kind: IoErrorKind::NoSpace, operation: "write" };
+        let space = DiskSpaceMonitor::default();
+        let full = StorageFault { kind: IoErrorKind::NoSpace, operation: "write" };
         assert_eq!(space.problem(), None);
-        space.starve(full, Monotonic::ZERO);
+        space.record_disk_fault(full, Monotonic::ZERO);
         assert!(space.problem().is_some_and(|text| text.starts_with("the disk is full")));
         for (core, fault, left) in
             [(1, Some(full), 1), (0, Some(full), 2), (1, None, 1), (0, None, 0)]
         {
-            space.heard(core, fault);
+            space.update_core_fault(core, fault);
             assert_eq!(space.cores.borrow().len(), left);
         }
     }

@@ -6,7 +6,7 @@ use pyralog_runtime::time::Monotonic;
 
 /// The totals appended to a partition between its opening and a point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Appended {
+pub(crate) struct GrowthSample {
     pub(crate) at: Monotonic,
     pub(crate) records: u64,
     pub(crate) bytes: u64,
@@ -15,25 +15,25 @@ pub(crate) struct Appended {
 /// The last two samples of a partition. Rates use the older sample, so that they never cover only an instant.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Growth {
-    older: Appended,
-    newer: Appended,
+    older: GrowthSample,
+    newer: GrowthSample,
 }
 
 impl Growth {
     /// Creates the state for a partition that was opened at `at`.
     pub(crate) const fn new(at: Monotonic) -> Self {
-        let nothing = Appended { at, records: 0, bytes: 0 };
+        let nothing = GrowthSample { at, records: 0, bytes: 0 };
         Self { older: nothing, newer: nothing }
     }
 
     /// Returns the state after adding a sample.
-    pub(crate) const fn after(self, newer: Appended) -> Self {
+    pub(crate) const fn after(self, newer: GrowthSample) -> Self {
         Self { older: self.newer, newer }
     }
 
     /// Returns records per second and bytes per second up to `now`. Both are rounded up, so that slow growth is not
     /// shown as zero.
-    pub(crate) fn per_second(&self, now: Appended) -> (u64, u64) {
+    pub(crate) fn per_second(&self, now: GrowthSample) -> (u64, u64) {
         let elapsed = now.at.since(self.older.at).max(Duration::from_millis(1)).as_millis();
         let rate = |now: u64, before: u64| {
             let rate = (u128::from(now.saturating_sub(before)) * 1000).div_ceil(elapsed);
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn the_rate_is_that_since_the_look_before_the_last() {
-        let at = |seconds, records| Appended {
+        let at = |seconds, records| GrowthSample {
             at: Monotonic::ZERO + Duration::from_secs(seconds),
             records,
             bytes: 10 * records,

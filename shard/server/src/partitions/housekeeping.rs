@@ -3,16 +3,16 @@
 //! Each core runs two tasks, and each task processes one partition at a time. One rolls segments and removes the oldest
 //! ones, which is quick. The other compacts. They are separate because a compaction run may take hours, and retention
 //! must free disk space meanwhile. The background load is therefore that of one partition, however many there are, and
-//! all record I/O is throttled by the core's [`Pace`]. After each round the tasks sleep for `housekeeping.interval`, or
+//! all record I/O is throttled by the core's [`BackgroundRateLimiter`]. After each round the tasks sleep for `housekeeping.interval`, or
 //! until a log is altered.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::select;
-use pyralog_log::compaction::Policy;
+use pyralog_log::compaction::CompactionPolicy;
 use pyralog_log::ids::Timestamp;
-use pyralog_log::pace::Pace;
+use pyralog_log::pace::BackgroundRateLimiter;
 use pyralog_log::partition::TruncateError;
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::channel::Listener;
@@ -21,30 +21,30 @@ use pyralog_runtime::{Class, spawn_into};
 
 use crate::limits::CLOCK_LEAP_MAX;
 use crate::metrics::Counter;
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::protocols::kafka::transactions;
 use crate::shard::{Phase, Shard};
 
 /// Starts the housekeeping tasks, which run until the core stops serving.
 pub(crate) fn start(shard: &Rc<Shard>) {
     // Both tasks end when the core is quiesced.
-    spawn_into(Class::Background, bound(Rc::clone(shard))).detach();
+    spawn_into(Class::Background, run_retention(Rc::clone(shard))).detach();
     spawn_into(Class::Background, compact_all(Rc::clone(shard))).detach();
 }
 
 /// Rolls segments and enforces retention on all partitions, round after round.
-async fn bound(shard: Rc<Shard>) {
+async fn run_retention(shard: Rc<Shard>) {
     let mut clock = AgingClock::new(shard.wall(), time::now());
     while shard.phase() < Phase::Quiet {
         let due = shard.housekeeping_due.listen();
-        for (owned, partition) in open_ones(&shard) {
-            owned.look();
+        for (owned, partition) in opened_partitions(&shard) {
+            owned.sample_growth();
             let now = clock.now(shard.wall(), time::now());
             partition.roll_if_older(now).await;
             retain(&owned, &partition, now).await;
             // A key-value space ends its own transactions.
             if shard.catalog.borrow().space(owned.log()).is_none() {
-                transactions::end_forgotten(&shard, &owned, &partition, now).await;
+                transactions::abort_abandoned_transactions(&shard, &owned, &partition, now).await;
             }
             pyralog_runtime::yield_if_needed().await;
             if shard.phase() >= Phase::Quiet {
@@ -53,7 +53,7 @@ async fn bound(shard: Rc<Shard>) {
         }
         shard.keep_reserve().await;
         shard.metrics.add(Counter::HousekeepingRounds, 1);
-        rest(&shard, due).await;
+        wait_for_next_round(&shard, due).await;
     }
 }
 
@@ -62,25 +62,27 @@ async fn compact_all(shard: Rc<Shard>) {
     let pace = Rc::clone(&shard.pace);
     while shard.phase() < Phase::Quiet {
         let due = shard.housekeeping_due.listen();
-        for (owned, partition) in open_ones(&shard) {
+        for (owned, partition) in opened_partitions(&shard) {
             compact(&shard, &owned, &partition, &pace).await;
             pyralog_runtime::yield_if_needed().await;
             if shard.phase() >= Phase::Quiet {
                 return;
             }
         }
-        rest(&shard, due).await;
+        wait_for_next_round(&shard, due).await;
     }
 }
 
 /// Returns the partitions that are open. The others report their error to the requests that use them.
-fn open_ones(shard: &Shard) -> impl Iterator<Item = (Rc<Owned>, Partition)> + use<> {
+fn opened_partitions(
+    shard: &Shard,
+) -> impl Iterator<Item = (Rc<OwnedPartition>, Partition)> + use<> {
     let all = shard.partitions.all().into_iter();
     all.filter_map(|owned| owned.partition().ok().map(|partition| (owned, partition)))
 }
 
 /// Resolves when the next round is due, or the core stops.
-async fn rest(shard: &Shard, due: Listener) {
+async fn wait_for_next_round(shard: &Shard, due: Listener) {
     let woken = select(due, shard.phase_changed());
     // An error means that the interval has elapsed.
     time::timeout(shard.config.housekeeping.interval, woken).await.ok();
@@ -125,12 +127,17 @@ impl AgingClock {
 }
 
 /// Removes superseded records from a partition of a compacted log, if enough of it is dirty.
-async fn compact(shard: &Shard, owned: &Owned, partition: &Partition, pace: &Pace) {
+async fn compact(
+    shard: &Shard,
+    owned: &OwnedPartition,
+    partition: &Partition,
+    pace: &BackgroundRateLimiter,
+) {
     let (config, settings) = (owned.config().compaction, shard.config.housekeeping);
     if !config.is_on {
         return;
     }
-    let policy = Policy {
+    let policy = CompactionPolicy {
         lag: Duration::from_millis(config.lag_ms),
         tombstones: Duration::from_millis(config.tombstone_ms),
         dirty_percent: settings.compaction_dirty_percent,
@@ -152,13 +159,13 @@ async fn compact(shard: &Shard, owned: &Owned, partition: &Partition, pace: &Pac
 }
 
 /// Removes the segments that exceed the log's retention limits.
-async fn retain(owned: &Owned, partition: &Partition, now: Timestamp) {
-    if let Some(reign) = &*owned.reign()
+async fn retain(owned: &OwnedPartition, partition: &Partition, now: Timestamp) {
+    if let Some(reign) = &*owned.led_epoch()
         && let Some(low) = partition.overdue(now)
     {
         reign.leading().remove_before(low);
     }
-    match partition.retain(now).await {
+    match partition.apply_retention(now).await {
         // `Unsynced` means that the partition is closing, because the server is stopping or the log was deleted.
         Ok(0) | Err(TruncateError::Unsynced(_)) => {}
         Ok(records) => {

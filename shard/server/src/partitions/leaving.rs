@@ -10,14 +10,17 @@ use pyralog_replication::epochs::Leadership;
 use pyralog_replication::ids::PartitionKey;
 use pyralog_runtime::{Class, file, spawn_into};
 
-use super::{Owned, log_folder};
+use super::{OwnedPartition, log_folder};
 use crate::catalog::LogEntry;
 use crate::config::DataConfig;
 use crate::shard::{Phase, Shard};
 
 impl Shard {
     /// Returns the partitions that have files on this node but are no longer assigned to it.
-    pub(super) async fn left_over(&self, logs: &[LogEntry]) -> BTreeSet<(LogId, PartitionId)> {
+    pub(super) async fn unassigned_local_partitions(
+        &self,
+        logs: &[LogEntry],
+    ) -> BTreeSet<(LogId, PartitionId)> {
         let mut found = BTreeSet::new();
         let (Some(directory), DataConfig::Dir(data)) = (&self.directory, &self.config.data) else {
             return found;
@@ -35,12 +38,17 @@ impl Shard {
 
     /// Removes the files of the given replicas that have moved away and that no other replica needs. Call this after
     /// members or leaders have changed.
-    pub(crate) fn leave_what_moved(self: &Rc<Self>, replicas: impl IntoIterator<Item = Rc<Owned>>) {
+    pub(crate) fn remove_moved_replicas(
+        self: &Rc<Self>,
+        replicas: impl IntoIterator<Item = Rc<OwnedPartition>>,
+    ) {
         let replicas = replicas.into_iter();
-        replicas.filter(|owned| self.has_moved_away(owned)).for_each(|owned| self.leave(owned));
+        replicas
+            .filter(|owned| self.has_moved_away(owned))
+            .for_each(|owned| self.remove_moved_replica(owned));
     }
 
-    fn has_moved_away(&self, owned: &Owned) -> bool {
+    fn has_moved_away(&self, owned: &OwnedPartition) -> bool {
         let Some(directory) = &self.directory else { return false };
         let key = PartitionKey { log: owned.log, partition: owned.partition };
         let is_counted = |leadership: Leadership| {
@@ -50,7 +58,7 @@ impl Shard {
             && directory.leadership(key).is_some_and(|leadership| !is_counted(leadership))
     }
 
-    fn leave(self: &Rc<Self>, owned: Rc<Owned>) {
+    fn remove_moved_replica(self: &Rc<Self>, owned: Rc<OwnedPartition>) {
         let shard = Rc::clone(self);
         let removing = async move {
             let (log, number) = (owned.log, owned.partition);

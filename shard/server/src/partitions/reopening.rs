@@ -12,20 +12,23 @@ use pyralog_runtime::channel::Turn;
 use pyralog_runtime::{Class, spawn_into, time};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use super::{Owned, State};
+use super::{OwnedPartition, State};
 use crate::service::busy;
 use crate::shard::{Phase, Shard};
 
 /// The backoff between attempts to reopen a partition. Recovery may read a lot of data, and disk space must be freed
 /// manually.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+const REOPEN_BACKOFF: Duration = Duration::from_secs(1);
 
 impl Shard {
     /// Returns the open partition of a replica. If the replica has failed, starts reopening it in the background.
     ///
     /// # Errors
     /// Returns `Busy` until the replica is open.
-    pub(crate) fn replica(self: &Rc<Self>, owned: &Owned) -> Result<Partition, ErrorReply> {
+    pub(crate) fn replica(
+        self: &Rc<Self>,
+        owned: &OwnedPartition,
+    ) -> Result<Partition, ErrorReply> {
         if let State::Open(partition) = &*owned.state.borrow()
             && !partition.has_failed()
         {
@@ -35,13 +38,13 @@ impl Shard {
         if let Some(owned) = self.partitions.get(owned.log, owned.partition).filter(|_| is_due)
             && let Some(turn) = owned.opening.try_take()
         {
-            owned.reopen_after.set(time::now() + TRY_AGAIN);
+            owned.reopen_after.set(time::now() + REOPEN_BACKOFF);
             spawn_into(Class::Background, Rc::clone(self).reopen(owned, turn)).detach(); // Ends when the attempt does.
         }
         Err(busy("the replica is being opened"))
     }
 
-    async fn reopen(self: Rc<Self>, owned: Rc<Owned>, _turn: Turn) {
+    async fn reopen(self: Rc<Self>, owned: Rc<OwnedPartition>, _turn: Turn) {
         let before = owned.state.borrow().clone();
         if let State::Open(partition) = before {
             partition.close().await;
@@ -51,7 +54,7 @@ impl Shard {
         let tail_bytes = self.tail_bytes(self.partitions.len());
         let (state, _) = self.open_files(&entry, owned.partition, tail_bytes).await;
         // An error is either stored as the partition's state, or means that its log was deleted.
-        self.go_on_with(&owned, state).await.ok();
+        self.install_partition_state(&owned, state).await.ok();
     }
 
     /// Installs the new partition handle of a replica that has truncated its log.
@@ -60,17 +63,21 @@ impl Shard {
     /// Fails if the log was deleted in the meantime.
     pub(crate) async fn replace(
         &self,
-        owned: &Owned,
+        owned: &OwnedPartition,
         partition: Partition,
     ) -> Result<Partition, ErrorReply> {
-        self.go_on_with(owned, State::Open(partition)).await
+        self.install_partition_state(owned, State::Open(partition)).await
     }
 
-    async fn go_on_with(&self, owned: &Owned, state: State) -> Result<Partition, ErrorReply> {
+    async fn install_partition_state(
+        &self,
+        owned: &OwnedPartition,
+        state: State,
+    ) -> Result<Partition, ErrorReply> {
         let current = self.partitions.get(owned.log, owned.partition);
         if current.is_some_and(|current| ptr::eq(Rc::as_ptr(&current), owned)) {
             owned.state.replace(state);
-            self.give_objects(owned);
+            self.pass_objects_to_partition(owned);
             return owned.partition();
         }
         if let State::Open(partition) = &state
@@ -82,7 +89,7 @@ impl Shard {
     }
 }
 
-impl Owned {
+impl OwnedPartition {
     /// Acquires the exclusive right to close and reopen the replica. Returns `Busy` if another task holds it.
     pub(crate) fn begin_opening(&self) -> Result<Turn, ErrorReply> {
         self.opening.try_take().ok_or_else(|| busy("the replica is being opened"))

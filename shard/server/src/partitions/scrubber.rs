@@ -10,33 +10,34 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::select;
-use pyralog_log::pace::Pace;
-use pyralog_log::partition_file::Scrubbed;
-use pyralog_log::recovery::Damage;
+use pyralog_log::pace::BackgroundRateLimiter;
+use pyralog_log::partition_file::ScrubReport;
+use pyralog_log::recovery::CorruptRange;
 use pyralog_runtime::{Class, spawn_into, time};
 
 use crate::metrics::Counter;
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::request::replicas;
 use crate::shard::{Phase, Shard};
 
 /// The interval between checks for corruption found at startup. The checks cost almost nothing at this rate, and are
 /// not urgent.
-const HEAL_EVERY: Duration = Duration::from_secs(10);
+const REPAIR_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The backoff before retrying a repair for which the other replicas had no intact copy.
-const HEAL_AGAIN: Duration = Duration::from_mins(1);
+const REPAIR_BACKOFF: Duration = Duration::from_mins(1);
 
 /// Starts the repair task on a cluster member, and the scrub task unless scrubbing is disabled. Both end when the core
 /// is quiesced.
 pub(crate) fn start(shard: &Rc<Shard>) {
     if shard.links.is_some() {
-        spawn_into(Class::Background, heal_all(Rc::clone(shard))).detach(); // Ends when the core is quiesced.
+        spawn_into(Class::Background, run_repairs(Rc::clone(shard))).detach(); // Ends when the core is quiesced.
     }
     let settings = shard.config.housekeeping;
     if settings.scrub_bytes_per_second == 0 {
         return;
     }
-    let (pace, shard) = (Pace::new(settings.scrub_bytes_per_second), Rc::clone(shard));
+    let (pace, shard) =
+        (BackgroundRateLimiter::new(settings.scrub_bytes_per_second), Rc::clone(shard));
     spawn_into(Class::Background, async move {
         while shard.phase() < Phase::Quiet {
             let quiet = shard.reached(Phase::Quiet);
@@ -48,7 +49,7 @@ pub(crate) fn start(shard: &Rc<Shard>) {
 }
 
 /// Scrubs every partition once.
-async fn pass(shard: &Rc<Shard>, pace: &Pace) {
+async fn pass(shard: &Rc<Shard>, pace: &BackgroundRateLimiter) {
     for owned in shard.partitions.all() {
         if shard.phase() >= Phase::Quiet {
             return;
@@ -58,52 +59,52 @@ async fn pass(shard: &Rc<Shard>, pace: &Pace) {
             && let Ok(scrubbed) = partition.scrub(pace).await
         {
             count(shard, &scrubbed);
-            compare_and_heal(shard, &owned, pace, &scrubbed).await;
+            compare_and_repair(shard, &owned, pace, &scrubbed).await;
         }
         pyralog_runtime::yield_if_needed().await;
     }
 }
 
 /// Repairs the corruption that was found at startup or by readers.
-async fn heal_all(shard: Rc<Shard>) {
+async fn run_repairs(shard: Rc<Shard>) {
     while shard.phase() < Phase::Quiet {
         let woken = select(shard.partitions.damaged.listen(), shard.phase_changed());
-        let interval = HEAL_EVERY.min(shard.config.housekeeping.interval);
+        let interval = REPAIR_CHECK_INTERVAL.min(shard.config.housekeeping.interval);
         time::timeout(interval, woken).await.ok(); // On timeout, the next check is due.
         for owned in shard.partitions.all() {
             if shard.phase() < Phase::Quiet && time::now() >= owned.heal_after.get() {
-                heal(&shard, &owned, &[]).await;
+                repair_partition(&shard, &owned, &[]).await;
             }
         }
     }
 }
 
 /// Compares a scrubbed partition with its other replicas, and repairs its corrupt records from them.
-pub(crate) async fn compare_and_heal(
+pub(crate) async fn compare_and_repair(
     shard: &Rc<Shard>,
-    owned: &Owned,
-    pace: &Pace,
-    scrubbed: &Scrubbed,
+    owned: &OwnedPartition,
+    pace: &BackgroundRateLimiter,
+    scrubbed: &ScrubReport,
 ) {
-    heal(shard, owned, &scrubbed.damaged).await;
+    repair_partition(shard, owned, &scrubbed.damaged).await;
     if let Err(error) = comparing::compare(shard, owned, pace).await {
         let (log, number) = (owned.name(), owned.number().get());
         tracing::debug!(log, partition = number, %error, "not all records were compared");
     }
-    heal(shard, owned, &[]).await;
+    repair_partition(shard, owned, &[]).await;
 }
 
 /// Repairs corrupt records from another replica. Covers the ranges that the partition has recorded, and those in
 /// `found`.
-async fn heal(shard: &Rc<Shard>, owned: &Owned, found: &[Damage]) {
+async fn repair_partition(shard: &Rc<Shard>, owned: &OwnedPartition, found: &[CorruptRange]) {
     let has_replicas = shard.directory.as_ref().is_some_and(|it| it.is_replicated(owned.log()));
     let Ok(partition) = owned.partition() else { return };
     if !has_replicas || found.is_empty() && partition.damaged_ranges().is_empty() {
         return;
     }
-    let others = replicas::elsewhere(shard, owned);
-    owned.heal_after.set(time::now() + HEAL_AGAIN);
-    match partition.heal_from(&*others, found, &shard.pace).await {
+    let others = replicas::remote_replica_reader(shard, owned);
+    owned.heal_after.set(time::now() + REPAIR_BACKOFF);
+    match partition.repair_from_replicas(&*others, found, &shard.pace).await {
         Ok(records) => {
             shard.metrics.add(Counter::HealedRecords, records);
             if partition.damaged_ranges().is_empty() {
@@ -118,7 +119,7 @@ async fn heal(shard: &Rc<Shard>, owned: &Owned, found: &[Damage]) {
 }
 
 /// Adds the results of scrubbing a partition to the metrics.
-pub(crate) fn count(shard: &Shard, scrubbed: &Scrubbed) {
+pub(crate) fn count(shard: &Shard, scrubbed: &ScrubReport) {
     shard.metrics.add(Counter::ScrubbedBytes, scrubbed.bytes);
     shard.metrics.add(Counter::ScrubDamagedRecords, scrubbed.new_records);
 }

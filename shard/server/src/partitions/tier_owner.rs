@@ -28,7 +28,10 @@ const HOME_FILE_NEW: &str = "home.new";
 ///
 /// # Errors
 /// Returns [`DataDirError::Copied`] for a copy that was not accepted. Nothing is changed in that case.
-pub(crate) fn enter(data: &Path, is_vouched_for: bool) -> Result<(), DataDirError> {
+pub(crate) fn claim_object_ownership(
+    data: &Path,
+    is_vouched_for: bool,
+) -> Result<(), DataDirError> {
     let folder = data.join(TIER_FOLDER);
     blocking::create_dir_all(&folder).map_err(|source| failed(&folder, source))?;
     let made = blocking::created_ns(&folder).map_err(|source| failed(&folder, source))?;
@@ -85,31 +88,31 @@ mod tests {
         let all = tempfile::tempdir().unwrap();
         let (data, copy, moved) =
             (all.path().join("data"), all.path().join("copy"), all.path().join("moved"));
-        enter(&data, false).unwrap();
-        enter(&data, false).unwrap();
+        claim_object_ownership(&data, false).unwrap();
+        claim_object_ownership(&data, false).unwrap();
         if blocking::created_ns(&data).unwrap().is_none_or(|made| made == 0) {
             return; // This file system has no creation times.
         }
         fs::create_dir_all(copy.join(TIER_FOLDER)).unwrap();
         let home = |data: &Path| data.join(TIER_FOLDER).join(HOME_FILE);
         fs::copy(home(&data), home(&copy)).unwrap();
-        let refused = enter(&copy, false).unwrap_err();
+        let refused = claim_object_ownership(&copy, false).unwrap_err();
         assert!(matches!(refused, DataDirError::Copied { .. }), "{refused}");
-        enter(&copy, true).unwrap();
-        enter(&copy, false).unwrap();
+        claim_object_ownership(&copy, true).unwrap();
+        claim_object_ownership(&copy, false).unwrap();
         fs::rename(&data, &moved).unwrap();
-        enter(&moved, false).unwrap();
+        claim_object_ownership(&moved, false).unwrap();
     }
 
     #[test]
     fn what_is_damaged_is_written_again() {
         let data = tempfile::tempdir().unwrap();
-        enter(data.path(), false).unwrap();
+        claim_object_ownership(data.path(), false).unwrap();
         let home = data.path().join(TIER_FOLDER).join(HOME_FILE);
         let Ok(sound) = fs::read(&home) else { return }; // This file system has no creation times.
         for length in 0..sound.len() {
             fs::write(&home, &sound[..length]).unwrap();
-            enter(data.path(), false).unwrap();
+            claim_object_ownership(data.path(), false).unwrap();
             assert_eq!(fs::read(&home).unwrap(), sound);
         }
     }

@@ -13,8 +13,8 @@ use pyralog_runtime::{Class, spawn_into, time};
 use crate::cluster;
 use crate::limits::TIER_ROUNDS_MAX;
 use crate::ownership::CATALOG_SHARD;
-use crate::partitions::Owned;
-use crate::shard::message::Question;
+use crate::partitions::OwnedPartition;
+use crate::shard::message::ShardRequest;
 use crate::shard::{Phase, Shard};
 
 /// The time to wait until this core learns that the replicas have agreed on an object: a few heartbeats of the Raft
@@ -58,12 +58,12 @@ async fn round(shard: &Rc<Shard>) -> bool {
     has_more
 }
 
-async fn step(shard: &Shard, owned: &Owned) -> bool {
+async fn step(shard: &Shard, owned: &OwnedPartition) -> bool {
     let Ok(partition) = owned.partition() else { return false };
     match partition.tier(&shard.pace).await {
         // An uploaded object enters the manifest once the replicas have agreed on it. Only then does the next upload
         // start.
-        Ok(has_more) => has_more || agree(shard, owned).await,
+        Ok(has_more) => has_more || propose_objects(shard, owned).await,
         Err(error) => {
             tracing::warn!(log = owned.name(), partition = %owned.number(), %error, "tiering failed");
             false
@@ -73,13 +73,13 @@ async fn step(shard: &Shard, owned: &Owned) -> bool {
 
 /// Proposes a partition's new objects to its replicas, if this node leads it and there are any. Returns whether the
 /// replicas agreed.
-async fn agree(shard: &Shard, owned: &Owned) -> bool {
+async fn propose_objects(shard: &Shard, owned: &OwnedPartition) -> bool {
     let Ok(partition) = owned.partition() else { return false };
     let Some(wanted) = partition.objects_to_agree() else { return false };
     let (deadline, key) = (time::now() + AGREED_WITHIN, cluster::key_of(owned));
-    let question = Question::AgreeOnObjects(key, wanted.clone());
+    let question = ShardRequest::AgreeOnObjects(key, wanted.clone());
     // `None` means that the proposal is still in progress, or must be repeated.
-    drop(shard.ask(CATALOG_SHARD, question).await);
+    drop(shard.call_shard(CATALOG_SHARD, question).await);
     loop {
         let stepped = partition.stepped();
         if partition.objects_to_agree().as_ref() != Some(&wanted) {
@@ -98,7 +98,7 @@ pub(crate) async fn introduce_objects(shard: Rc<Shard>, key: PartitionKey) {
     while shard.phase() < Phase::Quiet
         && let Some(owned) = shard.partitions.get(key.log, key.partition)
         && owned.partition().is_ok_and(|partition| partition.objects_to_agree().is_some())
-        && !agree(&shard, &owned).await
+        && !propose_objects(&shard, &owned).await
     {
         time::sleep(pause).await;
         pause = (2 * pause).min(shard.config.housekeeping.interval);

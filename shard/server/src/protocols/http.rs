@@ -10,7 +10,7 @@ use pyralog_http::{AdminSource, Readiness, Unavailable};
 use pyralog_log::merkle::Hash;
 use pyralog_log::partition::TreeStatus;
 use pyralog_log::proof::PublicKey;
-use pyralog_runtime::mesh::Outside;
+use pyralog_runtime::mesh::ExternalSender;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_seq::pharaoh::Role;
 use pyralog_wire::Service;
@@ -29,7 +29,7 @@ use crate::shard::message::{Message, SnapshotReply};
 /// The HTTP listener's view of the node. It lives on the listener's thread.
 #[derive(Debug)]
 pub(crate) struct Admin {
-    outside: Outside<Message>,
+    outside: ExternalSender<Message>,
     identity: Identity,
     key: PublicKey,
     node: String,
@@ -39,7 +39,7 @@ pub(crate) struct Admin {
     service: Arc<ThreadService>,
     certificates: Certificates,
     /// The committed offsets of consumer groups. The mutex serializes overlapping scrapes.
-    positions: Mutex<lag::Positions>,
+    positions: Mutex<lag::ConsumerLagTracker>,
 }
 
 impl Admin {
@@ -47,7 +47,7 @@ impl Admin {
         config: &ServerConfig,
         identity: Identity,
         key: PublicKey,
-        outside: Outside<Message>,
+        outside: ExternalSender<Message>,
         certificates: Certificates,
     ) -> Self {
         let service = Arc::new(ThreadService::new(outside.clone()));
@@ -107,7 +107,7 @@ impl Admin {
             Ok(Ok(())) => positions.lags(&snapshot.partitions()),
             Ok(Err(refused)) => {
                 tracing::debug!(%refused, "cannot read the committed offsets of consumer groups");
-                *positions = lag::Positions::default();
+                *positions = lag::ConsumerLagTracker::default();
                 Vec::new()
             }
             Err(_elapsed) => Vec::new(),

@@ -37,20 +37,20 @@ use pyralog_wire::{ErrorReply, LogOptions, LogStorage, Request};
 use self::brokers::BrokerView;
 use self::term::Term;
 use crate::access::quota::{self, Cost};
-use crate::access::{self, Visitor};
+use crate::access::{self, Principal};
 use crate::config::DataConfig;
 use crate::connection::outbox::SEND_PIECES;
-use crate::connection::{Port, unless};
+use crate::connection::{ListenerKind, run_until_interrupted};
 use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::limits::APPEND_WAIT;
 use crate::metrics::Counter;
-use crate::service::asking::ask_for;
+use crate::service::asking::submit_request_as;
 use crate::shard::{Phase, Shard};
 
 /// The size in bytes of one socket read for small requests.
 const RECEIVE_BYTES: usize = 16 << 10;
 /// The idle time after which a connection frees the buffers of its large requests.
-const SPARE_TIME: Duration = Duration::from_secs(1);
+const BUFFER_RELEASE_DELAY: Duration = Duration::from_secs(1);
 /// The longest time that a response is sent directly from log buffers. The Java client stops reading while its
 /// application is busy.
 const LENDING_TIME: Duration = Duration::from_millis(250);
@@ -73,16 +73,16 @@ fn is_upgraded(shard: &Shard) -> bool {
 }
 
 /// Gives the Kafka broker access to this core, on behalf of a client connection or of the server itself.
-struct Here {
+struct KafkaCore {
     shard: Rc<Shard>,
-    visitor: Option<Rc<Visitor>>,
+    visitor: Option<Rc<Principal>>,
     /// The brokers as the client sees them. The server's own requests are always forwarded.
     view: Option<BrokerView>,
     /// For a coordinator, the term outside which it must not use the offsets log.
     term: Option<Term>,
 }
 
-impl Here {
+impl KafkaCore {
     fn server(shard: &Rc<Shard>) -> Self {
         Self { shard: Rc::clone(shard), visitor: None, view: None, term: None }
     }
@@ -94,7 +94,7 @@ impl Here {
     }
 }
 
-impl Core for Here {
+impl Core for KafkaCore {
     #[expect(
         clippy::async_yields_async,
         reason = "the outer future submits the request, and the inner one awaits the response"
@@ -103,11 +103,11 @@ impl Core for Here {
         let (shard, visitor, term) = (Rc::clone(&self.shard), self.visitor.clone(), self.term);
         Box::pin(async move {
             let asked = match term {
-                Some(term) => term.ask(&shard, request, payload).await,
-                None => Ok(ask_for(&shard, visitor, request, payload).await),
+                Some(term) => term.submit_fenced(&shard, request, payload).await,
+                None => Ok(submit_request_as(&shard, visitor, request, payload).await),
             };
             let answer: Answer = Box::pin(async move {
-                let (response, records) = asked?.await?.leave(&shard);
+                let (response, records) = asked?.await?.into_sendable(&shard);
                 Ok((response, Pieces(records)))
             });
             answer
@@ -160,7 +160,7 @@ impl Core for Here {
     }
 
     fn binds_producer_ids(&self) -> bool {
-        is_upgraded(&self.shard) && !self.shard.catalog.borrow().accounts().are_open()
+        is_upgraded(&self.shard) && !self.shard.catalog.borrow().accounts().has_no_users()
     }
 
     fn complain(&self, client: &str, problem: &str) {
@@ -171,9 +171,9 @@ impl Core for Here {
 }
 
 /// A guard that counts a Kafka connection as open until it is dropped.
-struct Counted(Rc<Shard>);
+struct KafkaConnectionGuard(Rc<Shard>);
 
-impl Counted {
+impl KafkaConnectionGuard {
     fn new(shard: &Rc<Shard>) -> Self {
         let open = &shard.coordinator.connections;
         open.set(open.get() + 1);
@@ -182,7 +182,7 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for KafkaConnectionGuard {
     fn drop(&mut self) {
         let open = &self.0.coordinator.connections;
         open.set(open.get() - 1);
@@ -191,32 +191,37 @@ impl Drop for Counted {
 
 /// Serves one connection until it closes.
 pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
-    let _counted = Counted::new(&shard);
-    let Some(stream) = crate::connection::tls::accept(&shard, stream, Port::Kafka).await else {
+    let _counted = KafkaConnectionGuard::new(&shard);
+    let Some(stream) = crate::connection::tls::accept(&shard, stream, ListenerKind::Kafka).await
+    else {
         return;
     };
     let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |peer| peer.to_string());
     let Ok(reached) = stream.local_addr() else { return }; // The client has disconnected.
-    let visitor = Visitor::new("kafka", stream.peer_addr().ok());
+    let visitor = Principal::new("kafka", stream.peer_addr().ok());
     crate::connection::tls::identify(&stream, &visitor);
     let view = BrokerView::new(&shard, reached);
     let settings = settings(&shard, view.own_id(), &peer);
-    let here =
-        Here { visitor: Some(Rc::clone(&visitor)), view: Some(view), ..Here::server(&shard) };
+    let here = KafkaCore {
+        visitor: Some(Rc::clone(&visitor)),
+        view: Some(view),
+        ..KafkaCore::server(&shard)
+    };
     let broker = Broker::new(Rc::new(here), settings);
     let (read, write) = stream.split();
     let (sender, receiver) = bounded(REQUESTS_AT_ONCE_MAX);
-    let reading = Box::pin(receive(&shard, &visitor, &broker, Requests::new(read), sender));
-    let late = Box::pin(until_late_for_login(&shard, &visitor));
+    let reading =
+        Box::pin(receive(&shard, &visitor, &broker, KafkaRequestReader::new(read), sender));
+    let late = Box::pin(until_unauthenticated(&shard, &visitor));
     // Close the connection if the node becomes isolated. Requests in flight would otherwise wait for a quorum until the
     // client times out.
-    let isolated = shard.coordinator.isolated.listen().map(|()| Ok(End::Left));
+    let isolated = shard.coordinator.isolated.listen().map(|()| Ok(ReceiveEndReason::Left));
     let late = select(late, isolated).map(|first| first.factor_first().0);
     let reading = select(reading, late).map(|first| first.factor_first().0);
     let sending = Box::pin(send(write, receiver));
     match select(reading, sending).await {
-        Either::Left((Ok(End::Quiet), sending)) => sending.await,
-        Either::Left((Ok(End::Left), _)) | Either::Right(_) => {}
+        Either::Left((Ok(ReceiveEndReason::Quiet), sending)) => sending.await,
+        Either::Left((Ok(ReceiveEndReason::Left), _)) | Either::Right(_) => {}
         Either::Left((Err(problem), _)) => {
             shard.metrics.add(Counter::ConnectionsFailed, 1);
             if shard.coordinator.complaints.is_due(&peer, time::now()) {
@@ -241,7 +246,7 @@ fn settings(shard: &Shard, broker: i32, peer: &str) -> Settings {
 }
 
 /// The reason why a connection stopped receiving requests.
-enum End {
+enum ReceiveEndReason {
     /// The core is stopping. Requests in flight still get their responses.
     Quiet,
     /// The client has disconnected, or must move to another node.
@@ -250,7 +255,10 @@ enum End {
 
 /// Fails when the client has not logged in within the timeout, or its login has ended. This also closes connections
 /// that neither send nor read.
-async fn until_late_for_login(shard: &Shard, visitor: &Visitor) -> Result<End, String> {
+async fn until_unauthenticated(
+    shard: &Shard,
+    visitor: &Principal,
+) -> Result<ReceiveEndReason, String> {
     loop {
         time::sleep(shard.config.limits.handshake_timeout).await;
         visitor.rights(shard).map_err(|refused| refused.message)?;
@@ -259,17 +267,17 @@ async fn until_late_for_login(shard: &Shard, visitor: &Visitor) -> Result<End, S
 
 /// Delays a request while its user exceeds a rate quota. Kafka clients expect throttling, and treat most error codes as
 /// failures. Heartbeats are exempt from the byte rate, so a throttled group member keeps its partitions.
-async fn throttle(shard: &Shard, visitor: &Visitor, request: &[u8]) -> Result<(), String> {
+async fn throttle(shard: &Shard, visitor: &Principal, request: &[u8]) -> Result<(), String> {
     // Produce, Fetch, ShareFetch
     let cost = if matches!(request, [0, 0 | 1 | 78, ..]) { Cost::Records } else { Cost::Request };
     let mut left = THROTTLE_MAX;
     while let Some(debt) =
-        quota::pace(shard, visitor, cost).filter(|_| shard.phase() < Phase::Quiet)
+        quota::throttle_request(shard, visitor, cost).filter(|_| shard.phase() < Phase::Quiet)
     {
         if left.is_zero() {
             return Err(format!("the user has exceeded a rate quota for {THROTTLE_MAX:?}"));
         }
-        unless(shard.phase_changed(), time::sleep(debt.min(left))).await;
+        run_until_interrupted(shard.phase_changed(), time::sleep(debt.min(left))).await;
         left = left.saturating_sub(debt);
     }
     Ok(())
@@ -278,37 +286,39 @@ async fn throttle(shard: &Shard, visitor: &Visitor, request: &[u8]) -> Result<()
 /// Receives requests until the core is quiesced. An error closes the connection immediately.
 async fn receive(
     shard: &Rc<Shard>,
-    visitor: &Visitor,
+    visitor: &Principal,
     broker: &Broker,
-    mut requests: Requests,
+    mut requests: KafkaRequestReader,
     answers: Sender<Pending>,
-) -> Result<End, String> {
+) -> Result<ReceiveEndReason, String> {
     // The number of consecutive requests without records that had another request pipelined after them.
     let mut in_a_row = 0;
     loop {
         let changed = shard.phase_changed();
         if shard.phase() >= Phase::Quiet {
-            return Ok(End::Quiet);
+            return Ok(ReceiveEndReason::Quiet);
         }
         let is_stranger = || visitor.rights(shard).is_err();
-        let Some(next) = unless(changed, requests.next(is_stranger)).await else { continue };
-        let Some(request) = next? else { return Ok(End::Left) };
+        let Some(next) = run_until_interrupted(changed, requests.next(is_stranger)).await else {
+            continue;
+        };
+        let Some(request) = next? else { return Ok(ReceiveEndReason::Left) };
         throttle(shard, visitor, &request).await?;
         // Wait for the in-flight budget, so that requests in progress have enough memory.
         let held = loop {
             let take = || shard.in_flight.try_take(request.len() as u64);
             match shard.wait_for(APPEND_WAIT, take).await {
                 Some(held) => break held,
-                None if shard.phase() >= Phase::Quiet => return Ok(End::Quiet),
+                None if shard.phase() >= Phase::Quiet => return Ok(ReceiveEndReason::Quiet),
                 None => {}
             }
         };
         let has_records = request.starts_with(&PRODUCE);
         let answer = broker.begin(request).await.map_err(|malformed| malformed.to_string())?;
         drop(held);
-        shard.relieve();
+        shard.notify_capacity_released();
         if answers.send(answer).await.is_err() {
-            return Ok(End::Left); // The sending half has ended.
+            return Ok(ReceiveEndReason::Left); // The sending half has ended.
         }
         in_a_row = if requests.filled > 0 && !has_records { in_a_row + 1 } else { 0 };
         if in_a_row > REQUESTS_AT_ONCE_MAX {
@@ -357,7 +367,7 @@ async fn write(socket: &mut WriteHalf, mut pieces: VecDeque<Bytes>) -> Result<()
 ///
 /// A large request gets its own buffer, which is reused once its records are appended. Allocating and zeroing fresh
 /// pages would cost a sixth of the CPU time for large records.
-struct Requests {
+struct KafkaRequestReader {
     socket: ReadHalf,
     buffer: BytesMut,
     filled: usize,
@@ -365,7 +375,7 @@ struct Requests {
     large: Vec<Bytes>,
 }
 
-impl Requests {
+impl KafkaRequestReader {
     fn new(socket: ReadHalf) -> Self {
         Self { socket, buffer: BytesMut::new(), filled: 0, large: Vec::new() }
     }
@@ -389,13 +399,13 @@ impl Requests {
                 }
                 needed += len;
                 if self.filled >= needed {
-                    return Ok(Some(self.cut(needed)));
+                    return Ok(Some(self.split_off_request(needed)));
                 }
             }
             // A read never goes past the end of a large request.
             let room = needed.max(RECEIVE_BYTES);
             self.lengthen(room);
-            let patience = if self.large.is_empty() { IDLE_MAX } else { SPARE_TIME };
+            let patience = if self.large.is_empty() { IDLE_MAX } else { BUFFER_RELEASE_DELAY };
             let receiving = self.socket.read(&mut self.buffer[self.filled..room]);
             match time::timeout(patience, receiving).await {
                 Err(_elapsed) if !self.large.is_empty() => self.large.clear(),
@@ -409,7 +419,7 @@ impl Requests {
     }
 
     /// Removes the first request from the buffer. It must be complete, and `len` includes its length prefix.
-    fn cut(&mut self, len: usize) -> Bytes {
+    fn split_off_request(&mut self, len: usize) -> Bytes {
         self.filled -= len;
         if len <= RECEIVE_BYTES {
             return self.buffer.split_to(len).freeze().slice(LENGTH_BYTES..);

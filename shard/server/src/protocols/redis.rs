@@ -1,5 +1,5 @@
 //! Redis client connections. Each is one task on the core that accepted it, which receives commands, passes them to the
-//! [`Session`] and sends the replies.
+//! [`RedisConnection`] and sends the replies.
 
 mod topology;
 
@@ -13,28 +13,28 @@ use std::time::Duration;
 use futures_util::future::{Either, LocalBoxFuture, select};
 use pyralog_log::durability::Durability;
 use pyralog_resp::limits::BACKLOG_BYTES_MAX;
-use pyralog_resp::{Answered, Core, Session, Topology};
+use pyralog_resp::{Core, RedisConnection, ResponseFuture, Topology};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
 use pyralog_runtime::{rng, spawn, time, yield_if_needed};
 use pyralog_wire::message::{CreateSpace, SpaceConfig, SpaceInfo};
 use pyralog_wire::rights::{Permission, Rights, Scope};
 use pyralog_wire::{ErrorReply, Request};
 
-use crate::access::{self, Visitor};
+use crate::access::{self, Principal};
 use crate::config::DataConfig;
-use crate::connection::Port;
+use crate::connection::ListenerKind;
 use crate::metrics::Counter;
 use crate::service::Payload;
-use crate::service::asking::ask_for;
+use crate::service::asking::submit_request_as;
 use crate::shard::{Phase, Shard};
 
 /// The minimum size in bytes of the receive buffer, and the capacity to which a connection shrinks its buffers.
 const RECEIVE_BYTES: usize = 16 << 10;
 
 /// Gives a Redis session access to this core, on behalf of its client.
-struct Here {
+struct RedisCore {
     shard: Rc<Shard>,
-    visitor: Rc<Visitor>,
+    visitor: Rc<Principal>,
     reached: SocketAddr,
     /// A cache of the last key-value space that was looked up, with the catalog version for which it is valid.
     known: RefCell<Option<(u64, String, Rc<SpaceInfo>)>>,
@@ -42,13 +42,13 @@ struct Here {
 
 fn ask(
     shard: &Rc<Shard>,
-    visitor: Option<Rc<Visitor>>,
+    visitor: Option<Rc<Principal>>,
     request: Request,
     payload: Rc<Vec<u8>>,
-) -> Answered {
+) -> ResponseFuture {
     let shard = Rc::clone(shard);
     Box::pin(async move {
-        let reply = ask_for(&shard, visitor, request, &*payload).await.await?;
+        let reply = submit_request_as(&shard, visitor, request, &*payload).await.await?;
         Ok(match reply.payload {
             Payload::Bytes(mut pieces) if pieces.len() == 1 => {
                 (reply.response, pieces.remove(0).into())
@@ -58,8 +58,8 @@ fn ask(
     })
 }
 
-impl Core for Here {
-    fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> Answered {
+impl Core for RedisCore {
+    fn ask(&self, request: Request, payload: Rc<Vec<u8>>) -> ResponseFuture {
         ask(&self.shard, Some(Rc::clone(&self.visitor)), request, payload)
     }
 
@@ -99,7 +99,7 @@ impl Core for Here {
 
     /// Creates the key-value space for a Redis database. Unless clients use cluster mode, it has one partition, so that
     /// a command can combine any keys.
-    fn create(&self, name: &str, database: u16) -> Answered {
+    fn create(&self, name: &str, database: u16) -> ResponseFuture {
         let mut config = SpaceConfig { database: Some(database), ..SpaceConfig::default() };
         if let DataConfig::MemoryOnly { max_memory } = self.shard.config.data {
             config.memory_bytes = max_memory;
@@ -129,7 +129,7 @@ impl Core for Here {
     }
 }
 
-impl Drop for Here {
+impl Drop for RedisCore {
     fn drop(&mut self) {
         self.shard.spaces.connections.update(|open| open - 1);
     }
@@ -138,17 +138,18 @@ impl Drop for Here {
 /// Serves one connection until it closes.
 pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let Ok(reached) = stream.local_addr() else { return }; // The client has disconnected.
-    let visitor = Visitor::new("redis", stream.peer_addr().ok());
+    let visitor = Principal::new("redis", stream.peer_addr().ok());
     shard.spaces.connections.update(|open| open + 1);
     shard.metrics.add(Counter::Connections, 1);
-    let here = Here {
+    let here = RedisCore {
         shard: Rc::clone(&shard),
         visitor: Rc::clone(&visitor),
         reached,
         known: RefCell::default(),
     };
-    let mut session = Session::new(Rc::new(here), rng::entropy_u64());
-    let Some(stream) = crate::connection::tls::accept(&shard, stream, Port::Redis).await else {
+    let mut session = RedisConnection::new(Rc::new(here), rng::entropy_u64());
+    let Some(stream) = crate::connection::tls::accept(&shard, stream, ListenerKind::Redis).await
+    else {
         return;
     };
     crate::connection::tls::identify(&stream, &visitor);
@@ -163,7 +164,7 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     });
     let (socket, write) = stream.split();
     let input = Input { socket, buffer: Vec::new(), start: 0, end: 0, is_closed: false };
-    Box::pin(talk(&shard, &mut session, (input, write), late)).await;
+    Box::pin(serve_commands(&shard, &mut session, (input, write), late)).await;
     Box::pin(session.leave()).await;
 }
 
@@ -196,15 +197,16 @@ impl Input {
 
 /// Serves commands until the connection ends, the node stops or `logged_out` resolves. The last two never interrupt a
 /// command, because its reply may hold the only copy of a popped value.
-async fn talk(
+async fn serve_commands(
     shard: &Shard,
-    session: &mut Session,
+    session: &mut RedisConnection,
     (mut input, mut socket): (Input, WriteHalf),
     logged_out: impl Future,
 ) {
     let (mut quiet, mut logged_out) = (pin!(shard.reached(Phase::Quiet)), pin!(logged_out));
     loop {
-        let (taken, mut needed) = session.take(&input.buffer[input.start..input.end]).await;
+        let (taken, mut needed) =
+            session.process_input(&input.buffer[input.start..input.end]).await;
         input.start += taken;
         // Keep receiving while sending, because client libraries send a whole pipeline before they read.
         let (output, mut sent) = (session.output(), 0);
@@ -224,7 +226,7 @@ async fn talk(
         output.clear();
         output.shrink_to(RECEIVE_BYTES);
         yield_if_needed().await;
-        while !session.is_over() && input.end - input.start < needed {
+        while !session.should_close() && input.end - input.start < needed {
             if input.is_closed {
                 return;
             }
@@ -247,7 +249,7 @@ async fn talk(
                 return;
             }
         }
-        if session.is_over() {
+        if session.should_close() {
             return;
         }
     }

@@ -8,20 +8,20 @@
 use std::rc::Rc;
 
 use pyralog_log::batch::Items;
-use pyralog_log::partition::{AppendError, AppendNow, Wanted};
+use pyralog_log::partition::{AppendError, ImmediateAppendResult, PartitionAppendRequest};
 use pyralog_wire::message::Append;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::encryption;
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::protocols::kafka::bodies;
-use crate::sequencers::ids::Wanting;
+use crate::sequencers::ids::IdShortage;
 use crate::service::PendingRequest;
 use crate::shard::Shard;
 use crate::shard::in_flight::PendingOperation;
 
 /// An append that cannot be accepted at the moment. It has had no effect, and can be retried.
-pub(crate) struct NoRoom {
+pub(crate) struct DeferredAppend {
     pub(crate) pending: PendingRequest,
     pub(crate) reason: &'static str,
 }
@@ -43,19 +43,23 @@ impl Drop for AbortOnPanic {
 
 /// Submits the batches in `payload` to the partition. The response is sent asynchronously, once they reach the
 /// durability that `append` requests.
-pub(crate) fn take(
+pub(crate) fn submit_to_partition(
     pending: PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     append: Append,
     payload: &[u8],
-) -> Result<(), NoRoom> {
+) -> Result<(), DeferredAppend> {
     let shard = Rc::clone(pending.shard());
     let key = owned.partition().ok().and_then(|partition| partition.config().key.clone());
     let is_made = pending.has_made_batches();
-    let replaced =
-        bodies::for_log(&shard, &owned.config(), payload).transpose().and_then(|columns| {
-            let encrypted =
-                encryption::for_log(key.as_ref(), columns.as_deref().unwrap_or(payload), is_made)?;
+    let replaced = bodies::convert_for_append(&shard, &owned.config(), payload)
+        .transpose()
+        .and_then(|columns| {
+            let encrypted = encryption::encrypt_for_append(
+                key.as_ref(),
+                columns.as_deref().unwrap_or(payload),
+                is_made,
+            )?;
             Ok(encrypted.or(columns))
         });
     let replaced = match replaced {
@@ -66,7 +70,7 @@ pub(crate) fn take(
         }
     };
     let (payload, is_sound) = (replaced.as_deref().unwrap_or(payload), is_made || key.is_some());
-    if let Some(error) = too_long(&shard, payload) {
+    if let Some(error) = oversized_batch_error(&shard, payload) {
         pending.refuse(error);
         return Ok(());
     }
@@ -83,33 +87,34 @@ pub(crate) fn take(
     let key = shard.flights.borrow_mut().insert(operation);
     let guard = AbortOnPanic;
     let ticket = PendingOperation::ticket(key);
-    let wanted = Wanted { batches: payload, is_sound, level, acks: append.acks, ticket };
+    let wanted =
+        PartitionAppendRequest { batches: payload, is_sound, level, acks: append.acks, ticket };
     let now = partition.append_with_ids(wanted, &mut ids);
     drop(guard);
     match now {
-        AppendNow::Pending => {}
-        AppendNow::Done(appended) => shard.landed(key, Ok(appended)),
-        AppendNow::Refused(AppendError::Busy) => {
+        ImmediateAppendResult::Pending => {}
+        ImmediateAppendResult::Done(appended) => shard.complete_append(key, Ok(appended)),
+        ImmediateAppendResult::Refused(AppendError::Busy) => {
             let operation = shard.flights.borrow_mut().remove(key);
             if let Some(PendingOperation::Append { pending, .. }) = operation {
-                let reason = match ids.wanting() {
-                    Some(Wanting::Refused(error)) => {
+                let reason = match ids.id_shortage() {
+                    Some(IdShortage::Refused(error)) => {
                         pending.refuse(error);
                         return Ok(());
                     }
-                    Some(Wanting::Soon) => "record ids are being reserved",
+                    Some(IdShortage::Soon) => "record ids are being reserved",
                     None => "the partition's buffers are full",
                 };
-                return Err(NoRoom { pending, reason });
+                return Err(DeferredAppend { pending, reason });
             }
         }
-        AppendNow::Refused(error) => shard.landed(key, Err(error)),
+        ImmediateAppendResult::Refused(error) => shard.complete_append(key, Err(error)),
     }
     Ok(())
 }
 
 /// Returns an error if a batch is too large for an older node of the cluster to replicate.
-fn too_long(shard: &Shard, payload: &[u8]) -> Option<ErrorReply> {
+fn oversized_batch_error(shard: &Shard, payload: &[u8]) -> Option<ErrorReply> {
     let most = shard.directory.as_ref()?.members().limits().batch_bytes as usize;
     if payload.len() <= most {
         return None;

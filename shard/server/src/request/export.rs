@@ -55,7 +55,7 @@ pub(super) async fn page(
 
 fn log(shard: &Shard, entry: &LogEntry, pending: &[ReplicaCount]) -> ExportedLog {
     let LogEntry { id, name, config, created } = entry.clone();
-    let present = restored::present(shard, id);
+    let present = restored::current_replication(shard, id);
     let wanted = pending.iter().find(|it| it.log == id && it.applied == present.0);
     let (replicas, quorum) = wanted.map_or(present, |it| (it.replicas, it.quorum));
     ExportedLog {

@@ -8,8 +8,8 @@ use std::path;
 use std::time::Duration;
 
 use pyralog_log::ids::Offset;
-use pyralog_log::index::Start;
-use pyralog_log::partition::{Read, ReadError};
+use pyralog_log::index::IndexScanStart;
+use pyralog_log::partition::{PartitionReadResult, ReadError};
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::time;
 use pyralog_wire::message::{
@@ -18,40 +18,44 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorReply, Response};
 
-use crate::connection::unless;
+use crate::connection::run_until_interrupted;
 use crate::metrics::Counter;
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
 use crate::request::newness;
 use crate::request::replicas;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 
 /// Reads records, starting at the requested position.
-pub(super) async fn read(pending: &PendingRequest, owned: &Owned, fetch: Fetch) -> Outcome {
+pub(super) async fn read(
+    pending: &PendingRequest,
+    owned: &OwnedPartition,
+    fetch: Fetch,
+) -> Outcome {
     let shard = pending.shard();
     let position = match fetch.from {
         FetchFrom::Offset(offset) => offset,
         FetchFrom::Earliest | FetchFrom::Latest | FetchFrom::Time(_) => Offset::ZERO,
     };
-    newness::reach(pending, owned, fetch.level, position).await?;
+    newness::wait_for_read_level(pending, owned, fetch.level, position).await?;
     let partition = owned.partition()?;
     let from = resolve(&partition, fetch.from).await?;
     if fetch.bytes_min > 0 && fetch.wait_ms > 0 {
         let deadline = time::now() + Duration::from_millis(fetch.wait_ms.into());
         let bytes_min = usize::try_from(fetch.bytes_min).unwrap_or(usize::MAX);
         let beyond = partition.wait_beyond(from, bytes_min);
-        let leading = owned.reign().as_ref().map(|reign| reign.leading().changed());
+        let leading = owned.led_epoch().as_ref().map(|reign| reign.leading().changed());
         let beyond = async {
             match leading {
                 // Stop waiting if leadership changes, because new records would then arrive on another node.
-                Some(changed) => unless(changed, beyond).await.unwrap_or_default(),
+                Some(changed) => run_until_interrupted(changed, beyond).await.unwrap_or_default(),
                 None => beyond.await,
             }
         };
         pending.wait_for(beyond, deadline).await;
     }
     let started = time::now();
-    let mut hold = pending.room(fetch.bytes_max).await?;
+    let mut hold = pending.reserve_response_budget(fetch.bytes_max).await?;
     let bytes_max = usize::try_from(hold.bytes()).unwrap_or(usize::MAX);
     let read = partition.fetch(from, bytes_max).await;
     // Check leadership before the read result. A former leader may lack records that the reader has seen, and would
@@ -62,14 +66,14 @@ pub(super) async fn read(pending: &PendingRequest, owned: &Owned, fetch: Fetch) 
         // The previous leader may have synced a transaction marker that this leader has not, and therefore exposed more
         // records.
         Err(ReadError::OutOfRange { high, .. })
-            if owned.reign().is_some() && high < from && from <= partition.committed() =>
+            if owned.led_epoch().is_some() && high < from && from <= partition.committed() =>
         {
             return Err(busy("an earlier transaction has not ended on this node yet"));
         }
         // Another replica may have an intact copy of records that are corrupt here.
         Err(error) => return replicas::fetch_elsewhere(shard, owned, from, hold, &error).await,
     };
-    let Read { slices, first_offset, next_offset, watermarks, is_ahead, .. } = read;
+    let PartitionReadResult { slices, first_offset, next_offset, watermarks, is_ahead, .. } = read;
     let payload = Payload::Slices(slices);
     let bytes = payload.len() as u64;
     hold.resize(bytes);
@@ -83,7 +87,7 @@ pub(super) async fn read(pending: &PendingRequest, owned: &Owned, fetch: Fetch) 
 /// Reads records for a backup, which keeps them in their stored form, without decryption.
 pub(super) async fn read_encrypted(
     pending: &PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     fetch: FetchEncrypted,
 ) -> Outcome {
     // This request has no read level. A replica that cannot reach a leader serves it, so that the last surviving node
@@ -98,9 +102,13 @@ pub(super) async fn read_encrypted(
 }
 
 /// Reads the committed batch that contains `offset`, whatever the outcome of its transaction.
-pub(super) async fn read_batch(pending: &PendingRequest, owned: &Owned, offset: Offset) -> Outcome {
+pub(super) async fn read_batch(
+    pending: &PendingRequest,
+    owned: &OwnedPartition,
+    offset: Offset,
+) -> Outcome {
     let partition = owned.partition()?;
-    let mut hold = pending.room(1).await?;
+    let mut hold = pending.reserve_response_budget(1).await?;
     let (low, high) = (partition.watermarks().low, partition.watermarks().high);
     let mut fetched = Fetched { first_offset: offset, next_offset: offset, low, high };
     let mut slices = Vec::new();
@@ -117,10 +125,10 @@ pub(super) async fn read_batch(pending: &PendingRequest, owned: &Owned, offset: 
 /// Resolves a position to an offset. Fails if the offset is outside the partition's range.
 pub(super) async fn find_offset(
     pending: &PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     find: FindOffset,
 ) -> Result<Response, ErrorReply> {
-    newness::reach(pending, owned, find.level, Offset::ZERO).await?;
+    newness::wait_for_read_level(pending, owned, find.level, Offset::ZERO).await?;
     let partition = owned.partition()?;
     let offset = resolve(&partition, find.at).await;
     newness::check(pending, owned, find.level)?;
@@ -133,13 +141,16 @@ pub(super) async fn find_offset(
 }
 
 /// Locates the segment file that contains a record, for a client on the same host.
-pub(super) async fn find_file(owned: &Owned, find: FindFile) -> Result<Response, ErrorReply> {
+pub(super) async fn find_file(
+    owned: &OwnedPartition,
+    find: FindFile,
+) -> Result<Response, ErrorReply> {
     let place =
         owned.partition()?.file_of(find.offset).await.map_err(|error| read_error(&error))?;
     let is_plain = owned.partition()?.config().key.is_none();
     let found = place.filter(|_| is_plain).and_then(|place| {
         let path = path::absolute(&place.path).ok()?.into_os_string().into_string().ok()?;
-        let Start { position, offset } = place.start;
+        let IndexScanStart { position, offset } = place.start;
         let (name, position) = (place.key.name(), position.get());
         Some(FileFound { path, name, position, offset, end: place.end })
     });

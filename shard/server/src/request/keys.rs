@@ -2,29 +2,33 @@
 
 use pyralog_log::ids::Offset;
 use pyralog_log::limits::BATCH_BYTES_MAX;
-use pyralog_log::partition_file::Latest;
+use pyralog_log::partition_file::LatestKeyRecord;
 use pyralog_runtime::time;
 use pyralog_wire::Response;
 use pyralog_wire::message::{FetchKey, KeyFetched};
 
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
 use crate::request::newness;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest};
 
 /// Looks up a key. Reserves budget for the largest possible batch first, and shrinks the reservation once the size is
 /// known.
-pub(super) async fn look_up(pending: &PendingRequest, owned: &Owned, fetch: FetchKey) -> Outcome {
-    newness::reach(pending, owned, fetch.level, Offset::ZERO).await?;
+pub(super) async fn look_up(
+    pending: &PendingRequest,
+    owned: &OwnedPartition,
+    fetch: FetchKey,
+) -> Outcome {
+    newness::wait_for_read_level(pending, owned, fetch.level, Offset::ZERO).await?;
     let partition = owned.partition()?;
     let largest = u32::try_from(BATCH_BYTES_MAX).expect("the maximum batch size fits in 32 bits");
-    let mut hold = pending.room(largest).await?;
+    let mut hold = pending.reserve_response_budget(largest).await?;
     let started = time::now();
     // Read the watermarks first, so that the lookup result is at least as new as they are.
     let watermarks = partition.watermarks();
     let latest = partition.latest_by_key(&fetch.key).await.map_err(|error| read_error(&error))?;
     let (offset, slices) = match latest {
-        Some(Latest { offset, read }) => (Some(offset), read.slices),
+        Some(LatestKeyRecord { offset, read }) => (Some(offset), read.slices),
         None => (None, Vec::new()),
     };
     let payload = Payload::Slices(slices);

@@ -18,7 +18,7 @@ use crate::limits::{LEADER_LOOK, LEADER_WAIT, PARTITIONS_MEASURED_MAX};
 use crate::ownership;
 use crate::request::errors::unknown_log;
 use crate::service::busy;
-use crate::shard::message::{Answer, Question};
+use crate::shard::message::{ShardRequest, ShardResponse};
 use crate::shard::{Shard, shard_number};
 
 /// Returns the shard that serves each partition of the requested logs.
@@ -35,7 +35,7 @@ pub(super) fn metadata(shard: &Shard, metadata: &Metadata) -> Response {
             None => unknown.push(name.clone()),
         }
     }
-    let shards = shard.told_to_clients();
+    let shards = shard.advertised_shard_addresses();
     Response::Metadata(Routes { version: catalog.version(), shards, logs, unknown })
 }
 
@@ -124,7 +124,7 @@ pub(crate) async fn available_description(
 ) -> Result<LogDescription, ErrorReply> {
     let give_up = time::now().after(LEADER_WAIT);
     loop {
-        let partitions = newest_of_each(gather(shard, entry, is_from_node).await?);
+        let partitions = newest_of_each(collect_partition_infos(shard, entry, is_from_node).await?);
         let is_complete = is_from_node || partitions.len() == entry.config.partitions as usize;
         let may_elect = shard.directory.as_ref().is_some_and(|it| it.view().has_quorum());
         if is_complete || !may_elect || time::now() > give_up {
@@ -135,20 +135,21 @@ pub(crate) async fn available_description(
 }
 
 /// Collects the state of those partitions of a log whose owners currently respond.
-async fn gather(
+async fn collect_partition_infos(
     shard: &Rc<Shard>,
     entry: &LogEntry,
     is_from_node: bool,
 ) -> Result<Vec<PartitionInfo>, ErrorReply> {
-    let partitions = shard.ask_all(Question::Describe(entry.id), |answer| match answer {
-        Answer::Described(partitions) => Some(partitions),
-        _ => None,
-    });
+    let partitions =
+        shard.call_all_shards(ShardRequest::Describe(entry.id), |answer| match answer {
+            ShardResponse::Described(partitions) => Some(partitions),
+            _ => None,
+        });
     let mut partitions = partitions.await?.concat();
     if !is_from_node {
         let describe = DescribeLog { name: entry.name.clone() };
         // An error means that a leader has just failed, and another node is taking over.
-        let others = shard.ask_leaders(std::slice::from_ref(entry), describe.into()).await;
+        let others = shard.query_leaders(std::slice::from_ref(entry), describe.into()).await;
         for answer in others.into_iter().flatten() {
             if let Response::DescribeLog(theirs) = answer {
                 partitions.extend(theirs.partitions);
@@ -190,10 +191,11 @@ pub(super) async fn measure(
     is_from_node: bool,
 ) -> Result<Response, ErrorReply> {
     let (names, logs) = first_logs(shard, all);
-    let partitions = shard.ask_all(Question::Measure(logs.clone()), |answer| match answer {
-        Answer::Measured(partitions) => Some(partitions),
-        _ => None,
-    });
+    let partitions =
+        shard.call_all_shards(ShardRequest::Measure(logs.clone()), |answer| match answer {
+            ShardResponse::Measured(partitions) => Some(partitions),
+            _ => None,
+        });
     let mut partitions = partitions.await?.concat();
     let measured: Vec<_> = all.iter().take(names as usize).cloned().collect();
     let entries: Vec<LogEntry> = {
@@ -203,7 +205,7 @@ pub(super) async fn measure(
     };
     let measure = MeasureLogs { names: measured };
     // After an error, that leader's partitions are unavailable and are omitted.
-    for answer in shard.ask_leaders(&entries, measure.into()).await.into_iter().flatten() {
+    for answer in shard.query_leaders(&entries, measure.into()).await.into_iter().flatten() {
         if let Response::MeasureLogs(theirs) = answer {
             partitions.extend(theirs.partitions);
         }

@@ -8,8 +8,8 @@ use pyralog_wire::message::ReadLevel;
 use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Integrity};
 
-use crate::cluster::Reign;
-use crate::partitions::Owned;
+use crate::cluster::LeaderEpoch;
+use crate::partitions::OwnedPartition;
 use crate::service::{PendingRequest, busy};
 
 /// The time that a replica waits for missing records before it redirects the reader to the leader. It is ten times the
@@ -20,9 +20,9 @@ const CATCH_UP_WAIT: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// Fails if this replica cannot serve the read. The current leader or the next one can.
-pub(super) async fn reach(
+pub(super) async fn wait_for_read_level(
     pending: &PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     level: ReadLevel,
     position: Offset,
 ) -> Result<(), ErrorReply> {
@@ -46,7 +46,7 @@ pub(super) async fn reach(
 /// Fails if another node may have newer state.
 pub(super) fn check(
     pending: &PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     level: ReadLevel,
 ) -> Result<(), ErrorReply> {
     if level.is_for_replicas() || pending.shard().serves(owned) {
@@ -56,12 +56,15 @@ pub(super) fn check(
 }
 
 /// Confirms that this node leads the partition.
-pub(crate) async fn confirm(pending: &PendingRequest, owned: &Owned) -> Result<(), ErrorReply> {
+pub(crate) async fn confirm(
+    pending: &PendingRequest,
+    owned: &OwnedPartition,
+) -> Result<(), ErrorReply> {
     let directory = pending.shard().directory.as_ref();
     if !directory.is_some_and(|directory| directory.is_replicated(owned.log())) {
         return Ok(());
     }
-    let leading = owned.reign().as_ref().map(Reign::leading);
+    let leading = owned.led_epoch().as_ref().map(LeaderEpoch::leading);
     match leading {
         Some(leading) if leading.confirm().await => Ok(()),
         _ => Err(busy("the node cannot confirm that it leads the partition")),
@@ -72,7 +75,7 @@ pub(crate) async fn confirm(pending: &PendingRequest, owned: &Owned) -> Result<(
 /// `position`, which the reader may have reached on a replica that was further ahead.
 async fn catch_up(
     pending: &PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     after: Offset,
     position: Offset,
 ) -> Result<(), ErrorReply> {

@@ -10,13 +10,13 @@ use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use crate::limits::PROBLEMS_TOLD_MAX;
 use crate::metrics::{Counter, NodeSnapshot, ShardSnapshot};
-use crate::shard::message::{Answer, Question};
+use crate::shard::message::{ShardRequest, ShardResponse};
 use crate::shard::{Shard, shard_number};
 
 /// Returns the statistics of all cores.
 pub(super) async fn stats(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
-    let shards = shard.ask_all(Question::Stats, |answer| match answer {
-        Answer::Stats(stats) => Some(stats),
+    let shards = shard.call_all_shards(ShardRequest::Stats, |answer| match answer {
+        ShardResponse::Stats(stats) => Some(stats),
         _ => None,
     });
     let shards = shards.await?;
@@ -64,8 +64,8 @@ pub(crate) fn stats_local(shard: &Shard) -> ShardStats {
 
 /// Returns the node's problems, warnings and gauges.
 pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
-    let shards = shard.ask_all(Question::Snapshot, |answer| match answer {
-        Answer::Snapshot(snapshot) => Some(*snapshot),
+    let shards = shard.call_all_shards(ShardRequest::Snapshot, |answer| match answer {
+        ShardResponse::Snapshot(snapshot) => Some(*snapshot),
         _ => None,
     });
     let snapshot = NodeSnapshot {
@@ -77,8 +77,9 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
         ..NodeSnapshot::default()
     };
     // This warning is not among the snapshot's problems, because those make the node fail its readiness check.
-    let has_accounts = !shard.catalog.borrow().accounts().are_open();
-    let exposure = shard.config.exposure(has_accounts, shard.certificates.current().is_some());
+    let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
+    let exposure =
+        shard.config.exposure_warning(has_accounts, shard.certificates.current().is_some());
     let mut problems = [
         Vec::from_iter(exposure),
         shard.certificates.warnings(),

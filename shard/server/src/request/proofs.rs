@@ -18,9 +18,9 @@ use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use super::newness::confirm;
 use super::replicas::replica_error;
-use crate::admission::Hold;
-use crate::cluster::begin_to_copy;
-use crate::partitions::Owned;
+use crate::admission::BudgetReservation;
+use crate::cluster::spawn_tree_copy;
+use crate::partitions::OwnedPartition;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 use crate::shard::Shard;
 
@@ -33,14 +33,14 @@ const OPENING_WAIT: Duration = Duration::from_secs(5);
 /// from one whose end is withheld. This costs two syncs and a signature, at most once per interval.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(30);
 /// The time that a request waits for a refreshed checkpoint. After that, it returns the existing one.
-const RESTATING_WAIT: Duration = Duration::from_secs(1);
+const CHECKPOINT_REFRESH_WAIT: Duration = Duration::from_secs(1);
 
 /// The time that a leader's request waits for the replica to store a checkpoint. After that, the leader retries.
-const KEEPING_WAIT: Duration = Duration::from_millis(250);
+const CHECKPOINT_STORE_WAIT: Duration = Duration::from_millis(250);
 
 /// Waits until the Merkle tree is open and a new leader has resumed it. Reporting "no checkpoint" earlier would be
 /// false, and would raise an alarm in a client that has already seen one.
-async fn opened(owned: &Owned) -> Result<Partition, ErrorReply> {
+async fn wait_for_open_tree(owned: &OwnedPartition) -> Result<Partition, ErrorReply> {
     let deadline = time::now() + OPENING_WAIT;
     loop {
         let partition = owned.partition()?;
@@ -50,7 +50,7 @@ async fn opened(owned: &Owned) -> Result<Partition, ErrorReply> {
         }
         if time::now() >= deadline {
             let fault = status.and_then(|status| status.fault);
-            return Err(refused(&fault.map_or(TreeError::Opening, TreeError::Stopped)));
+            return Err(tree_error_reply(&fault.map_or(TreeError::Opening, TreeError::Stopped)));
         }
         time::sleep(OPENING_POLL).await;
     }
@@ -60,26 +60,28 @@ async fn opened(owned: &Owned) -> Result<Partition, ErrorReply> {
 /// still leads.
 async fn proven<T>(
     pending: &PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     proof: Result<T, TreeError>,
 ) -> Result<T, ErrorReply> {
     if let Err(TreeError::Size { .. } | TreeError::Beyond { .. }) = &proof {
         confirm(pending, owned).await?;
     }
-    proof.map_err(|error| refused(&error))
+    proof.map_err(|error| tree_error_reply(&error))
 }
 
 /// Returns the latest checkpoint of a partition's Merkle tree.
 pub(super) async fn checkpoint(
     pending: &PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
 ) -> Result<Response, ErrorReply> {
-    let partition = opened(owned).await?;
+    let partition = wait_for_open_tree(owned).await?;
     // Clients would interpret a stale checkpoint as a rollback of the log.
     confirm(pending, owned).await?;
     // On timeout, return the existing checkpoint. A client that needs a newer one reports that itself.
-    time::timeout(RESTATING_WAIT, partition.restate(CHECKPOINT_AGE_MAX)).await.ok();
-    let status = partition.tree_status().ok_or_else(|| refused(&TreeError::NoTree))?;
+    time::timeout(CHECKPOINT_REFRESH_WAIT, partition.refresh_checkpoint(CHECKPOINT_AGE_MAX))
+        .await
+        .ok();
+    let status = partition.tree_status().ok_or_else(|| tree_error_reply(&TreeError::NoTree))?;
     let stated = status.published.map(|published| published.stated());
     let checkpoint = encode(stated.as_ref());
     Ok(Response::GetCheckpoint(CheckpointGot {
@@ -93,10 +95,10 @@ pub(super) async fn checkpoint(
 /// Returns an inclusion proof for the batch that contains a record.
 pub(super) async fn prove_record(
     pending: &PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     prove: ProveRecord,
 ) -> Result<Response, ErrorReply> {
-    let partition = opened(owned).await?;
+    let partition = wait_for_open_tree(owned).await?;
     let located = partition.prove(prove.offset, prove.tree_size).await;
     let proof = proven(pending, owned, located).await?.proof.encode();
     Ok(Response::ProveRecord(Proven { proof }))
@@ -105,42 +107,53 @@ pub(super) async fn prove_record(
 /// Returns a consistency proof, which shows that one tree is a prefix of another.
 pub(super) async fn prove_consistency(
     pending: &PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     prove: ProveConsistency,
 ) -> Result<Response, ErrorReply> {
-    let partition = opened(owned).await?;
+    let partition = wait_for_open_tree(owned).await?;
     let proof = partition.prove_consistency(prove.first, prove.second).await;
     let proof = proven(pending, owned, proof).await?.encode();
     Ok(Response::ProveConsistency(Proven { proof }))
 }
 
 /// Returns a range of Merkle tree nodes.
-pub(super) async fn read_tree(pending: &PendingRequest, owned: &Owned, read: ReadTree) -> Outcome {
+pub(super) async fn read_tree(
+    pending: &PendingRequest,
+    owned: &OwnedPartition,
+    read: ReadTree,
+) -> Outcome {
     confirm(pending, owned).await?;
-    let (partition, hold) = (owned.partition()?, room(pending, read.count).await?);
+    let (partition, hold) = (owned.partition()?, reserve_node_budget(pending, read.count).await?);
     let nodes = partition.tree_nodes(read.from_node, read.count as usize).await;
-    let nodes = nodes.map_err(|error| refused(&error))?;
+    let nodes = nodes.map_err(|error| tree_error_reply(&error))?;
     let published = partition.tree_status().and_then(|status| status.published);
     let tree_size = published.map_or(0, |published| published.checkpoint.tree_size);
     Ok(with_nodes(Response::ReadTree(TreeRead { tree_size }), &nodes, hold))
 }
 
 /// Returns a range of Merkle tree nodes for another replica to copy.
-pub(super) async fn copy_tree(pending: &PendingRequest, owned: &Owned, copy: CopyTree) -> Outcome {
-    let (partition, hold) = (owned.partition()?, room(pending, copy.count).await?);
+pub(super) async fn copy_tree(
+    pending: &PendingRequest,
+    owned: &OwnedPartition,
+    copy: CopyTree,
+) -> Outcome {
+    let (partition, hold) = (owned.partition()?, reserve_node_budget(pending, copy.count).await?);
     let copied = partition.nodes_to_copy(copy.from_node, copy.count as usize).await;
-    let (stated, nodes) = copied.map_err(|error| refused(&error))?;
+    let (stated, nodes) = copied.map_err(|error| tree_error_reply(&error))?;
     let checkpoint = encode(Some(&stated));
     Ok(with_nodes(Response::CopyTree(TreeCopied { checkpoint }), &nodes, hold))
 }
 
 /// Reserves response budget for the given number of tree nodes.
-async fn room(pending: &PendingRequest, nodes: u32) -> Result<Hold, ErrorReply> {
+async fn reserve_node_budget(
+    pending: &PendingRequest,
+    nodes: u32,
+) -> Result<BudgetReservation, ErrorReply> {
     let node_bytes = u32::try_from(NODE_BYTES).expect("40");
-    pending.room(nodes.saturating_mul(node_bytes)).await
+    pending.reserve_response_budget(nodes.saturating_mul(node_bytes)).await
 }
 
-fn with_nodes(response: Response, nodes: &[Node], mut hold: Hold) -> CoreReply {
+fn with_nodes(response: Response, nodes: &[Node], mut hold: BudgetReservation) -> CoreReply {
     let bytes = nodes.iter().map(Node::encode).collect::<Vec<_>>().concat();
     hold.resize(bytes.len() as u64);
     CoreReply { response, payload: Payload::Bytes(vec![bytes.into()]), held: Some(hold) }
@@ -150,7 +163,7 @@ fn with_nodes(response: Response, nodes: &[Node], mut hold: Hold) -> CoreReply {
 /// stores.
 pub(super) async fn keep_checkpoint(
     shard: &Rc<Shard>,
-    owned: &Owned,
+    owned: &OwnedPartition,
     keep: KeepCheckpoint,
 ) -> Result<Response, ErrorReply> {
     let (partition, KeepCheckpoint { epoch, checkpoint, .. }) = (owned.partition()?, keep);
@@ -162,14 +175,14 @@ pub(super) async fn keep_checkpoint(
         partition.keep_checkpoint(epoch, &stated).await?;
         Ok(Some(stated))
     };
-    let kept = time::timeout(KEEPING_WAIT, kept).await;
+    let kept = time::timeout(CHECKPOINT_STORE_WAIT, kept).await;
     if partition.lacks_nodes() {
         let key = PartitionKey { log: owned.log(), partition: owned.number() };
-        begin_to_copy(shard, &partition, key);
+        spawn_tree_copy(shard, &partition, key);
     }
     let kept = kept
         .map_err(|_elapsed| busy("the replica has not yet hashed all records of the checkpoint"))?;
-    let checkpoint = encode(kept.map_err(|error| refused(&error))?.as_ref());
+    let checkpoint = encode(kept.map_err(|error| tree_error_reply(&error))?.as_ref());
     Ok(Response::KeepCheckpoint(CheckpointKept { checkpoint }))
 }
 
@@ -184,7 +197,7 @@ pub(super) fn hand_over_key(shard: &Shard) -> Response {
 }
 
 /// Converts a Merkle tree error to a protocol error.
-fn refused(error: &TreeError) -> ErrorReply {
+fn tree_error_reply(error: &TreeError) -> ErrorReply {
     let reply = |code| ErrorReply::new(code, error.to_string());
     match error {
         TreeError::NoTree => reply(ErrorCode::NotProvable),

@@ -13,11 +13,11 @@ use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Epoch, Offset};
 use pyralog_log::manifest::EpochStart;
 use pyralog_log::partition::{History, ReadError, ReplicaError, Watermarks};
-use pyralog_log::partition_file::{Partition, ReadElsewhere};
+use pyralog_log::partition_file::{Partition, ReplicaReadFn};
 use pyralog_replication::epochs;
 use pyralog_replication::follower;
 use pyralog_replication::ids::{NodeId, PartitionKey};
-use pyralog_replication::leader::{self, FollowError, Follower, Leading, Position};
+use pyralog_replication::leader::{self, FollowError, Follower, LeaderHandle, Position};
 use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::{Class, spawn_into};
 use pyralog_wire::error::ErrorBody;
@@ -29,16 +29,16 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Request, Response};
 
-use crate::admission::Hold;
+use crate::admission::BudgetReservation;
 use crate::limits::OPENING_AT_ONCE;
 use crate::links::{LinkError, LinkReply, Links};
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 use crate::shard::Shard;
 
 /// The bytes to read from another replica per request during a repair. It equals the size of a file read.
-const HEALING_READ_BYTES: u32 = 1 << 20;
+const REPAIR_READ_BYTES: u32 = 1 << 20;
 
 /// Seals epochs on this core's replicas, a few at a time. Returns the results in request order.
 pub(crate) async fn seal(
@@ -53,7 +53,7 @@ pub(crate) async fn seal(
         let sealed = follower::seal(&partition, wanted.epoch).await;
         let History { epochs, low, end, .. } = sealed.map_err(|error| replica_error(&error))?;
         let epochs = epochs.into_iter().map(|it| EpochBegan { epoch: it.epoch, start: it.start });
-        let has_all = partition.has_all();
+        let has_all = partition.has_all_acknowledged_records();
         Ok(SealedReplica { epochs: epochs.collect(), low, end, has_all })
     });
     sealing.buffered(OPENING_AT_ONCE).collect().await
@@ -80,7 +80,7 @@ pub(super) fn sealed(answers: Vec<Result<SealedReplica, ErrorReply>>) -> Respons
 /// Makes a replica follow the leader that sent the request.
 pub(super) async fn follow(
     shard: &Rc<Shard>,
-    owned: &Owned,
+    owned: &OwnedPartition,
     leader: FollowLeader,
 ) -> Result<Response, ErrorReply> {
     let FollowLeader { epoch, epochs, low, end, stored, .. } = leader;
@@ -106,7 +106,7 @@ pub(super) async fn follow(
 /// producers may continue, or retry their last batch.
 async fn get_sessions(
     shard: &Shard,
-    owned: &Owned,
+    owned: &OwnedPartition,
     epoch: Epoch,
     partition: &Partition,
 ) -> Result<(), ErrorReply> {
@@ -114,15 +114,15 @@ async fn get_sessions(
     let leadership = shard.directory().leadership(key).filter(|it| it.epoch == epoch);
     let leader = leadership.ok_or_else(|| busy("the node does not know this epoch yet"))?.leader;
     let end = partition.watermarks().end;
-    let request = request_of(key, ReplicaPart::Sessions, end..end, 0);
-    let read = read_of(shard, leader, request).await;
+    let request = read_replica_request(key, ReplicaPart::Sessions, end..end, 0);
+    let read = read_remote_replica(shard, leader, request).await;
     let (_, sessions) = read.ok_or_else(|| busy("the leader does not respond"))?;
     partition.adopt_sessions(&sessions).await.map_err(|error| replica_error(&error))
 }
 
 /// Returns the other nodes that have a replica of a partition, starting with the next node after this one. Each node
 /// thus queries a different peer first.
-pub(crate) fn others(shard: &Shard, key: PartitionKey) -> Vec<NodeId> {
+pub(crate) fn other_replica_nodes(shard: &Shard, key: PartitionKey) -> Vec<NodeId> {
     let Some(directory) = &shard.directory else { return Vec::new() };
     let members = directory.members();
     let mut nodes = members.partition(key).map(|place| place.order.clone()).unwrap_or_default();
@@ -134,7 +134,7 @@ pub(crate) fn others(shard: &Shard, key: PartitionKey) -> Vec<NodeId> {
 }
 
 /// Builds a request for part of a replica, limited to `bytes_max` bytes of batches.
-pub(crate) const fn request_of(
+pub(crate) const fn read_replica_request(
     PartitionKey { log, partition }: PartitionKey,
     part: ReplicaPart,
     Range { start: from, end: until }: Range<Offset>,
@@ -145,7 +145,7 @@ pub(crate) const fn request_of(
 
 /// Reads committed data from another replica. Returns the offset after the data, and the data, or `None` if it is
 /// unavailable now.
-pub(crate) async fn read_of(
+pub(crate) async fn read_remote_replica(
     shard: &Shard,
     node: NodeId,
     request: ReadReplica,
@@ -168,9 +168,9 @@ async fn read_elsewhere(
     from: Offset,
     bytes_max: u32,
 ) -> Option<(Offset, Bytes)> {
-    let request = request_of(key, ReplicaPart::Batches, from..Offset::MAX, bytes_max);
-    for node in others(shard, key) {
-        let read = read_of(shard, node, request).await;
+    let request = read_replica_request(key, ReplicaPart::Batches, from..Offset::MAX, bytes_max);
+    for node in other_replica_nodes(shard, key) {
+        let read = read_remote_replica(shard, node, request).await;
         if read.is_some() {
             return read;
         }
@@ -179,13 +179,16 @@ async fn read_elsewhere(
 }
 
 /// Returns the callback with which a partition reads from other replicas when its own records are corrupt.
-pub(crate) fn elsewhere(shard: &Rc<Shard>, owned: &Owned) -> Box<ReadElsewhere> {
+pub(crate) fn remote_replica_reader(
+    shard: &Rc<Shard>,
+    owned: &OwnedPartition,
+) -> Box<ReplicaReadFn> {
     let key = PartitionKey { log: owned.log(), partition: owned.number() };
     let shard = Rc::clone(shard);
     Box::new(move |from| {
         let shard = Rc::clone(&shard);
         Box::pin(async move {
-            let read = read_elsewhere(&shard, key, from, HEALING_READ_BYTES).await;
+            let read = read_elsewhere(&shard, key, from, REPAIR_READ_BYTES).await;
             read.map(|(_, batches)| batches.to_vec())
         })
     })
@@ -194,14 +197,14 @@ pub(crate) fn elsewhere(shard: &Rc<Shard>, owned: &Owned) -> Box<ReadElsewhere> 
 /// Serves a fetch from another replica when the local records are corrupt.
 pub(super) async fn fetch_elsewhere(
     shard: &Shard,
-    owned: &Owned,
+    owned: &OwnedPartition,
     from: Offset,
-    mut hold: Hold,
+    mut hold: BudgetReservation,
     error: &ReadError,
 ) -> Outcome {
     let key = PartitionKey { log: owned.log(), partition: owned.number() };
     let bytes_max = u32::try_from(hold.bytes()).unwrap_or(u32::MAX);
-    let read = if error.is_of_the_disk() {
+    let read = if error.is_local_disk_error() {
         read_elsewhere(shard, key, from, bytes_max).await
     } else {
         None
@@ -217,7 +220,11 @@ pub(super) async fn fetch_elsewhere(
 }
 
 /// Serves another node's read of this replica's committed data.
-pub(super) async fn read(pending: &PendingRequest, owned: &Owned, read: ReadReplica) -> Outcome {
+pub(super) async fn read(
+    pending: &PendingRequest,
+    owned: &OwnedPartition,
+    read: ReadReplica,
+) -> Outcome {
     let ReadReplica { part, from, until, bytes_max, .. } = read;
     let partition = owned.partition()?;
     let (next, payload, held) = match part {
@@ -226,7 +233,7 @@ pub(super) async fn read(pending: &PendingRequest, owned: &Owned, read: ReadRepl
             (until, Payload::Bytes(vec![sessions]), None)
         }
         ReplicaPart::Batches => {
-            let mut hold = pending.room(bytes_max.max(1)).await?;
+            let mut hold = pending.reserve_response_budget(bytes_max.max(1)).await?;
             let bytes_max = usize::try_from(hold.bytes()).unwrap_or(usize::MAX);
             let read = partition.read(from, bytes_max).await.map_err(|error| read_error(&error))?;
             let payload = Payload::Slices(read.slices);
@@ -247,13 +254,13 @@ pub(super) async fn read(pending: &PendingRequest, owned: &Owned, read: ReadRepl
 /// durability.
 pub(crate) fn replicate(
     pending: PendingRequest,
-    owned: &Owned,
+    owned: &OwnedPartition,
     request: Replicate,
     payload: &[u8],
 ) {
     let Replicate { epoch, committed, level, .. } = request;
     let taken = owned.partition().and_then(|partition| {
-        let end = follower::take(&partition, epoch, committed, level, payload);
+        let end = follower::append_from_leader(&partition, epoch, committed, level, payload);
         Ok((end.map_err(|error| follow_error(&error))?, partition))
     });
     let (end, partition) = match taken {
@@ -261,15 +268,19 @@ pub(crate) fn replicate(
         Err(error) => return pending.refuse(error),
     };
     let reaching = async move {
-        let reached =
-            follower::reach(&partition, end, level).await.map_err(|error| follow_error(&error));
+        let reached = follower::wait_for_durability(&partition, end, level)
+            .await
+            .map_err(|error| follow_error(&error));
         pending.answer(reached.map(|it| Response::Replicate(position_of(it)).into()));
     };
     spawn_into(Class::Replication, reaching).detach(); // The task owns the request.
 }
 
 /// Passes the leader's commit point to a replica.
-pub(super) async fn commit(owned: &Owned, commit: CommitRecords) -> Result<Response, ErrorReply> {
+pub(super) async fn commit(
+    owned: &OwnedPartition,
+    commit: CommitRecords,
+) -> Result<Response, ErrorReply> {
     let CommitRecords { epoch, committed, low, .. } = commit;
     let told = follower::commit(&owned.partition()?, epoch, committed, low).await;
     told.map_err(|error| follow_error(&error))?;
@@ -283,15 +294,16 @@ pub(super) async fn commit(owned: &Owned, commit: CommitRecords) -> Result<Respo
 pub(crate) fn lead(
     shard: &Shard,
     links: &Links,
-    owned: &Owned,
+    owned: &OwnedPartition,
     leadership: &epochs::Leadership,
-) -> Result<Leading, ErrorReply> {
+) -> Result<LeaderHandle, ErrorReply> {
     let (me, key) =
         (leadership.leader, PartitionKey { log: owned.log(), partition: owned.number() });
     let replicas: BTreeSet<NodeId> =
         leadership.quorums.iter().flat_map(|quorum| &quorum.replicas).copied().collect();
     let follower = |node: NodeId| {
-        let follower: Rc<dyn Follower> = Rc::new(Remote { links: links.clone(), node, key });
+        let follower: Rc<dyn Follower> =
+            Rc::new(RemoteFollower { links: links.clone(), node, key });
         (node, follower)
     };
     let followers = replicas.into_iter().filter(|node| *node != me).map(follower).collect();
@@ -308,13 +320,13 @@ pub(crate) fn lead(
 
 /// The replica of a partition on another node.
 #[derive(Clone)]
-struct Remote {
+struct RemoteFollower {
     links: Links,
     node: NodeId,
     key: PartitionKey,
 }
 
-impl Remote {
+impl RemoteFollower {
     fn call(
         &self,
         request: Request,
@@ -324,14 +336,14 @@ impl Remote {
         Box::pin(async move {
             let reply = links.call(node, request, payload).await;
             reply.map(|reply| reply.response).map_err(|error| match error {
-                LinkError::Refused(error) => refused(&error),
+                LinkError::Refused(error) => to_follow_error(&error),
                 LinkError::Unreachable(_) | LinkError::Lost(_) => FollowError::Unreachable,
             })
         })
     }
 }
 
-impl Follower for Remote {
+impl Follower for RemoteFollower {
     fn follow(
         &self,
         epoch: Epoch,
@@ -386,7 +398,7 @@ const fn position_of(position: Position) -> ReplicaPosition {
 }
 
 /// Converts another node's error reply to the error type of the leader task.
-fn refused(error: &ErrorReply) -> FollowError {
+fn to_follow_error(error: &ErrorReply) -> FollowError {
     match error.detail {
         ErrorDetail::WrongEpoch { current } => FollowError::WrongEpoch { current },
         ErrorDetail::OutOfTurn { expected } => FollowError::OutOfTurn { expected },

@@ -7,17 +7,20 @@ use pyralog_wire::message::{DamagedRange, Scrubbed};
 use pyralog_wire::{ErrorReply, Response};
 
 use super::errors::read_error;
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::partitions::scrubber;
 use crate::shard::Shard;
 
 /// Reads all closed segments at the background rate limit, compares them with other replicas, and repairs corrupt
 /// records from those. The response lists as many corrupt ranges as fit.
-pub(super) async fn scrub(shard: &Rc<Shard>, owned: &Owned) -> Result<Response, ErrorReply> {
+pub(super) async fn scrub(
+    shard: &Rc<Shard>,
+    owned: &OwnedPartition,
+) -> Result<Response, ErrorReply> {
     let partition = owned.partition()?;
     let found = partition.scrub(&shard.pace).await.map_err(|error| read_error(&error))?;
     scrubber::count(shard, &found);
-    scrubber::compare_and_heal(shard, owned, &shard.pace, &found).await;
+    scrubber::compare_and_repair(shard, owned, &shard.pace, &found).await;
     let ranges = found.damaged.iter().map(|damage| DamagedRange {
         segment: damage.segment,
         first: damage.offsets.start,

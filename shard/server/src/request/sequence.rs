@@ -8,7 +8,7 @@ use pyralog_wire::message::{CounterPage, ListCounters, NumbersTaken, TakeNumbers
 use pyralog_wire::{ErrorReply, Response};
 
 use crate::shard::Shard;
-use crate::shard::message::{Answer, Question};
+use crate::shard::message::{ShardRequest, ShardResponse};
 
 /// Takes numbers from an open counter's reservation without waiting. Returns `None` if that is not possible.
 pub(super) fn take_now(shard: &Shard, take: &TakeNumbers) -> Option<Response> {
@@ -34,8 +34,8 @@ fn taken(dealt: Range<u64>) -> Response {
 /// Returns one page of the counters of all cores.
 pub(super) async fn page(shard: &Rc<Shard>, list: ListCounters) -> Result<Response, ErrorReply> {
     let limit = list.limit as usize;
-    let counters = shard.ask_all(Question::Counters(list), |answer| match answer {
-        Answer::Counters(counters) => Some(counters),
+    let counters = shard.call_all_shards(ShardRequest::Counters(list), |answer| match answer {
+        ShardResponse::Counters(counters) => Some(counters),
         _ => None,
     });
     let counters: Result<Vec<_>, _> = counters.await?.into_iter().collect();

@@ -6,8 +6,8 @@ use pyralog_wire::message::Truncated;
 use pyralog_wire::{ErrorCode, ErrorReply, Response, name};
 
 use super::errors::{append_error, read_error};
-use crate::cluster::Reign;
-use crate::partitions::Owned;
+use crate::cluster::LeaderEpoch;
+use crate::partitions::OwnedPartition;
 use crate::service::busy;
 use crate::shard::Shard;
 
@@ -15,12 +15,12 @@ use crate::shard::Shard;
 /// later leader can expose them again.
 pub(super) async fn truncate(
     shard: &Shard,
-    owned: &Owned,
+    owned: &OwnedPartition,
     before: Offset,
 ) -> Result<Response, ErrorReply> {
     name::check_changeable(owned.name())?;
     let partition = owned.partition()?;
-    let leading = owned.reign().as_ref().map(Reign::leading);
+    let leading = owned.led_epoch().as_ref().map(LeaderEpoch::leading);
     let was = partition.watermarks().low;
     let is_replicated = shard.directory.as_ref().is_some_and(|it| it.is_replicated(owned.log()));
     if let Some(leading) = leading {

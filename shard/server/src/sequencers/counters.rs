@@ -31,7 +31,7 @@ use pyralog_seq::obelisk_file::{self, ObeliskError, Options, Stat};
 use pyralog_wire::message::{CounterConfig, CounterInfo, CounterMode, CreateCounter, ListCounters};
 use pyralog_wire::{ErrorCode, ErrorReply, Retry};
 
-use crate::cluster::Home;
+use crate::cluster::ServingNode;
 use crate::config::DataConfig;
 use crate::data_dir::OBELISK_FOLDER;
 use crate::limits::{COUNTERS_OPEN_MAX, COUNTERS_PER_SHARD_MAX, OPENING_AT_ONCE};
@@ -39,13 +39,13 @@ use crate::metrics::CountersSnapshot;
 use crate::ownership;
 use crate::service::busy;
 use crate::shard::Shard;
-use agreed::{Issuer, heals};
-pub(crate) use agreed::{ask_issuer, superseded};
+use agreed::{Issuer, is_reopenable};
+pub(crate) use agreed::{execute_on_issuer, superseded};
 
 /// The counters of a core, by name.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    known: RefCell<BTreeMap<String, Rc<Known>>>,
+    known: RefCell<BTreeMap<String, Rc<CounterEntry>>>,
     /// The number of counters that are open or being opened.
     open: Cell<usize>,
     /// The number of requests so far, used as a clock to find the least recently used counter.
@@ -62,7 +62,7 @@ pub(crate) struct Counters {
 
 /// A counter that this core owns.
 #[derive(Debug)]
-struct Known {
+struct CounterEntry {
     name: String,
     state: RefCell<State>,
     /// The value of [`Counters::asked`] at the counter's last use.
@@ -83,7 +83,7 @@ enum State {
 
 /// The way in which a counter is opened.
 #[derive(Debug, Clone, Copy)]
-enum Opening {
+enum CounterOpenMode {
     /// Creates the counter in this mode if it does not exist.
     Create(Mode),
     /// Opening fails unless the target already exists.
@@ -94,18 +94,18 @@ enum Opening {
 }
 
 impl Counters {
-    fn get(&self, name: &str) -> Option<Rc<Known>> {
+    fn get(&self, name: &str) -> Option<Rc<CounterEntry>> {
         self.known.borrow().get(name).cloned()
     }
 
-    fn note_use(&self, known: &Known) {
+    fn note_use(&self, known: &CounterEntry) {
         self.asked.set(self.asked.get() + 1);
         known.used.set(self.asked.get());
     }
 
-    fn insert(&self, name: &str, state: State) -> Rc<Known> {
+    fn insert(&self, name: &str, state: State) -> Rc<CounterEntry> {
         let (name_of, state) = (name.to_owned(), RefCell::new(state));
-        let known = Known { name: name_of, state, used: Cell::new(0), dealt: Cell::new(0) };
+        let known = CounterEntry { name: name_of, state, used: Cell::new(0), dealt: Cell::new(0) };
         let known = Rc::new(known);
         let before = self.known.borrow_mut().insert(name.into(), Rc::clone(&known));
         assert!(before.is_none(), "counter {name} is registered only once");
@@ -113,7 +113,7 @@ impl Counters {
     }
 
     /// Returns the least recently used open counter.
-    fn idlest(&self) -> Option<Rc<Known>> {
+    fn least_recently_used(&self) -> Option<Rc<CounterEntry>> {
         let known = self.known.borrow();
         let open = known.values().filter(|known| {
             // Any other reference belongs to a request that is waiting for numbers.
@@ -144,12 +144,16 @@ impl Shard {
     pub(crate) fn counters_snapshot(&self) -> CountersSnapshot {
         let counters = &self.counters;
         let known = counters.known.borrow();
-        let has_failed = |known: &&Rc<Known>| match &*known.state.borrow() {
-            State::Open(counter) => counter.failure().is_some_and(|error| !heals(&error)),
+        let has_failed = |known: &&Rc<CounterEntry>| match &*known.state.borrow() {
+            State::Open(counter) => counter.failure().is_some_and(|error| !is_reopenable(&error)),
             _ => false,
         };
         CountersSnapshot {
-            owned: if self.counters_home() == Home::Here { known.len() as u64 } else { 0 },
+            owned: if self.counter_issuer_node() == ServingNode::Here {
+                known.len() as u64
+            } else {
+                0
+            },
             open: counters.open.get() as u64,
             failed: known.values().filter(has_failed).map(|known| known.name.clone()).collect(),
             dealt: counters.dealt.get(),
@@ -196,7 +200,7 @@ impl Shard {
         };
         self.counters.note_use(&known);
         // If this creation is interrupted, the next attempt completes it.
-        let counter = self.open_counter(&known, Opening::Create(mode)).await?;
+        let counter = self.open_counter(&known, CounterOpenMode::Create(mode)).await?;
         if counter.stat().mode != mode {
             return Err(ErrorCode::CounterExists.into());
         }
@@ -204,7 +208,7 @@ impl Shard {
     }
 
     /// Registers a counter that is about to be created.
-    fn new_counter(&self, name: &str, mode: Mode) -> Result<Rc<Known>, ErrorReply> {
+    fn new_counter(&self, name: &str, mode: Mode) -> Result<Rc<CounterEntry>, ErrorReply> {
         if self.obelisk_folder().is_none() && mode != Mode::Memory {
             let text = "an in-memory server supports only counters of the mode `memory`";
             return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
@@ -236,7 +240,7 @@ impl Shard {
         let counter = match self.counter(name).await {
             Err(error) if error.is(ErrorCode::CounterBehind) => {
                 let known = self.counters.get(name).ok_or_else(|| unknown(name))?;
-                self.open_counter(&known, Opening::Raise(value)).await?
+                self.open_counter(&known, CounterOpenMode::Raise(value)).await?
             }
             counter => counter?,
         };
@@ -304,7 +308,7 @@ impl Shard {
 
     /// Closes all counters.
     pub(crate) async fn close_counters(&self) {
-        let open: Vec<Rc<Known>> = self.counters.known.borrow().values().cloned().collect();
+        let open: Vec<Rc<CounterEntry>> = self.counters.known.borrow().values().cloned().collect();
         let closing =
             stream::iter(open).map(|known| async move { self.close_counter(&known).await });
         // In a cluster, close all counters concurrently, so that unresponsive nodes cost only one timeout.
@@ -317,20 +321,22 @@ impl Shard {
         self.require_issuer().await?;
         let known = self.counters.get(name).ok_or_else(|| unknown(name))?;
         self.counters.note_use(&known);
-        self.open_counter(&known, Opening::Existing).await
+        self.open_counter(&known, CounterOpenMode::Existing).await
     }
 
     /// Returns the counter, and opens it first if it is closed.
     async fn open_counter(
         self: &Rc<Self>,
-        known: &Rc<Known>,
-        opening: Opening,
+        known: &Rc<CounterEntry>,
+        opening: CounterOpenMode,
     ) -> Result<Rc<Counter>, ErrorReply> {
         loop {
             let settled = self.counters.settled.listen();
             let state = known.state.borrow().clone();
             match state {
-                State::Open(counter) if counter.failure().is_some_and(|error| heals(&error)) => {
+                State::Open(counter)
+                    if counter.failure().is_some_and(|error| is_reopenable(&error)) =>
+                {
                     self.close_counter(known).await;
                 }
                 State::Open(counter) => return Ok(counter),
@@ -339,7 +345,7 @@ impl Shard {
             }
         }
         known.state.replace(State::Moving);
-        self.make_room().await;
+        self.evict_idle_counters().await;
         let resumed = match self.open(&known.name, opening).await {
             Ok(counter) => resume(&known.name, counter, known.dealt.get()).await,
             refused => refused,
@@ -357,16 +363,24 @@ impl Shard {
         outcome
     }
 
-    async fn open(self: &Rc<Self>, name: &str, opening: Opening) -> Result<Counter, ErrorReply> {
+    async fn open(
+        self: &Rc<Self>,
+        name: &str,
+        opening: CounterOpenMode,
+    ) -> Result<Counter, ErrorReply> {
         if self.directory.is_some() {
             return self.open_agreed(name, opening).await;
         }
         let Some(folder) = self.obelisk_folder() else { return Ok(Counter::in_memory()) };
         let options = Options::default();
         let opened = match opening {
-            Opening::Create(mode) => Counter::open(folder, name, Options { mode, ..options }).await,
-            Opening::Existing => Counter::open_made(folder, name).await,
-            Opening::Raise(value) => Counter::open_raised(folder, name, options, value).await,
+            CounterOpenMode::Create(mode) => {
+                Counter::open(folder, name, Options { mode, ..options }).await
+            }
+            CounterOpenMode::Existing => Counter::open_existing(folder, name).await,
+            CounterOpenMode::Raise(value) => {
+                Counter::open_raised(folder, name, options, value).await
+            }
         };
         opened.map_err(|error| {
             if !matches!(error, ObeliskError::NotMade { .. }) {
@@ -377,14 +391,14 @@ impl Shard {
     }
 
     /// Closes idle counters until another may be opened. If all are busy, the new counter is opened beyond the limit.
-    async fn make_room(&self) {
+    async fn evict_idle_counters(&self) {
         while self.counters.open.get() >= COUNTERS_OPEN_MAX {
-            let Some(idlest) = self.counters.idlest() else { return };
+            let Some(idlest) = self.counters.least_recently_used() else { return };
             self.close_counter(&idlest).await;
         }
     }
 
-    async fn close_counter(&self, known: &Known) {
+    async fn close_counter(&self, known: &CounterEntry) {
         let State::Open(counter) = known.state.borrow().clone() else { return };
         known.state.replace(State::Moving);
         if let Err(error) = counter.close().await {

@@ -53,7 +53,7 @@ pub(crate) struct Ids {
 }
 
 /// The source of ids for the records of one append.
-pub(crate) struct Run<'a> {
+pub(crate) struct AppendIdSource<'a> {
     shard: &'a Rc<Shard>,
     mint: Rc<Mint>,
     /// The reason why no ids were available, if the append was rejected for that.
@@ -61,28 +61,28 @@ pub(crate) struct Run<'a> {
 }
 
 /// The outcome of an append for which no ids were available.
-pub(crate) enum Wanting {
+pub(crate) enum IdShortage {
     /// Ids will be available shortly.
     Soon,
     /// No ids will be available until a problem is fixed.
     Refused(ErrorReply),
 }
 
-impl Run<'_> {
+impl AppendIdSource<'_> {
     /// Returns the outcome if the append was rejected for lack of ids.
-    pub(crate) fn wanting(&self) -> Option<Wanting> {
+    pub(crate) fn id_shortage(&self) -> Option<IdShortage> {
         Some(match self.refusal.as_ref()? {
-            MintError::NotReady(_) => Wanting::Soon,
-            error => Wanting::Refused(mint_error(error)),
+            MintError::NotReady(_) => IdShortage::Soon,
+            error => IdShortage::Refused(mint_error(error)),
         })
     }
 }
 
-impl RecordIds for Run<'_> {
+impl RecordIds for AppendIdSource<'_> {
     fn ready(&mut self, records: u64) -> bool {
         let Err(error) = self.mint.ready(records) else { return true };
         if let MintError::NotReady(reason) = error {
-            self.shard.relieve_when_ready(&self.mint, reason);
+            self.shard.wake_when_ids_ready(&self.mint, reason);
         }
         self.refusal = Some(error);
         false
@@ -139,10 +139,10 @@ impl Shard {
         match opened {
             Ok(mint) => {
                 *self.ids.mint.borrow_mut() = Some(Rc::new(mint));
-                self.relieve();
+                self.notify_capacity_released();
             }
             Err(error) => {
-                let problem = format!("{error}{}", way_out(&error));
+                let problem = format!("{error}{}", mint_error_remedy(&error));
                 tracing::error!(shard = self.index, problem, "this core cannot issue ids");
                 *self.ids.problem.borrow_mut() = problem;
                 let is_lasting = matches!(&error, OpenError::Mark(cause) if !cause.is_retryable());
@@ -165,21 +165,22 @@ impl Shard {
     ///
     /// # Errors
     /// Fails if this core cannot issue ids until a problem is fixed.
-    pub(crate) fn record_ids(self: &Rc<Self>) -> Result<Run<'_>, ErrorReply> {
-        Ok(Run { shard: self, mint: self.mint()?, refusal: None })
+    pub(crate) fn record_ids(self: &Rc<Self>) -> Result<AppendIdSource<'_>, ErrorReply> {
+        Ok(AppendIdSource { shard: self, mint: self.mint()?, refusal: None })
     }
 
     /// Issues ids to a client, or fails, without waiting. Returns `None` if the request must wait for the disk.
-    pub(crate) fn deal_ids_now(
+    pub(crate) fn issue_ids_now(
         self: &Rc<Self>,
         deal: DealIds,
     ) -> Option<Result<Response, ErrorReply>> {
-        self.deal_ids(deal).now_or_never()
+        self.issue_ids(deal).now_or_never()
     }
 
     /// Issues ids to a client, and waits for the disk if necessary.
-    pub(crate) async fn deal_ids(self: &Rc<Self>, deal: DealIds) -> Result<Response, ErrorReply> {
-        let block = self.mint()?.deal(deal.count).await.map_err(|error| mint_error(&error))?;
+    pub(crate) async fn issue_ids(self: &Rc<Self>, deal: DealIds) -> Result<Response, ErrorReply> {
+        let block =
+            self.mint()?.allocate_block(deal.count).await.map_err(|error| mint_error(&error))?;
         Ok(Response::DealIds(IdsDealt {
             slot: block.slot().get(),
             first_tick: block.first().get(),
@@ -206,7 +207,7 @@ impl Shard {
     }
 
     /// Wakes the appends that are waiting, once ids are available.
-    fn relieve_when_ready(self: &Rc<Self>, mint: &Rc<Mint>, reason: NotReady) {
+    fn wake_when_ids_ready(self: &Rc<Self>, mint: &Rc<Mint>, reason: NotReady) {
         if self.ids.is_watched.replace(true) {
             return;
         }
@@ -214,19 +215,19 @@ impl Shard {
         // The task ends when the high-water mark next advances, or after a delay.
         spawn(async move {
             match reason {
-                NotReady::NotDurable => mint.settled().await,
+                NotReady::NotDurable => mint.wait_for_mark().await,
                 NotReady::Ahead { wait_ms } => time::sleep(Duration::from_millis(wait_ms)).await,
                 NotReady::Exhausted => {}
             }
             shard.ids.is_watched.set(false);
-            shard.relieve();
+            shard.notify_capacity_released();
         })
         .detach();
     }
 }
 
 /// Returns the remedy for a mint that cannot be opened, if its error lacks one. No command can raise a high-water mark.
-fn way_out(error: &OpenError) -> &'static str {
+fn mint_error_remedy(error: &OpenError) -> &'static str {
     match error {
         OpenError::Mark(ObeliskError::CameBackShorter { .. } | ObeliskError::Unattested { .. }) => {
             ". Stop the server, move that directory away, and restart with ids.not_before at \

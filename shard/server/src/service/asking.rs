@@ -12,45 +12,49 @@ use pyralog_wire::server::ServerConfig as ProtocolConfig;
 use pyralog_wire::{ErrorCode, Kind, Request};
 
 use super::{Caller, Outcome, PendingRequest};
-use crate::access::Visitor;
-use crate::partitions::Owned;
+use crate::access::Principal;
+use crate::partitions::OwnedPartition;
 use crate::request;
 use crate::shard::{Phase, Shard};
 
 #[derive(Debug)]
-struct Asking {
+struct LocalCaller {
     sender: RefCell<Option<OnceSender<Outcome>>>,
     gave_up: Event,
-    visitor: Option<Rc<Visitor>>,
+    visitor: Option<Rc<Principal>>,
 }
 
 /// A future for the response to a request. Dropping it cancels the request.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct ResponseFuture {
     receiver: OnceReceiver<Outcome>,
-    asking: Rc<Asking>,
+    asking: Rc<LocalCaller>,
 }
 
 /// Submits a request of the server itself, with the same validation as a request from a connection. Resolves when the
 /// request is accepted. Appends to a partition are executed in call order.
-pub(crate) async fn ask(shard: &Rc<Shard>, request: Request, payload: Vec<u8>) -> Asked {
-    ask_for(shard, None, request, payload).await
+pub(crate) async fn submit_request(
+    shard: &Rc<Shard>,
+    request: Request,
+    payload: Vec<u8>,
+) -> ResponseFuture {
+    submit_request_as(shard, None, request, payload).await
 }
 
-/// Submits a request like [`ask`], and authorizes it against the account of `visitor`, if given.
-pub(crate) async fn ask_for(
+/// Submits a request like [`submit_request`], and authorizes it against the account of `visitor`, if given.
+pub(crate) async fn submit_request_as(
     shard: &Rc<Shard>,
-    visitor: Option<Rc<Visitor>>,
+    visitor: Option<Rc<Principal>>,
     mut request: Request,
     payload: impl AsRef<[u8]>,
-) -> Asked {
+) -> ResponseFuture {
     // A stopping node must still be able to cancel its blocking commands on other nodes.
     let may_cancel =
         visitor.is_none() && matches!(request, Request::AskSpace(it) if it.client != 0);
     let (sender, receiver) = oneshot();
     let sender = RefCell::new(Some(sender));
-    let asking = Rc::new(Asking { sender, gave_up: Event::new(), visitor });
-    let caller = Rc::<Asking>::clone(&asking);
+    let asking = Rc::new(LocalCaller { sender, gave_up: Event::new(), visitor });
+    let caller = Rc::<LocalCaller>::clone(&asking);
     let pending = PendingRequest::new(shard, caller, 0, request.kind());
     let admitted = request.admit(payload.as_ref().len(), &ProtocolConfig::default().limits);
     match admitted {
@@ -58,28 +62,28 @@ pub(crate) async fn ask_for(
         Ok(()) if shard.phase() >= Phase::Quiet && !may_cancel => {
             pending.refuse(ErrorCode::ShuttingDown);
         }
-        Ok(()) => super::enter(pending, request, payload.as_ref()).await,
+        Ok(()) => super::handle_request(pending, request, payload.as_ref()).await,
     }
-    Asked { receiver, asking }
+    ResponseFuture { receiver, asking }
 }
 
 /// Appends to a partition of this core, and never forwards to another leader. Returns `None` if there is no buffer
 /// space now.
 pub(crate) fn append_here(
     shard: &Rc<Shard>,
-    owned: &Owned,
+    owned: &OwnedPartition,
     append: Append,
     batches: &[u8],
-) -> Option<Asked> {
+) -> Option<ResponseFuture> {
     let (sender, receiver) = oneshot();
-    let asking = Rc::new(Asking {
+    let asking = Rc::new(LocalCaller {
         sender: RefCell::new(Some(sender)),
         gave_up: Event::new(),
         visitor: None,
     });
-    let pending = PendingRequest::new(shard, Rc::<Asking>::clone(&asking), 0, Kind::Append);
-    match request::append::take(pending, owned, append, batches) {
-        Ok(()) => Some(Asked { receiver, asking }),
+    let pending = PendingRequest::new(shard, Rc::<LocalCaller>::clone(&asking), 0, Kind::Append);
+    match request::append::submit_to_partition(pending, owned, append, batches) {
+        Ok(()) => Some(ResponseFuture { receiver, asking }),
         Err(refused) => {
             refused.pending.refuse(super::busy(refused.reason));
             None
@@ -87,7 +91,7 @@ pub(crate) fn append_here(
     }
 }
 
-impl Future for Asked {
+impl Future for ResponseFuture {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
@@ -96,7 +100,7 @@ impl Future for Asked {
     }
 }
 
-impl Drop for Asked {
+impl Drop for ResponseFuture {
     fn drop(&mut self) {
         // Tasks that wait on this request wake only after the drop has completed, and then see that the receiver is
         // closed.
@@ -104,7 +108,7 @@ impl Drop for Asked {
     }
 }
 
-impl Caller for Asking {
+impl Caller for LocalCaller {
     fn answer(&self, _shard: &Shard, _number: u64, outcome: Outcome) {
         if let Some(sender) = self.sender.take() {
             // An error means that the task has cancelled the request.
@@ -112,7 +116,7 @@ impl Caller for Asking {
         }
     }
 
-    fn visitor(&self) -> Option<&Rc<Visitor>> {
+    fn visitor(&self) -> Option<&Rc<Principal>> {
         self.visitor.as_ref()
     }
 

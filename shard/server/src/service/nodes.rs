@@ -3,8 +3,8 @@
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_wire::{ErrorCode, ErrorReply, Request};
 
-use super::{Location, Subject, busy, is_about_counters};
-use crate::cluster::Home;
+use super::{RequestRoute, RequestTarget, busy, is_about_counters};
+use crate::cluster::ServingNode;
 use crate::shard::Shard;
 
 const CUT_OFF: &str = "the node is cut off from the quorum of its cluster";
@@ -12,33 +12,40 @@ const ON_STANDBY: &str = "the node is on standby (see `pyralog status`)";
 
 impl Shard {
     /// Returns the routing decision if another node leads a partition, or if it currently has no leader.
-    pub(super) fn elsewhere(&self, log: LogId, partition: PartitionId) -> Option<Location> {
+    pub(super) fn route_to_leader(
+        &self,
+        log: LogId,
+        partition: PartitionId,
+    ) -> Option<RequestRoute> {
         let directory = self.directory.as_ref()?;
-        match directory.home(log, partition) {
-            Home::Node(node) if directory.is_unreachable(node) => {
-                Some(Location::Later("the node that leads the partition does not respond"))
+        match directory.serving_node(log, partition) {
+            ServingNode::Node(node) if directory.is_unreachable(node) => {
+                Some(RequestRoute::Later("the node that leads the partition does not respond"))
             }
-            Home::Node(node) => Some(Location::Node(node)),
-            Home::Nobody => Some(Location::Later("the partition is changing its leader")),
-            Home::Unknown => Some(directory.view().proxy.map_or_else(
+            ServingNode::Node(node) => Some(RequestRoute::Node(node)),
+            ServingNode::Nobody => {
+                Some(RequestRoute::Later("the partition is changing its leader"))
+            }
+            ServingNode::Unknown => Some(directory.view().proxy.map_or_else(
                 || {
                     let reason = if directory.is_standby() { ON_STANDBY } else { CUT_OFF };
                     let text = format!("{reason}: try another node");
-                    Location::Nowhere(ErrorReply::new(ErrorCode::NotOwner, text))
+                    RequestRoute::Nowhere(ErrorReply::new(ErrorCode::NotOwner, text))
                 },
-                Location::Proxy,
+                RequestRoute::Proxy,
             )),
-            Home::Here => {
+            ServingNode::Here => {
                 let owned = self.partitions.get(log, partition)?;
                 let is_ready = self.serves(&owned);
-                (!is_ready).then_some(Location::Later("the node is about to lead the partition"))
+                (!is_ready)
+                    .then_some(RequestRoute::Later("the node is about to lead the partition"))
             }
         }
     }
 
     /// Routes a client request that depends on leaders, if this node cannot know them. Without a proxy the request is
     /// rejected immediately, so that the client has time to try another node.
-    pub(super) fn instead_of_this_node(&self, request: &Request) -> Option<Location> {
+    pub(super) fn route_when_isolated(&self, request: &Request) -> Option<RequestRoute> {
         let directory = self.directory.as_ref()?;
         let (is_standby, view) = (directory.is_standby(), directory.view());
         if !is_standby && view.has_quorum() {
@@ -46,7 +53,7 @@ impl Shard {
         }
         let needs_leader = is_change(request)
             || is_about_counters(request)
-            || self.may_be_behind(request)
+            || self.needs_current_catalog(request)
             || matches!(request, Request::MoveLeader(_));
         // Without a proxy, these requests return this node's local view.
         let is_report = matches!(
@@ -58,29 +65,29 @@ impl Shard {
                 | Request::DescribePartition(_)
         );
         match view.proxy {
-            Some(proxy) if needs_leader || is_report => Some(Location::Proxy(proxy)),
+            Some(proxy) if needs_leader || is_report => Some(RequestRoute::Proxy(proxy)),
             None if needs_leader => {
-                Some(Location::Nowhere(busy(if is_standby { ON_STANDBY } else { CUT_OFF })))
+                Some(RequestRoute::Nowhere(busy(if is_standby { ON_STANDBY } else { CUT_OFF })))
             }
             _ => None,
         }
     }
 
     /// Returns the routing decision if another node must execute a cluster-wide change. Must be called on shard 0.
-    pub(super) fn node_for(&self, request: &Request, is_from_node: bool) -> Option<Location> {
+    pub(super) fn node_for(&self, request: &Request, is_from_node: bool) -> Option<RequestRoute> {
         let directory = self.directory.as_ref()?;
         let is_agreed = match request {
             // The leader trusts a forwarded join as coming from a member, which needs no token. So a join from a
             // non-member without the token must be rejected here.
             Request::JoinCluster(join) => is_from_node || join.knows(directory.members().token()),
             Request::ExportCatalog(_) => !self.cluster()?.is_isolated(),
-            _ => is_change(request) || self.may_be_behind(request),
+            _ => is_change(request) || self.needs_current_catalog(request),
         };
         if is_agreed {
             return match self.cluster()?.leader() {
                 Some(leader) if leader == directory.me => None,
-                Some(leader) => Some(Location::Node(leader)),
-                None => Some(Location::Later("the cluster is electing a leader")),
+                Some(leader) => Some(RequestRoute::Node(leader)),
+                None => Some(RequestRoute::Later("the cluster is electing a leader")),
             };
         }
         None
@@ -88,7 +95,7 @@ impl Shard {
 
     /// Returns whether a request concerns logs that this node may not know yet because it lags. The leader has the
     /// current catalog.
-    pub(super) fn may_be_behind(&self, request: &Request) -> bool {
+    pub(super) fn needs_current_catalog(&self, request: &Request) -> bool {
         let catalog = self.catalog.borrow();
         let is_unknown = |name: &String| catalog.by_name(name).is_none();
         match request {
@@ -108,6 +115,6 @@ fn is_change(request: &Request) -> bool {
     match request {
         Request::SetReplicas(_) | Request::ChangeMember(_) | Request::RenewToken(_) => true,
         Request::ExportCatalog(_) => false,
-        _ => matches!(Subject::of(request), Subject::Catalog),
+        _ => matches!(RequestTarget::of(request), RequestTarget::Catalog),
     }
 }

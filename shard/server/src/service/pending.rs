@@ -17,9 +17,9 @@ use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, Response};
 
 use super::busy;
-use crate::access::{self, Afterwards, Visitor};
-use crate::admission::Hold;
-use crate::connection::unless;
+use crate::access::{self, CompletionAction, Principal};
+use crate::admission::BudgetReservation;
+use crate::connection::run_until_interrupted;
 use crate::limits::{COPY_BYTES_MAX, FETCH_GRANT_BYTES_MIN, FETCH_GRANT_SHARE, GRANT_WAIT};
 use crate::metrics::Counter;
 use crate::protocols::kafka::bodies;
@@ -32,8 +32,8 @@ pub(crate) trait Caller: fmt::Debug {
     fn answer(&self, shard: &Shard, number: u64, outcome: Outcome);
 
     /// Reserves the caller's capacity for a response with the given number of record bytes.
-    fn keep_room(&self, _number: u64, _bytes: u32) -> Room {
-        Room::Kept
+    fn keep_room(&self, _number: u64, _bytes: u32) -> CallerCapacity {
+        CallerCapacity::Kept
     }
 
     /// Returns whether the caller built its batches in this process, so that they cannot have been corrupted in
@@ -49,7 +49,7 @@ pub(crate) trait Caller: fmt::Debug {
 
     /// Returns the client on whose behalf the caller acts. Returns `None` for the server's own requests, and for
     /// forwarded requests that are already authorized.
-    fn visitor(&self) -> Option<&Rc<Visitor>>;
+    fn visitor(&self) -> Option<&Rc<Principal>>;
 
     /// Returns whether the caller is another node of the cluster.
     fn is_node(&self) -> bool {
@@ -68,7 +68,7 @@ pub(crate) trait Caller: fmt::Debug {
 }
 
 /// The result of reserving a caller's capacity for a response.
-pub(crate) enum Room {
+pub(crate) enum CallerCapacity {
     /// The capacity is reserved.
     Kept,
     /// The caller has no capacity until this listener resolves.
@@ -87,7 +87,7 @@ pub(crate) struct CoreReply {
     /// The records of a fetch, or Merkle tree nodes. It is empty for most responses.
     pub(crate) payload: Payload,
     /// The payload's share of the core's budget, held until the caller has consumed the payload.
-    pub(crate) held: Option<Hold>,
+    pub(crate) held: Option<BudgetReservation>,
 }
 
 impl From<Response> for CoreReply {
@@ -121,12 +121,12 @@ impl Payload {
 }
 
 /// The share of a core's budget that is held while its record buffers are lent to another thread.
-struct Lent {
-    _held: Option<Hold>,
+struct LentBudgetGuard {
+    _held: Option<BudgetReservation>,
     relief: Event,
 }
 
-impl Drop for Lent {
+impl Drop for LentBudgetGuard {
     fn drop(&mut self) {
         self.relief.notify_all();
     }
@@ -135,9 +135,9 @@ impl Drop for Lent {
 impl CoreReply {
     /// Converts the response to a form that can be sent to another thread. A small payload is copied. A large one is
     /// lent, so that the other thread reads it in place.
-    pub(crate) fn leave(self, shard: &Shard) -> (Response, Vec<Bytes>) {
+    pub(crate) fn into_sendable(self, shard: &Shard) -> (Response, Vec<Bytes>) {
         let Self { response, payload, held } = self;
-        let lent = Lent { _held: held, relief: shard.relief.clone() };
+        let lent = LentBudgetGuard { _held: held, relief: shard.relief.clone() };
         let len = payload.len();
         let payload = match payload {
             Payload::Bytes(pieces) => pieces,
@@ -166,12 +166,12 @@ pub(crate) struct PendingRequest {
     is_from_node: bool,
     is_answered: bool,
     /// The request's share of the core's budget, held until the response is sent.
-    hold: Option<Hold>,
+    hold: Option<BudgetReservation>,
     /// The budget reserved for the records in another core's response.
-    room: Option<Hold>,
+    room: Option<BudgetReservation>,
     /// The number of record bytes for which budget was granted.
     granted: Cell<u32>,
-    pub(crate) afterwards: Afterwards,
+    pub(crate) afterwards: CompletionAction,
 }
 
 impl PendingRequest {
@@ -189,7 +189,7 @@ impl PendingRequest {
             hold: None,
             room: None,
             granted: Cell::new(0),
-            afterwards: Afterwards::Nothing,
+            afterwards: CompletionAction::Nothing,
         }
     }
 
@@ -215,7 +215,7 @@ impl PendingRequest {
     }
 
     /// Returns the client that sent the request, or `None` if it came from a node or from the server itself.
-    pub(crate) fn visitor(&self) -> Option<&Rc<Visitor>> {
+    pub(crate) fn visitor(&self) -> Option<&Rc<Principal>> {
         self.caller.visitor().filter(|_| !self.is_from_node)
     }
 
@@ -248,26 +248,29 @@ impl PendingRequest {
     ///
     /// # Errors
     /// Fails if the core's budget stays exhausted for too long, or the caller has disconnected.
-    pub(crate) async fn room(&self, wanted: u32) -> Result<Hold, ErrorReply> {
+    pub(crate) async fn reserve_response_budget(
+        &self,
+        wanted: u32,
+    ) -> Result<BudgetReservation, ErrorReply> {
         let shard = &self.shard;
         let deadline = time::now() + GRANT_WAIT;
         loop {
-            let relief = shard.relief();
+            let relief = shard.capacity_released();
             let most = (shard.fetched.free() / FETCH_GRANT_SHARE).max(FETCH_GRANT_BYTES_MIN);
             let bytes = u32::try_from(most).unwrap_or(u32::MAX).min(wanted);
             match self.caller.keep_room(self.number, bytes) {
-                Room::Kept => {}
-                Room::Full(relieved) => {
+                CallerCapacity::Kept => {}
+                CallerCapacity::Full(relieved) => {
                     relieved.await;
                     continue;
                 }
-                Room::Gone => return Err(ErrorCode::Internal.into()), // No caller reads this error.
+                CallerCapacity::Gone => return Err(ErrorCode::Internal.into()), // No caller reads this error.
             }
             if let Some(hold) = shard.fetched.try_take(u64::from(bytes)) {
                 self.granted.set(bytes);
                 return Ok(hold);
             }
-            if shard.ahead.give_back() {
+            if shard.ahead.release_oldest_block() {
                 continue;
             }
             if time::timeout_at(deadline, relief).await.is_err() {
@@ -282,9 +285,9 @@ impl PendingRequest {
     /// granted bytes.
     ///
     /// # Errors
-    /// Fails in the same cases as [`PendingRequest::room`].
-    pub(crate) async fn make_room(&mut self, wanted: u32) -> Result<u32, ErrorReply> {
-        let room = self.room(wanted).await?;
+    /// Fails in the same cases as [`PendingRequest::reserve_response_budget`].
+    pub(crate) async fn reserve_relay_budget(&mut self, wanted: u32) -> Result<u32, ErrorReply> {
+        let room = self.reserve_response_budget(wanted).await?;
         let bytes = u32::try_from(room.bytes()).unwrap_or(wanted);
         self.room = Some(room);
         Ok(bytes)
@@ -299,7 +302,11 @@ impl PendingRequest {
             if self.shard.phase() >= Phase::Quiet || self.caller.is_leaving() {
                 return;
             }
-            if unless(stopping, unless(changed, event.as_mut())).await.flatten().is_some() {
+            if run_until_interrupted(stopping, run_until_interrupted(changed, event.as_mut()))
+                .await
+                .flatten()
+                .is_some()
+            {
                 return;
             }
         }
@@ -308,13 +315,13 @@ impl PendingRequest {
     /// Sends the response, after converting its records to a format that the caller can read.
     pub(crate) fn answer(mut self, outcome: Outcome) {
         let outcome = match (std::mem::take(&mut self.afterwards), self.caller.visitor()) {
-            (Afterwards::Deliver(log), Some(visitor)) => {
+            (CompletionAction::Deliver(log), Some(visitor)) => {
                 outcome.and_then(|reply| access::deliver(&self.shard, visitor, log, reply))
             }
-            (Afterwards::Charge, Some(visitor)) => {
+            (CompletionAction::Charge, Some(visitor)) => {
                 outcome.map(|reply| access::charge(&self.shard, visitor, reply))
             }
-            (Afterwards::Record(change), _) => {
+            (CompletionAction::Record(change), _) => {
                 let recording = async move {
                     change.record(&self.shard, outcome.as_ref().err()).await;
                     self.answer_once(outcome);
@@ -325,9 +332,10 @@ impl PendingRequest {
         };
         let reads_all = || self.was_forwarded || self.caller.reads_any_body();
         match outcome {
-            Ok(reply) if bodies::are_in(&reply) && !reads_all() => {
+            Ok(reply) if bodies::has_kafka_batches(&reply) && !reads_all() => {
                 let converting = async move {
-                    let reply = bodies::for_reader(reply, self.granted.get() as usize).await;
+                    let reply =
+                        bodies::convert_fetch_reply(reply, self.granted.get() as usize).await;
                     self.answer_once(Ok(reply));
                 };
                 spawn(converting).detach(); // The task owns the request.
@@ -357,7 +365,7 @@ impl PendingRequest {
         if !self.was_forwarded {
             let metrics = &self.shard.metrics;
             match &outcome {
-                Ok(_) => metrics.answered(self.kind, time::now().since(self.started)),
+                Ok(_) => metrics.record_request(self.kind, time::now().since(self.started)),
                 Err(error) => {
                     metrics.add(Counter::Requests, 1);
                     metrics.failed(Some(self.kind), error.number);

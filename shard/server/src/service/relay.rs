@@ -10,18 +10,18 @@ use pyralog_runtime::spawn;
 use pyralog_wire::message::{Ping, Relay, Relaying};
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
-use super::{PendingRequest, busy, make_room, slices};
-use crate::connection::{Connection, Port};
+use super::{PendingRequest, busy, reserve_for_forwarding, slices};
+use crate::connection::{Connection, ListenerKind};
 use crate::links::{LinkError, Links};
 
 /// Returns whether a request starts a relay, or must be relayed to a third node.
-pub(crate) fn concerns(connection: &Connection, request: &Request) -> bool {
+pub(crate) fn is_relay_request(connection: &Connection, request: &Request) -> bool {
     let is_relayed = connection.relay.get().is_some_and(|relay| relay.to.is_some());
-    is_relayed || connection.port() == Port::Nodes && matches!(request, Request::Relay(_))
+    is_relayed || connection.port() == ListenerKind::Nodes && matches!(request, Request::Relay(_))
 }
 
-/// Handles a request for which [`concerns`] returned true.
-pub(crate) fn take(
+/// Handles a request for which [`is_relay_request`] returned true.
+pub(crate) fn handle_relay_request(
     connection: &Rc<Connection>,
     mut pending: PendingRequest,
     mut request: Request,
@@ -43,7 +43,7 @@ pub(crate) fn take(
             }
             _ => return pending.refuse(ErrorCode::InvalidRequest),
         };
-        if let Err(error) = make_room(&mut pending, &mut request).await {
+        if let Err(error) = reserve_for_forwarding(&mut pending, &mut request).await {
             return pending.refuse(error);
         }
         let outcome = match require_direct(&links, to) {
@@ -51,7 +51,7 @@ pub(crate) fn take(
             Err(error) => Err(error),
         };
         if matches!(outcome, Err(LinkError::Unreachable(_) | LinkError::Lost(_))) {
-            connection.cut();
+            connection.close_immediately();
         }
         let outcome = outcome.map(|reply| (reply.response, vec![reply.payload]));
         pending.relay(outcome.map_err(ErrorReply::from));

@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use pyralog_runtime::channel::{Event, Listener};
-use pyralog_runtime::mesh::{Outside, Refused};
+use pyralog_runtime::mesh::{ExternalSender, Refused};
 use pyralog_runtime::spawn;
 use pyralog_wire::server::ServerConfig as ProtocolConfig;
 use pyralog_wire::service::{Guest, PendingReply, Service, ServiceReply};
 use pyralog_wire::{ErrorCode, ErrorReply, Request};
 use tokio::sync::oneshot;
 
-use super::{Caller, Outcome, PendingRequest, Subject, busy};
-use crate::access::{self, Visitor};
+use super::{Caller, Outcome, PendingRequest, RequestTarget, busy};
+use crate::access::{self, Principal};
 use crate::limits::{THREAD_APPEND_BYTES_MAX, THREAD_REQUESTS_MAX};
 use crate::ownership::CATALOG_SHARD;
 use crate::shard::message::Message;
@@ -30,15 +30,15 @@ type ThreadOutcome = Result<ServiceReply, ErrorReply>;
 /// The entry point for requests from threads.
 #[derive(Debug)]
 pub(crate) struct ThreadService {
-    cores: Outside<Message>,
-    under_way: Arc<UnderWay>,
+    cores: ExternalSender<Message>,
+    under_way: Arc<ThreadRequestLimiter>,
     /// The client on whose behalf requests are sent, or `None` for the server itself.
     guest: Option<Arc<Guest>>,
 }
 
 /// The requests and append bytes that all threads have in flight.
 #[derive(Debug, Default)]
-struct UnderWay {
+struct ThreadRequestLimiter {
     /// The number of the next request.
     next: AtomicU64,
     requests: AtomicUsize,
@@ -47,8 +47,8 @@ struct UnderWay {
 
 /// One request's share of the in-flight limits, which is released on drop.
 #[derive(Debug)]
-struct Share {
-    under_way: Arc<UnderWay>,
+struct ThreadRequestPermit {
+    under_way: Arc<ThreadRequestLimiter>,
     append_bytes: usize,
 }
 
@@ -60,30 +60,30 @@ pub(crate) struct ThreadRequest {
     request: Request,
     payload: Vec<u8>,
     sender: oneshot::Sender<ThreadOutcome>,
-    share: Share,
+    share: ThreadRequestPermit,
     guest: Option<Arc<Guest>>,
 }
 
 /// The caller that represents a thread waiting for the response to one request.
 #[derive(Debug)]
-pub(crate) struct Thread {
+pub(crate) struct ThreadCaller {
     sender: RefCell<Option<oneshot::Sender<ThreadOutcome>>>,
     gave_up: Event,
-    visitor: Option<Rc<Visitor>>,
-    _share: Share,
+    visitor: Option<Rc<Principal>>,
+    _share: ThreadRequestPermit,
 }
 
-impl UnderWay {
-    fn enter(self: &Arc<Self>, append_bytes: usize) -> Option<Share> {
+impl ThreadRequestLimiter {
+    fn enter(self: &Arc<Self>, append_bytes: usize) -> Option<ThreadRequestPermit> {
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let before = self.append_bytes.fetch_add(append_bytes, Ordering::Relaxed);
-        let share = Share { under_way: Arc::clone(self), append_bytes };
+        let share = ThreadRequestPermit { under_way: Arc::clone(self), append_bytes };
         let fits = append_bytes == 0 || before + append_bytes <= THREAD_APPEND_BYTES_MAX;
         (fits && requests < THREAD_REQUESTS_MAX).then_some(share)
     }
 }
 
-impl Drop for Share {
+impl Drop for ThreadRequestPermit {
     fn drop(&mut self) {
         self.under_way.requests.fetch_sub(1, Ordering::Relaxed);
         self.under_way.append_bytes.fetch_sub(self.append_bytes, Ordering::Relaxed);
@@ -91,25 +91,29 @@ impl Drop for Share {
 }
 
 impl ThreadService {
-    pub(crate) fn new(cores: Outside<Message>) -> Self {
+    pub(crate) fn new(cores: ExternalSender<Message>) -> Self {
         Self { cores, under_way: Arc::default(), guest: None }
     }
 
     /// Sends a request to its core, with the same validation as a request from a connection.
-    fn send(&self, mut request: Request, payload: Vec<u8>) -> Result<Sent, ErrorReply> {
+    fn send(
+        &self,
+        mut request: Request,
+        payload: Vec<u8>,
+    ) -> Result<SentThreadRequest, ErrorReply> {
         request.admit(payload.len(), &ProtocolConfig::default().limits)?;
         let share = self.under_way.enter(payload.len());
         let share = share.ok_or_else(|| {
             busy("the server has reached its limit of in-flight requests from other clients")
         })?;
         // Shard 0 is the default, because it is the first to learn of a new log.
-        let owner = Subject::of(&request).owner(self.cores.shards()).unwrap_or(CATALOG_SHARD);
+        let owner = RequestTarget::of(&request).owner(self.cores.shards()).unwrap_or(CATALOG_SHARD);
         let number = self.under_way.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         let guest = self.guest.clone();
         let message = ThreadRequest { number, request, payload, sender, share, guest };
         match self.cores.post(owner, Message::Thread(Box::new(message))) {
-            Ok(()) => Ok(Sent { cores: self.cores.clone(), owner, number, receiver }),
+            Ok(()) => Ok(SentThreadRequest { cores: self.cores.clone(), owner, number, receiver }),
             Err(Refused::Full(_)) => Err(busy("the core that handles the request is overloaded")),
             Err(Refused::Closed(_)) => Err(ErrorCode::ShuttingDown.into()),
         }
@@ -132,14 +136,14 @@ impl Service for ThreadService {
 }
 
 /// A request that was sent to a core. Dropping it before the response arrives cancels it.
-struct Sent {
-    cores: Outside<Message>,
+struct SentThreadRequest {
+    cores: ExternalSender<Message>,
     owner: usize,
     number: u64,
     receiver: oneshot::Receiver<ThreadOutcome>,
 }
 
-impl Drop for Sent {
+impl Drop for SentThreadRequest {
     fn drop(&mut self) {
         if !self.receiver.is_terminated() {
             self.receiver.close();
@@ -151,11 +155,11 @@ impl Drop for Sent {
 }
 
 /// Starts a request that a thread has sent to this core.
-pub(crate) fn take(shard: &Rc<Shard>, request: ThreadRequest) {
+pub(crate) fn handle_thread_request(shard: &Rc<Shard>, request: ThreadRequest) {
     let ThreadRequest { number, request, payload, sender, share, guest } = request;
-    let visitor = guest.as_ref().map(|guest| Visitor::new(guest.protocol, guest.peer));
+    let visitor = guest.as_ref().map(|guest| Principal::new(guest.protocol, guest.peer));
     let sender = RefCell::new(Some(sender));
-    let thread = Rc::new(Thread { sender, gave_up: Event::new(), visitor, _share: share });
+    let thread = Rc::new(ThreadCaller { sender, gave_up: Event::new(), visitor, _share: share });
     shard.threads.borrow_mut().insert(number, Rc::clone(&thread));
     let pending = PendingRequest::new(shard, thread, number, request.kind());
     // Metrics are served until shutdown completes, and their permission check needs `WhoAmI`.
@@ -164,11 +168,13 @@ pub(crate) fn take(shard: &Rc<Shard>, request: ThreadRequest) {
     }
     let entering = async move {
         let greeted = match (&guest, pending.visitor()) {
-            (Some(guest), Some(visitor)) => access::greet(pending.shard(), visitor, guest).await,
+            (Some(guest), Some(visitor)) => {
+                access::authenticate_guest(pending.shard(), visitor, guest).await
+            }
             _ => Ok(()),
         };
         match greeted {
-            Ok(()) => super::enter(pending, request, &payload).await,
+            Ok(()) => super::handle_request(pending, request, &payload).await,
             Err(error) => pending.refuse(error),
         }
     };
@@ -176,7 +182,7 @@ pub(crate) fn take(shard: &Rc<Shard>, request: ThreadRequest) {
 }
 
 /// Handles a thread's cancellation of a request.
-pub(crate) fn give_up(shard: &Shard, number: u64) {
+pub(crate) fn cancel_thread_request(shard: &Shard, number: u64) {
     // A request that is missing has already been answered.
     if let Some(thread) = shard.threads.borrow().get(&number) {
         thread.gave_up.notify_all();
@@ -184,17 +190,17 @@ pub(crate) fn give_up(shard: &Shard, number: u64) {
 }
 
 /// Wakes the requests that threads have dropped without a cancellation message.
-pub(crate) fn give_up_gone(shard: &Shard) {
+pub(crate) fn cancel_abandoned_requests(shard: &Shard) {
     for thread in shard.threads.borrow().values().filter(|thread| thread.is_leaving()) {
         thread.gave_up.notify_all();
     }
 }
 
-impl Caller for Thread {
+impl Caller for ThreadCaller {
     fn answer(&self, shard: &Shard, number: u64, outcome: Outcome) {
         shard.threads.borrow_mut().remove(&number);
         let outcome = outcome.map(|reply| {
-            let (response, payload) = reply.leave(shard);
+            let (response, payload) = reply.into_sendable(shard);
             ServiceReply { response, payload }
         });
         if let Some(sender) = self.sender.take() {
@@ -203,7 +209,7 @@ impl Caller for Thread {
         }
     }
 
-    fn visitor(&self) -> Option<&Rc<Visitor>> {
+    fn visitor(&self) -> Option<&Rc<Principal>> {
         self.visitor.as_ref()
     }
 

@@ -11,19 +11,19 @@ use pyralog_runtime::channel::Event;
 use pyralog_runtime::{spawn, time};
 use pyralog_wire::message::Append;
 
-use super::{Location, PendingRequest, busy, carry_out};
+use super::{PendingRequest, RequestRoute, busy, dispatch_append};
 use crate::limits::LEADER_WAIT;
-use crate::partitions::Owned;
-use crate::request::append::NoRoom;
+use crate::partitions::OwnedPartition;
+use crate::request::append::DeferredAppend;
 use crate::shard::{Phase, Shard};
 
 /// The number of rechecks without a notification within `LEADER_WAIT`. A node may have learned of a leader by another
 /// path.
-const LOOK_AGAIN: u32 = 10;
+const LEADER_RECHECK_COUNT: u32 = 10;
 
 /// The queue of appends that wait for a partition's leader.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
+pub(crate) struct LeaderWaitQueue {
     /// The queued appends, or `None` while no append is waiting.
     appends: RefCell<Option<VecDeque<WaitingAppend>>>,
     led: Event,
@@ -36,9 +36,9 @@ struct WaitingAppend {
     payload: Vec<u8>,
 }
 
-impl Waiting {
+impl LeaderWaitQueue {
     /// Wakes the queue, because another node now leads the partition or this node has started serving it.
-    pub(crate) fn look(&self) {
+    pub(crate) fn notify_leader_change(&self) {
         self.led.notify_all();
     }
 
@@ -48,12 +48,18 @@ impl Waiting {
 }
 
 /// Returns the partition on whose queue an append must wait, if it has no leader or earlier appends are still queued.
-pub(super) fn queue(shard: &Shard, append: &Append, location: &Location) -> Option<Rc<Owned>> {
+pub(super) fn queue(
+    shard: &Shard,
+    append: &Append,
+    location: &RequestRoute,
+) -> Option<Rc<OwnedPartition>> {
     let owned = || shard.partitions.get(append.log, append.partition);
     match location {
-        Location::Partition(owned) => owned.waiting.is_used().then(|| Rc::clone(owned)),
-        Location::Node(_) | Location::Proxy(_) => owned().filter(|owned| owned.waiting.is_used()),
-        Location::Later(_) => owned(),
+        RequestRoute::Partition(owned) => owned.waiting.is_used().then(|| Rc::clone(owned)),
+        RequestRoute::Node(_) | RequestRoute::Proxy(_) => {
+            owned().filter(|owned| owned.waiting.is_used())
+        }
+        RequestRoute::Later(_) => owned(),
         _ => None,
     }
 }
@@ -61,13 +67,14 @@ pub(super) fn queue(shard: &Shard, append: &Append, location: &Location) -> Opti
 /// Queues an append. Half of the core's in-flight budget stays reserved for partitions that have a leader.
 pub(super) fn wait(
     mut pending: PendingRequest,
-    owned: &Rc<Owned>,
+    owned: &Rc<OwnedPartition>,
     append: Append,
     payload: &[u8],
-) -> Result<(), NoRoom> {
+) -> Result<(), DeferredAppend> {
     let shard = Rc::clone(pending.shard());
-    if shard.in_flight.free() < shard.in_flight.most() / 2 || !pending.hold(payload.len()) {
-        return Err(NoRoom { pending, reason: "the partition is changing its leader" });
+    if shard.in_flight.free() < shard.in_flight.capacity_bytes() / 2 || !pending.hold(payload.len())
+    {
+        return Err(DeferredAppend { pending, reason: "the partition is changing its leader" });
     }
     let mut appends = owned.waiting.appends.borrow_mut();
     if appends.is_none() {
@@ -79,7 +86,7 @@ pub(super) fn wait(
 }
 
 /// Executes the queued appends in order, once the partition has a leader.
-async fn serve(shard: Rc<Shard>, owned: Rc<Owned>) {
+async fn serve(shard: Rc<Shard>, owned: Rc<OwnedPartition>) {
     let next = || {
         let mut appends = owned.waiting.appends.borrow_mut();
         let next = appends.as_mut().and_then(VecDeque::pop_front);
@@ -94,12 +101,12 @@ async fn serve(shard: Rc<Shard>, owned: Rc<Owned>) {
             let led = owned.waiting.led.listen();
             let location = shard.leader(append.log, append.partition);
             let is_over = time::now() >= deadline || shard.phase() >= Phase::Draining;
-            if is_over || !matches!(location, Location::Later(_)) {
+            if is_over || !matches!(location, RequestRoute::Later(_)) {
                 break location;
             }
-            time::timeout(LEADER_WAIT / LOOK_AGAIN, led).await.ok(); // Recheck after a timeout too.
+            time::timeout(LEADER_WAIT / LEADER_RECHECK_COUNT, led).await.ok(); // Recheck after a timeout too.
         };
-        if let Err(refused) = carry_out(pending, location, append, &payload) {
+        if let Err(refused) = dispatch_append(pending, location, append, &payload) {
             refused.pending.refuse(busy(refused.reason));
         }
     }

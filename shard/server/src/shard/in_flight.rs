@@ -6,7 +6,9 @@
 use std::rc::{Rc, Weak};
 
 use pyralog_log::durability::Durability;
-use pyralog_log::partition::{AppendError, Appended, Completions, Fault, Ticket, WriteSample};
+use pyralog_log::partition::{
+    AppendError, Appended, Completions, StorageFault, Ticket, WriteSample,
+};
 use pyralog_log::partition_file::ReadAhead;
 use pyralog_runtime::channel::OnceSender;
 use pyralog_runtime::{buffer, time};
@@ -18,7 +20,7 @@ use crate::metrics::Counter;
 use crate::request::errors::append_error;
 use crate::service::PendingRequest;
 use crate::shard::Shard;
-use crate::shard::message::Replied;
+use crate::shard::message::ForwardedReply;
 
 /// An operation in flight.
 #[derive(Debug)]
@@ -40,28 +42,28 @@ impl PendingOperation {
 
 /// The receiver of append completions from a core's partitions.
 #[derive(Debug)]
-pub(crate) struct Landing {
+pub(crate) struct ShardCompletions {
     shard: Weak<Shard>,
 }
 
-impl Landing {
+impl ShardCompletions {
     pub(crate) fn new(shard: &Rc<Shard>) -> Self {
         Self { shard: Rc::downgrade(shard) }
     }
 }
 
-impl Completions for Landing {
+impl Completions for ShardCompletions {
     fn completed(&self, ticket: Ticket, outcome: Result<Appended, AppendError>) {
         if let Some(shard) = self.shard.upgrade() {
-            shard.landed(ticket.0, outcome);
+            shard.complete_append(ticket.0, outcome);
         }
     }
 
     fn wrote(&self, sample: WriteSample) {
         if let Some(shard) = self.shard.upgrade() {
-            shard.metrics.wrote_group(sample.bytes as u64, sample.duration, sample.synced);
+            shard.metrics.record_group_write(sample.bytes as u64, sample.duration, sample.synced);
             // Appends that were acknowledged with `memory` durability release their budget only now.
-            shard.relieve();
+            shard.notify_capacity_released();
         }
     }
 
@@ -75,9 +77,9 @@ impl Completions for Landing {
         self.shard.upgrade().map_or_else(nothing, |shard| Rc::clone(&shard.ahead))
     }
 
-    fn starved(&self, fault: Fault) {
+    fn starved(&self, fault: StorageFault) {
         if let Some(shard) = self.shard.upgrade() {
-            shard.partitions.space.starve(fault, time::now());
+            shard.partitions.space.record_disk_fault(fault, time::now());
         }
     }
 
@@ -95,7 +97,7 @@ impl Completions for Landing {
 
 impl Shard {
     /// Completes an append: responds to its client, and wakes the tasks that wait for buffer space.
-    pub(crate) fn landed(&self, key: u64, outcome: Result<Appended, AppendError>) {
+    pub(crate) fn complete_append(&self, key: u64, outcome: Result<Appended, AppendError>) {
         let flight = self.flights.borrow_mut().remove(key);
         match flight {
             Some(PendingOperation::Append { pending, level, bytes }) => match outcome {
@@ -105,7 +107,7 @@ impl Shard {
                     if appended.duplicate {
                         self.metrics.add(Counter::DedupHits, 1);
                     } else {
-                        self.metrics.wrote(level, records, bytes, took);
+                        self.metrics.record_append(level, records, bytes, took);
                     }
                     let response = Response::Append(AppendedMessage {
                         base_offset: appended.base_offset,
@@ -126,15 +128,15 @@ impl Shard {
             }
             None => debug_assert!(false, "ticket {key} completed twice"),
         }
-        self.relieve();
+        self.notify_capacity_released();
     }
 
     /// Completes a forwarded request with the other core's response.
-    pub(crate) fn replied(&self, replied: Replied) {
+    pub(crate) fn complete_forwarded(&self, replied: ForwardedReply) {
         let operation = self.flights.borrow_mut().remove(replied.number);
         if let Some(PendingOperation::Forwarded(pending)) = operation {
             pending.relay(replied.outcome);
         }
-        self.relieve();
+        self.notify_capacity_released();
     }
 }

@@ -15,7 +15,7 @@ use crate::node::stop;
 use crate::request;
 use crate::sequencers::counters::superseded;
 use crate::service::{self, threads};
-use crate::shard::message::{Answer, Message, Question};
+use crate::shard::message::{Message, ShardRequest, ShardResponse};
 use crate::shard::{Phase, Shard};
 
 /// Receives messages until the core is closed.
@@ -24,7 +24,7 @@ pub(crate) async fn run(shard: Rc<Shard>, mut inbox: Inbox<Message>) {
     while shard.phase() < Phase::Closed {
         let closed = shard.phase_changed();
         // `None` means that the phase changed, which the loop condition checks.
-        crate::connection::unless(closed, inbox.recv_many(&mut messages)).await;
+        crate::connection::run_until_interrupted(closed, inbox.recv_many(&mut messages)).await;
         for (origin, message) in messages.drain(..) {
             receive(&shard, origin, message);
         }
@@ -36,13 +36,13 @@ pub(crate) async fn run(shard: Rc<Shard>, mut inbox: Inbox<Message>) {
 pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
     match (message, origin) {
         (Message::Forward(forward), Origin::Shard(from)) => {
-            service::take_forwarded(shard, from, forward);
+            service::handle_forwarded(shard, from, forward);
         }
-        (Message::Replied(replied), _) => shard.replied(replied),
+        (Message::Replied(replied), _) => shard.complete_forwarded(replied),
         (Message::Ask { call, question }, Origin::Shard(from)) => {
             let shard = Rc::clone(shard);
             let mut answering = Box::pin(async move {
-                let answer = Box::new(answer(&shard, *question).await);
+                let answer = Box::new(handle_shard_request(&shard, *question).await);
                 shard.post(from, Message::Answer { call, answer });
             });
             // Poll the handler once here, so that updates take effect in lane order. An earlier leader must not replace
@@ -51,14 +51,16 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
                 spawn(answering).detach(); // Ends with the response, or with the core.
             }
         }
-        (Message::Answer { call, answer }, _) => shard.answered(call, *answer),
+        (Message::Answer { call, answer }, _) => shard.complete_shard_call(call, *answer),
         (Message::Snapshot(reply), _) => {
             // An error means that the requester has stopped waiting.
             reply.0.send(shard.snapshot()).ok();
         }
-        (Message::Thread(request), _) => threads::take(shard, *request),
-        (Message::GaveUp(number), _) => threads::give_up(shard, number),
-        (Message::Used(used), Origin::Shard(from)) => shard.access.meters.heard(from, used),
+        (Message::Thread(request), _) => threads::handle_thread_request(shard, *request),
+        (Message::GaveUp(number), _) => threads::cancel_thread_request(shard, number),
+        (Message::Used(used), Origin::Shard(from)) => {
+            shard.access.meters.apply_usage_report(from, used)
+        }
         (Message::Forward(_) | Message::Ask { .. } | Message::Used(_), Origin::Outside) => {
             debug_assert!(false, "only cores send this message; threads use `Message::Thread`");
         }
@@ -66,60 +68,73 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
 }
 
 /// Handles a query to this core.
-pub(crate) async fn answer(shard: &Rc<Shard>, question: Question) -> Answer {
+pub(crate) async fn handle_shard_request(
+    shard: &Rc<Shard>,
+    question: ShardRequest,
+) -> ShardResponse {
     match question {
-        Question::Boot(order) => return Answer::Booted(boot::follow(shard, order).await),
-        Question::Serve(listening) => boot::serve(shard, listening),
-        Question::Apply(parts) => return Answer::Applied(apply_here(shard, &parts).await.1),
-        Question::Adopt(catalog, members) => {
-            return Answer::Applied(adopt(shard, catalog, members).await);
+        ShardRequest::Boot(order) => {
+            return ShardResponse::Booted(boot::boot_shard(shard, order).await);
         }
-        Question::Led(led) => shard.take_leaders(led),
-        Question::Objects(key, agreed) => shard.take_objects(key, agreed),
-        Question::AgreeOnObjects(key, wanted) => {
+        ShardRequest::Serve(listening) => boot::serve(shard, listening),
+        ShardRequest::Apply(parts) => {
+            return ShardResponse::Applied(apply_here(shard, &parts).await.1);
+        }
+        ShardRequest::Adopt(catalog, members) => {
+            return ShardResponse::Applied(adopt(shard, catalog, members).await);
+        }
+        ShardRequest::Led(led) => shard.apply_leadership_updates(led),
+        ShardRequest::Objects(key, agreed) => shard.apply_committed_objects(key, agreed),
+        ShardRequest::AgreeOnObjects(key, wanted) => {
             if let Some(cluster) = shard.cluster() {
-                cluster.agree_on_objects(key, wanted).await;
+                cluster.commit_objects(key, wanted).await;
             }
         }
-        Question::Meet(nodes) => {
-            shard.links.iter().for_each(|links| links.learn(nodes.clone()));
+        ShardRequest::Meet(nodes) => {
+            shard.links.iter().for_each(|links| links.set_members(nodes.clone()));
             shard.call_replicas_again();
         }
-        Question::Endpoints(endpoints) => crate::cluster::endpoints::update(shard, endpoints),
-        Question::Health(view) => shard.take_health(view),
-        Question::Seal(partitions) => {
-            return Answer::Sealed(request::replicas::seal(shard, partitions).await);
+        ShardRequest::Endpoints(endpoints) => crate::cluster::endpoints::update(shard, endpoints),
+        ShardRequest::Health(view) => shard.apply_health_view(view),
+        ShardRequest::Seal(partitions) => {
+            return ShardResponse::Sealed(request::replicas::seal(shard, partitions).await);
         }
-        Question::Report { key, epoch, is_led } => shard.take_report(key, epoch, is_led),
-        Question::Issuer(node) => shard.set_issuer(node).await,
-        Question::Lead { known } => {
-            return Answer::Lead(match shard.cluster() {
+        ShardRequest::Report { key, epoch, is_led } => shard.queue_epoch_report(key, epoch, is_led),
+        ShardRequest::Issuer(node) => shard.set_issuer(node).await,
+        ShardRequest::Lead { known } => {
+            return ShardResponse::Lead(match shard.cluster() {
                 Some(cluster) => cluster.lead(known).await,
                 None => Err(superseded()),
             });
         }
-        Question::Reserved(name) => {
-            return Answer::Reserved(shard.cluster().and_then(|cluster| cluster.reserved(&name)));
+        ShardRequest::Reserved(name) => {
+            return ShardResponse::Reserved(
+                shard.cluster().and_then(|cluster| cluster.reserved(&name)),
+            );
         }
-        Question::ChangeCounters(change) => {
-            return Answer::Agreed(match shard.cluster() {
+        ShardRequest::ChangeCounters(change) => {
+            return ShardResponse::Agreed(match shard.cluster() {
                 Some(cluster) => cluster.change_counters(&change).await,
                 None => Err(superseded()),
             });
         }
-        Question::Progress(log) => return Answer::Progress(shard.progress_of(log)),
-        Question::Replica(key) => return Answer::Replica(shard.describe_replica(key)),
-        Question::Starved(core, fault) => shard.partitions.space.heard(core, fault),
-        Question::Describe(log) => return Answer::Described(request::describe_local(shard, log)),
-        Question::Measure(logs) => {
-            return Answer::Measured(request::measure_local(shard, &logs).await);
+        ShardRequest::Progress(log) => return ShardResponse::Progress(shard.progress_of(log)),
+        ShardRequest::Replica(key) => return ShardResponse::Replica(shard.describe_replica(key)),
+        ShardRequest::Starved(core, fault) => shard.partitions.space.update_core_fault(core, fault),
+        ShardRequest::Describe(log) => {
+            return ShardResponse::Described(request::describe_local(shard, log));
         }
-        Question::Stats => return Answer::Stats(request::stats_local(shard)),
-        Question::Snapshot => return Answer::Snapshot(Box::new(shard.snapshot())),
-        Question::Counters(list) => return Answer::Counters(shard.counters_page(&list).await),
-        Question::Quiesce => stop::quiesce(shard),
-        Question::Drain => stop::drain(shard).await,
-        Question::Close => stop::close(shard).await,
+        ShardRequest::Measure(logs) => {
+            return ShardResponse::Measured(request::measure_local(shard, &logs).await);
+        }
+        ShardRequest::Stats => return ShardResponse::Stats(request::stats_local(shard)),
+        ShardRequest::Snapshot => return ShardResponse::Snapshot(Box::new(shard.snapshot())),
+        ShardRequest::Counters(list) => {
+            return ShardResponse::Counters(shard.counters_page(&list).await);
+        }
+        ShardRequest::Quiesce => stop::quiesce(shard),
+        ShardRequest::Drain => stop::drain(shard).await,
+        ShardRequest::Close => stop::close(shard).await,
     }
-    Answer::Done
+    ShardResponse::Done
 }

@@ -1,7 +1,7 @@
 //! The messages between cores: a closed set of owned values that travel over the lanes of the runtime's mesh.
 //!
 //! A request that arrives on the wrong core travels as [`Message::Forward`], and its result returns as
-//! [`Message::Replied`]. All other calls are a [`Question`] from one core to another, and an [`Answer`] with the same
+//! [`Message::ForwardedReply`]. All other calls are a [`ShardRequest`] from one core to another, and an [`ShardResponse`] with the same
 //! call number. A lane preserves order, so the forwarded appends of a connection arrive in the order in which they were
 //! sent.
 
@@ -10,14 +10,14 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use pyralog_log::ids::{Epoch, LogId, PartitionId};
-use pyralog_log::partition::Fault;
-use pyralog_log::partition_file::ObjectsWanted;
+use pyralog_log::partition::StorageFault;
+use pyralog_log::partition_file::ObjectListProposal;
 use pyralog_log::proof::NodeKey;
 use pyralog_log::tier::AgreedObjects;
-use pyralog_replication::counters::{Command as CounterChange, Reserved};
+use pyralog_replication::counters::{Command as CounterChange, CounterReservation};
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::members::Members;
-use pyralog_replication::raft::Lead;
+use pyralog_replication::raft::LeaderLease;
 use pyralog_wire::message::{
     CounterInfo, ListCounters, NodeEndpoints, PartitionEpoch, PartitionInfo, PartitionUsage,
     ReplicaDescription, ReplicaStatus, SealedReplica, ShardAddress, ShardStats,
@@ -26,9 +26,9 @@ use pyralog_wire::{ErrorReply, Request, Response};
 
 use crate::access::quota::Usage;
 use crate::catalog::Catalog;
-use crate::catalog::changes::part::Part;
+use crate::catalog::changes::part::ChangePart;
 use crate::cluster::endpoints::Endpoints;
-use crate::cluster::{HealthView, Led};
+use crate::cluster::{HealthView, LeadershipUpdates};
 use crate::links::NodeAddress;
 use crate::metrics::ShardSnapshot;
 use crate::service::threads::ThreadRequest;
@@ -39,20 +39,20 @@ pub(crate) enum Message {
     /// A request from one of the sender's connections, for the receiver to execute.
     Forward(Forward),
     /// The result of a request that the receiver forwarded.
-    Replied(Replied),
+    Replied(ForwardedReply),
     /// A query that expects a response with the same call number.
     Ask {
         /// The call number, which matches a response to its query.
         call: u64,
         /// The query.
-        question: Box<Question>,
+        question: Box<ShardRequest>,
     },
     /// The response to a query that the receiver sent.
     Answer {
         /// The call number, which matches a response to its query.
         call: u64,
         /// The response.
-        answer: Box<Answer>,
+        answer: Box<ShardResponse>,
     },
     /// The admin listener's request for the core's metrics.
     Snapshot(SnapshotReply),
@@ -84,7 +84,7 @@ pub(crate) struct Forward {
 
 /// The outcome of a forwarded request.
 #[derive(Debug)]
-pub(crate) struct Replied {
+pub(crate) struct ForwardedReply {
     /// The number of the request in [`Forward`].
     pub(crate) number: u64,
     /// The response and its payload, which holds the batches of a fetch and is otherwise empty.
@@ -93,21 +93,21 @@ pub(crate) struct Replied {
 
 /// A query or command from one core to another.
 #[derive(Debug, Clone)]
-pub(crate) enum Question {
+pub(crate) enum ShardRequest {
     /// Tells the core to install this catalog, bind its listeners and open its partitions.
     Boot(Boot),
     /// Tells the core to accept connections, because all cores are ready.
-    Serve(Listening),
+    Serve(AdvertisedAddresses),
     /// Applies the next change to logs and members.
-    Apply(Vec<Part>),
+    Apply(Vec<ChangePart>),
     /// Replaces the core's catalog and member list with the cluster's current ones.
     Adopt(Catalog, Members),
     /// Announces new partition leaders.
-    Led(Led),
+    Led(LeadershipUpdates),
     /// Announces the objects in the object store that a partition's replicas have agreed on.
     Objects(PartitionKey, AgreedObjects),
     /// Asks shard 0 to propose objects to the replicas of a partition that the sender leads.
-    AgreeOnObjects(PartitionKey, ObjectsWanted),
+    AgreeOnObjects(PartitionKey, ObjectListProposal),
     /// Announces the current health of the cluster.
     Health(HealthView),
     /// Announces the cluster's members and their inter-node addresses.
@@ -138,7 +138,7 @@ pub(crate) enum Question {
     ChangeCounters(CounterChange),
     /// Reports to shard 0 that a core's partitions have started rejecting appends, with the cause, or have stopped
     /// (`None`).
-    Starved(usize, Option<Fault>),
+    Starved(usize, Option<StorageFault>),
     /// Requests the state of the receiver's partitions of a log.
     Describe(LogId),
     /// Requests the replication progress of a log's partitions that the receiver leads.
@@ -183,7 +183,7 @@ pub(crate) struct Boot {
 
 /// The advertised addresses of the node's cores.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Listening {
+pub(crate) struct AdvertisedAddresses {
     /// The addresses for clients, in core order.
     pub(crate) for_clients: Vec<ShardAddress>,
     /// The addresses for other nodes, in core order. Empty if the node does not belong to a cluster.
@@ -198,35 +198,35 @@ pub(crate) struct Listening {
     pub(crate) endpoints: NodeEndpoints,
 }
 
-/// The response to a [`Question`].
+/// The response to a [`ShardRequest`].
 #[derive(Debug)]
-pub(crate) enum Answer {
-    /// The response to [`Question::Boot`].
+pub(crate) enum ShardResponse {
+    /// The response to [`ShardRequest::Boot`].
     Booted(Result<Booted, String>),
-    /// The response to [`Question::Apply`], with one sentence for each problem.
+    /// The response to [`ShardRequest::Apply`], with one sentence for each problem.
     Applied(Vec<String>),
-    /// The response to [`Question::Seal`], in request order.
+    /// The response to [`ShardRequest::Seal`], in request order.
     Sealed(Vec<Result<SealedReplica, ErrorReply>>),
-    /// The response to [`Question::Describe`].
+    /// The response to [`ShardRequest::Describe`].
     Described(Vec<PartitionInfo>),
-    /// The response to [`Question::Progress`].
+    /// The response to [`ShardRequest::Progress`].
     Progress(Vec<(PartitionId, Vec<ReplicaStatus>)>),
-    /// The response to [`Question::Replica`]. It is `None` from cores that do not own the partition.
+    /// The response to [`ShardRequest::Replica`]. It is `None` from cores that do not own the partition.
     Replica(Option<ReplicaDescription>),
-    /// The response to [`Question::Measure`].
+    /// The response to [`ShardRequest::Measure`].
     Measured(Vec<PartitionUsage>),
-    /// The response to [`Question::Stats`].
+    /// The response to [`ShardRequest::Stats`].
     Stats(ShardStats),
-    /// The response to [`Question::Snapshot`].
+    /// The response to [`ShardRequest::Snapshot`].
     Snapshot(Box<ShardSnapshot>),
-    /// The response to [`Question::Counters`], sorted by name.
+    /// The response to [`ShardRequest::Counters`], sorted by name.
     Counters(Result<Vec<CounterInfo>, ErrorReply>),
-    /// The response to [`Question::Lead`]: the leader lease, and all counter names if the sender has not loaded them
+    /// The response to [`ShardRequest::LeaderLease`]: the leader lease, and all counter names if the sender has not loaded them
     /// for this term.
-    Lead(Result<(Lead, Vec<String>), ErrorReply>),
-    /// The response to [`Question::Reserved`].
-    Reserved(Option<Reserved>),
-    /// The response to [`Question::ChangeCounters`].
+    Lead(Result<(LeaderLease, Vec<String>), ErrorReply>),
+    /// The response to [`ShardRequest::CounterReservation`].
+    Reserved(Option<CounterReservation>),
+    /// The response to [`ShardRequest::ChangeCounters`].
     Agreed(Result<(), ErrorReply>),
     /// The response to all other queries.
     Done,

@@ -4,7 +4,7 @@
 //! Slots are reused, so in steady state nothing is allocated.
 
 /// The number of key bits for the slot index. Four billion slots are more than a core can hold.
-const PLACE_BITS: u32 = 32;
+const SLOT_INDEX_BITS: u32 = 32;
 
 #[derive(Debug)]
 struct Slot<T> {
@@ -36,12 +36,12 @@ impl<T> Slab<T> {
         assert!(found.value.is_none(), "free slot {place} must not hold a value");
         found.uses = found.uses.wrapping_add(1);
         found.value = Some(value);
-        u64::from(found.uses) << PLACE_BITS | place as u64
+        u64::from(found.uses) << SLOT_INDEX_BITS | place as u64
     }
 
     /// Removes and returns the value for a key, if it is still present.
     pub(crate) fn remove(&mut self, key: u64) -> Option<T> {
-        let place = self.place(key)?;
+        let place = self.slot_index(key)?;
         let value = self.places[place].value.take()?;
         self.free.push(place);
         Some(value)
@@ -57,10 +57,10 @@ impl<T> Slab<T> {
         self.places.iter().filter_map(|place| place.value.as_ref())
     }
 
-    fn place(&self, key: u64) -> Option<usize> {
-        let place = usize::try_from(key & ((1 << PLACE_BITS) - 1)).ok()?;
+    fn slot_index(&self, key: u64) -> Option<usize> {
+        let place = usize::try_from(key & ((1 << SLOT_INDEX_BITS) - 1)).ok()?;
         let found = self.places.get(place)?;
-        (u64::from(found.uses) == key >> PLACE_BITS).then_some(place)
+        (u64::from(found.uses) == key >> SLOT_INDEX_BITS).then_some(place)
     }
 }
 

@@ -17,8 +17,8 @@ use pyralog_wire::resp::write_command;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::access;
-use crate::cluster::Home;
-use crate::service::asking::ask;
+use crate::cluster::ServingNode;
+use crate::service::asking::submit_request;
 use crate::service::{CoreReply, PendingRequest, busy};
 use crate::shard::Phase;
 
@@ -30,7 +30,7 @@ const FIRST_RENEWAL: Duration = Duration::from_millis(50);
 
 /// Executes an authorized blocking command, for as long as its client is connected and allowed to receive the reply.
 pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec<u8>) {
-    let mut answer = ask(pending.shard(), asked.into(), command).await;
+    let mut answer = submit_request(pending.shard(), asked.into(), command).await;
     let ended = match select(&mut answer, pin!(until_ended(&pending, asked))).await {
         Either::Left((outcome, _)) => Ok(outcome),
         Either::Right((reason, _)) => Err(reason),
@@ -47,7 +47,7 @@ pub(crate) async fn relay(pending: PendingRequest, asked: AskSpace, command: Vec
     let (mut cancel, deadline) = (Vec::new(), time::now() + PATIENCE);
     write_command(&mut cancel, &["unblock", &asked.client.to_string(), "gone"]);
     let outcome = loop {
-        let _cancelling = ask(pending.shard(), asked.into(), cancel.clone()).await;
+        let _cancelling = submit_request(pending.shard(), asked.into(), cancel.clone()).await;
         match time::timeout(CANCEL_RETRY, &mut answer).await {
             Ok(Ok(reply)) if !asked.may_write || is_null(&reply) => break Err(reason),
             Ok(outcome) => break outcome,
@@ -72,11 +72,11 @@ async fn until_ended(pending: &PendingRequest, asked: AskSpace) -> ErrorReply {
             && shard
                 .directory
                 .as_ref()
-                .is_some_and(|it| it.home(asked.log, asked.partition) != Home::Here)
+                .is_some_and(|it| it.serving_node(asked.log, asked.partition) != ServingNode::Here)
         {
             if time::now() >= renewal {
                 renewal = time::now() + WAIT_LEASE / 4;
-                drop(ask(shard, asked.into(), b"*1\r\n$5\r\nrenew\r\n".to_vec()).await);
+                drop(submit_request(shard, asked.into(), b"*1\r\n$5\r\nrenew\r\n".to_vec()).await);
             }
             until = until.min(renewal);
         }

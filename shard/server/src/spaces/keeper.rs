@@ -9,16 +9,16 @@ use pyralog_log::batch::{Decoder, Flags, Items, Outcome, RecordView};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Offset, Timestamp};
 use pyralog_resp::limits::STEP_KEYS_MAX;
-use pyralog_resp::{Changes, Foreign};
+use pyralog_resp::{Changes, UnrecognizedRecordError};
 use pyralog_runtime::{time, yield_if_needed, yield_now};
 use pyralog_wire::message::{Acks, Append, Fetch, FetchFrom, FetchKey, ReadLevel, TruncateLog};
 use pyralog_wire::resp::{FLUSH_KEY, record_key};
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
 use super::Table;
-use crate::connection::unless;
+use crate::connection::run_until_interrupted;
 use crate::service::CoreReply;
-use crate::service::asking::{append_here, ask};
+use crate::service::asking::{append_here, submit_request};
 use crate::shard::{Phase, Shard};
 
 /// The interval between maintenance steps of an idle table.
@@ -26,16 +26,16 @@ const IDLE: Duration = Duration::from_millis(50);
 /// The bytes of records per fetch while a table loads.
 const LOAD_BYTES: u32 = 1 << 20;
 /// The backoff before retrying a table that failed to load.
-const LOAD_PAUSE: Duration = Duration::from_secs(1);
+const LOAD_BACKOFF: Duration = Duration::from_secs(1);
 
-type Kept<T = ()> = Result<T, ErrorReply>;
+type KeeperResult<T = ()> = Result<T, ErrorReply>;
 
 pub(super) fn superseded() -> ErrorReply {
     let text = "the key-value space was deleted or has a new leader";
     ErrorReply::new(ErrorCode::DeadlineExceeded, text)
 }
 
-fn foreign(error: impl std::fmt::Display) -> ErrorReply {
+fn load_error(error: impl std::fmt::Display) -> ErrorReply {
     ErrorReply::new(
         ErrorCode::StorageFailed,
         format!("the key-value space cannot be loaded: {error}"),
@@ -47,17 +47,17 @@ pub(super) async fn run(shard: Rc<Shard>, table: Rc<Table>) {
     let tidying = async {
         if let Err(error) = Box::pin(load(&shard, &table)).await {
             tracing::warn!(space = table.owned.name(), %error, "cannot load a partition");
-            time::sleep(LOAD_PAUSE).await;
+            time::sleep(LOAD_BACKOFF).await;
             return Err(error);
         }
-        tidy(&shard, &table).await
+        run_maintenance(&shard, &table).await
     };
     if let Err(error) = try_join(Box::pin(tidying), Box::pin(append(&shard, &table))).await {
         table.drop_for(&shard, error);
     }
 }
 
-fn check(shard: &Shard, table: &Table) -> Kept {
+fn check(shard: &Shard, table: &Table) -> KeeperResult {
     if table.is_current(shard) {
         Ok(())
     } else {
@@ -67,7 +67,7 @@ fn check(shard: &Shard, table: &Table) -> Kept {
 
 /// Appends changes one batch at a time, so that no batch is in the log without its predecessors. Changes made in the
 /// meantime form the next batch.
-async fn append(shard: &Rc<Shard>, table: &Table) -> Kept {
+async fn append(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
     loop {
         let news = table.changed.listen();
         check(shard, table)?;
@@ -85,13 +85,17 @@ async fn append(shard: &Rc<Shard>, table: &Table) -> Kept {
                 return Err(ErrorReply::new(ErrorCode::StorageFailed, error.message));
             }
         }
-        table.keep(changes.version);
+        table.mark_appended(changes.version);
         table.is_flushed.update(|is_flushed| is_flushed || changes.has_flush);
     }
 }
 
 /// Returns the outcome of the append, unless the table is dropped first.
-async fn append_batch(shard: &Rc<Shard>, table: &Table, changes: &Changes) -> Kept<Kept> {
+async fn append_batch(
+    shard: &Rc<Shard>,
+    table: &Table,
+    changes: &Changes,
+) -> KeeperResult<KeeperResult> {
     let append = Append {
         log: table.owned.log(),
         partition: table.owned.number(),
@@ -99,7 +103,7 @@ async fn append_batch(shard: &Rc<Shard>, table: &Table, changes: &Changes) -> Ke
         acks: Acks::Quorum,
     };
     loop {
-        let relief = shard.relief();
+        let relief = shard.capacity_released();
         check(shard, table)?;
         match append_here(shard, &table.owned, append, &changes.batch) {
             Some(asked) => return Ok(asked.await.map(drop)),
@@ -110,7 +114,7 @@ async fn append_batch(shard: &Rc<Shard>, table: &Table, changes: &Changes) -> Ke
 
 /// Waits until everything that earlier tables have appended is readable or aborted. Returns the end offset of those
 /// records.
-async fn recover(shard: &Rc<Shard>, table: &Table) -> Kept<Offset> {
+async fn recover(shard: &Rc<Shard>, table: &Table) -> KeeperResult<Offset> {
     let stored = table.owned.partition()?;
     let end = stored.watermarks().end;
     while stored.watermarks().high < end {
@@ -118,7 +122,7 @@ async fn recover(shard: &Rc<Shard>, table: &Table) -> Kept<Offset> {
         if stored.committed() >= end {
             // A transaction is blocking readers. The log knows whether it is open once its batches are synced. If its
             // commit marker is already in the log, the abort marker after it has no effect.
-            stored.flush(Durability::Synced).await.map_err(foreign)?;
+            stored.flush(Durability::Synced).await.map_err(load_error)?;
             for session in stored.open_transactions(Timestamp::MAX) {
                 let abort = Changes::marker(session, Outcome::Aborted, shard.wall());
                 append_batch(shard, table, &abort).await??;
@@ -129,7 +133,7 @@ async fn recover(shard: &Rc<Shard>, table: &Table) -> Kept<Offset> {
     Ok(end)
 }
 
-async fn tidy(shard: &Rc<Shard>, table: &Table) -> Kept {
+async fn run_maintenance(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
     loop {
         check(shard, table)?;
         if shard.phase() >= Phase::Draining && table.held.borrow().is_empty() {
@@ -138,10 +142,12 @@ async fn tidy(shard: &Rc<Shard>, table: &Table) -> Kept {
         if table.is_flushed.take() {
             Box::pin(drop_flushed(shard, table)).await.ok(); // The next flush or load retries.
         }
-        match table.step(shard, |owner| owner.tidy(|ticket| table.has_gone(ticket))) {
+        match table
+            .step(shard, |owner| owner.run_maintenance(|ticket| table.is_request_cancelled(ticket)))
+        {
             Some(0) => yield_now().await,
             next => drop(
-                unless(
+                run_until_interrupted(
                     table.due.listen(),
                     time::sleep(next.map_or(IDLE, Duration::from_millis).min(IDLE)),
                 )
@@ -152,40 +158,42 @@ async fn tidy(shard: &Rc<Shard>, table: &Table) -> Kept {
 }
 
 /// Calls `show` with the latest record for a key, or with `None` if there is no such record.
-async fn newest<R>(
+async fn with_latest_record<R>(
     shard: &Rc<Shard>,
     table: &Table,
     key: &[u8],
     show: impl FnOnce(Option<&RecordView<'_>>) -> R,
-) -> Kept<R> {
+) -> KeeperResult<R> {
     let fetch = FetchKey {
         log: table.owned.log(),
         partition: table.owned.number(),
         key: key.to_vec(),
         level: ReadLevel::default(),
     };
-    let CoreReply { response, payload, .. } = ask(shard, fetch.into(), Vec::new()).await.await?;
+    let CoreReply { response, payload, .. } =
+        submit_request(shard, fetch.into(), Vec::new()).await.await?;
     let (Response::FetchKey(fetched), Some(piece)) = (response, payload.pieces().next()) else {
         return Ok(show(None));
     };
     let Some(batch) = Items::new(piece).batches().next() else { return Ok(show(None)) };
-    let (batch, mut decoder) = (batch.map_err(foreign)?, Decoder::new());
-    let record = decoder.rows(&batch).map_err(foreign)?.at(fetched.offset);
+    let (batch, mut decoder) = (batch.map_err(load_error)?, Decoder::new());
+    let record = decoder.rows(&batch).map_err(load_error)?.at(fetched.offset);
     Ok(show(record.as_ref()))
 }
 
 /// Removes the records before the last flush record. Returns the offset of that record, if there is one.
-async fn drop_flushed(shard: &Rc<Shard>, table: &Table) -> Kept<Option<Offset>> {
-    let flushed = newest(shard, table, FLUSH_KEY, |record| record.map(|it| it.offset)).await?;
+async fn drop_flushed(shard: &Rc<Shard>, table: &Table) -> KeeperResult<Option<Offset>> {
+    let flushed =
+        with_latest_record(shard, table, FLUSH_KEY, |record| record.map(|it| it.offset)).await?;
     if let Some(before) = flushed {
         let truncate =
             TruncateLog { log: table.owned.log(), partition: table.owned.number(), before };
-        ask(shard, truncate.into(), Vec::new()).await.await.ok(); // Leftover records only waste disk space.
+        submit_request(shard, truncate.into(), Vec::new()).await.await.ok(); // Leftover records only waste disk space.
     }
     Ok(flushed)
 }
 
-async fn load(shard: &Rc<Shard>, table: &Table) -> Kept {
+async fn load(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
     if !table.owner.borrow().is_loading() {
         return Ok(());
     }
@@ -203,20 +211,20 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> Kept {
         let fetch =
             Fetch { log, partition, from, bytes_min: 0, bytes_max: LOAD_BYTES, wait_ms: 0, level };
         let CoreReply { response, payload, .. } =
-            ask(shard, fetch.into(), Vec::new()).await.await?;
+            submit_request(shard, fetch.into(), Vec::new()).await.await?;
         let Response::Fetch(fetched) = response else { return Err(ErrorCode::Internal.into()) };
         for batch in payload.pieces().flat_map(|piece| Items::new(piece).batches()) {
-            let batch = batch.map_err(foreign)?;
+            let batch = batch.map_err(load_error)?;
             if batch.header().flags.contains(Flags::CONTROL) {
                 continue; // A transaction marker, or a gap left by a failover.
             }
             let records = decoder
                 .rows(&batch)
-                .map_err(foreign)?
+                .map_err(load_error)?
                 .iter()
                 .filter(|it| (next..end).contains(&it.offset));
             for (count, record) in records.enumerate() {
-                table.owner.borrow_mut().replay(&record).map_err(foreign)?;
+                table.owner.borrow_mut().replay(&record).map_err(load_error)?;
                 if count % STEP_KEYS_MAX == 0 {
                     yield_if_needed().await;
                 }
@@ -224,7 +232,7 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> Kept {
         }
         next = fetched.next_offset;
     }
-    while table.step(shard, pyralog_resp::Owner::finish_loading).map_err(foreign)? {
+    while table.step(shard, pyralog_resp::Owner::finish_loading).map_err(load_error)? {
         yield_if_needed().await;
     }
     table.loaded.notify_all();
@@ -232,25 +240,32 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> Kept {
 }
 
 /// Resolves when a table that is loading can execute these commands. Returns whether it had to wait.
-pub(super) async fn until_settled(shard: &Rc<Shard>, table: &Table, commands: &[u8]) -> Kept<bool> {
+pub(super) async fn until_settled(
+    shard: &Rc<Shard>,
+    table: &Table,
+    commands: &[u8],
+) -> KeeperResult<bool> {
     let (mut has_looked, mut has_waited) = (false, false);
     loop {
         let loaded = table.loaded.listen();
         check(shard, table)?;
         let keys =
-            table.owner.borrow().is_loading().then(|| table.owner.borrow().unsettled(commands));
+            table.owner.borrow().is_loading().then(|| table.owner.borrow().keys_to_load(commands));
         match (keys, table.start.get()) {
             (None, _) => return Ok(true),
             (Some(Some(keys)), Some(_)) if keys.is_empty() => return Ok(has_waited),
             (Some(Some(keys)), Some(start)) if !has_looked => {
                 let settle = async |key: &[u8]| {
-                    let take = |record: Option<&RecordView<'_>>| -> Result<(), Foreign> {
-                        table
-                            .owner
-                            .borrow_mut()
-                            .settle_key(key, record.filter(|it| it.offset >= start))
-                    };
-                    newest(shard, table, &record_key(key), take).await?.map_err(foreign)
+                    let take =
+                        |record: Option<&RecordView<'_>>| -> Result<(), UnrecognizedRecordError> {
+                            table
+                                .owner
+                                .borrow_mut()
+                                .load_key_early(key, record.filter(|it| it.offset >= start))
+                        };
+                    with_latest_record(shard, table, &record_key(key), take)
+                        .await?
+                        .map_err(load_error)
                 };
                 try_join_all(keys.into_iter().map(settle)).await?;
                 has_looked = true;

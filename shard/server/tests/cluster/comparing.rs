@@ -13,7 +13,7 @@ use pyralog_log::segment::{FilePosition, SegmentHeader, segment_name};
 use pyralog_shard::Server;
 use pyralog_wire::message::{Fetch, FetchFrom, ReadLevel};
 
-use crate::forwarding::ask;
+use crate::forwarding::call_until_ok;
 use crate::repair::{append, data_of, settled};
 use crate::{client, start_with, three, until};
 
@@ -83,7 +83,7 @@ fn a_replica_with_other_records_than_the_rest_is_found_and_healed() {
     let (partition, from, level) =
         (PartitionId::ZERO, FetchFrom::Offset(Offset::ZERO), ReadLevel::Eventual);
     let fetch = Fetch { log, partition, from, bytes_min: 1, bytes_max: 1, wait_ms: 0, level };
-    let payload = ask(&replica, fetch, &[]).payload.concat();
+    let payload = call_until_ok(&replica, fetch, &[]).payload.concat();
     let mut decoder = Decoder::new();
     let batch = Batch::split_first(&payload).unwrap().0;
     let rows = decoder.rows(&batch).unwrap();

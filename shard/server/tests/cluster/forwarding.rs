@@ -15,14 +15,18 @@ use crate::{client, three, until};
 
 /// Sends a request directly to a node until it succeeds. It bypasses the client, which would route to the partition's
 /// leader.
-pub(crate) fn ask(server: &Server, request: impl Into<Request>, payload: &[u8]) -> ServiceReply {
+pub(crate) fn call_until_ok(
+    server: &Server,
+    request: impl Into<Request>,
+    payload: &[u8],
+) -> ServiceReply {
     let request = request.into();
     // The node returns `Busy` while the partition is electing a leader.
-    until(|| ask_once(server, request.clone(), payload).ok())
+    until(|| call_node_once(server, request.clone(), payload).ok())
 }
 
 /// Sends a request directly to a node once, and returns its response or error.
-pub(crate) fn ask_once(
+pub(crate) fn call_node_once(
     server: &Server,
     request: impl Into<Request>,
     payload: &[u8],
@@ -46,7 +50,9 @@ fn any_node_takes_requests_about_any_partition() {
         let partition = PartitionId::new(number);
         for server in &servers {
             let append = Append { log, partition, durability: None, acks: Acks::Quorum };
-            let Response::Append(appended) = ask(server, append, &batch).response else { panic!() };
+            let Response::Append(appended) = call_until_ok(server, append, &batch).response else {
+                panic!()
+            };
             offsets.insert((number, appended.base_offset.get()));
         }
         for server in &servers {
@@ -60,7 +66,7 @@ fn any_node_takes_requests_about_any_partition() {
                 wait_ms: 10_000,
                 level: ReadLevel::Committed,
             };
-            let payload = ask(server, fetch, &[]).payload;
+            let payload = call_until_ok(server, fetch, &[]).payload;
             assert!(payload.concat().len() > 300_000);
         }
     }

@@ -6,7 +6,7 @@ use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::Response;
 use pyralog_wire::message::{self, Acks, Append, FetchFrom, FindOffset};
 
-use crate::forwarding::ask;
+use crate::forwarding::call_until_ok;
 use crate::{client, three};
 
 #[test]
@@ -21,12 +21,15 @@ fn a_linearizable_read_sees_what_was_acknowledged_before_through_any_node() {
     for writer in &servers {
         for reader in &servers {
             let append = Append { log, partition, durability: None, acks: Acks::Quorum };
-            let Response::Append(appended) = ask(writer, append, &payload).response else {
+            let Response::Append(appended) = call_until_ok(writer, append, &payload).response
+            else {
                 panic!()
             };
             let (at, level) = (FetchFrom::Latest, message::ReadLevel::Linearizable);
             let find = FindOffset { log, partition, at, level };
-            let Response::FindOffset(found) = ask(reader, find, &[]).response else { panic!() };
+            let Response::FindOffset(found) = call_until_ok(reader, find, &[]).response else {
+                panic!()
+            };
             assert_eq!(found.offset, appended.next_offset);
         }
     }
@@ -57,7 +60,7 @@ fn a_replica_lets_programs_read_what_they_wrote_even_when_it_is_alone() {
         assert_eq!(read(ReadLevel::Session(token.clone())), (records, token));
     }
     let (at, level) = (FetchFrom::Latest, message::ReadLevel::Session { after: Offset::new(20) });
-    ask(&alone, FindOffset { log, partition: PartitionId::ZERO, at, level }, &[]);
+    call_until_ok(&alone, FindOffset { log, partition: PartitionId::ZERO, at, level }, &[]);
     for server in servers {
         server.shutdown().unwrap();
     }

@@ -21,7 +21,7 @@ use pyralog_client::{
     ClientConfig, ClusterNode, ConsumerConfig, LogChanges, LogConfig, ProducerConfig, Record,
     StartFrom, Stop,
 };
-use pyralog_shard::data_dir::membership::{self, Joining};
+use pyralog_shard::data_dir::membership::{self, JoiningNode};
 use pyralog_shard::{DataConfig, Server, ServerConfig, TierConfig};
 
 fn start(data: &Path) -> Server {
@@ -73,7 +73,7 @@ fn three_with(folder: &Path, change: impl Fn(usize, &mut ServerConfig)) -> Vec<S
     let start = |node| start_with(&data(node), |config| change(node, config));
     let mut servers = vec![start(0)];
     for node in 1..3 {
-        let joining = Joining::begin(&data(node)).unwrap();
+        let joining = JoiningNode::begin(&data(node)).unwrap();
         let info = ClusterNode {
             node: joining.node(),
             name: format!("node-{node}"),

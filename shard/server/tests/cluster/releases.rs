@@ -8,7 +8,7 @@ use pyralog_shard::Server;
 use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{Acks, Append};
 
-use crate::forwarding::ask_once;
+use crate::forwarding::call_node_once;
 use crate::{client, start, three_with, until};
 
 #[test]
@@ -36,7 +36,7 @@ fn nodes_heed_the_limits_of_an_older_one_until_it_is_upgraded() {
     let append = |server: &Server, batch: &[u8]| {
         let partition = PartitionId::new(1);
         let append = Append { log, partition, durability: None, acks: Acks::Quorum };
-        ask_once(server, append, batch).map(drop)
+        call_node_once(server, append, batch).map(drop)
     };
     for server in &servers {
         let transient = [ErrorCode::Busy, ErrorCode::DeadlineExceeded];

@@ -11,7 +11,7 @@ use pyralog_shard::data_dir::membership;
 use pyralog_wire::Response;
 use pyralog_wire::message::{Acks, Append, Appended, Fetch, FetchFrom, MemberChange, ReadLevel};
 
-use crate::forwarding::ask;
+use crate::forwarding::call_until_ok;
 use crate::{client, config, start, three, until};
 
 const PARTITION: PartitionId = PartitionId::ZERO;
@@ -23,7 +23,9 @@ pub(crate) fn append(server: &Server, log: LogId, sequence: u64) -> Appended {
     let session = Session { id: SessionId::new(9), epoch: 0, first_sequence: sequence };
     let batch = builder.finish(Some(session)).unwrap();
     let request = Append { log, partition: PARTITION, durability: None, acks: Acks::Quorum };
-    let Response::Append(appended) = ask(server, request, &batch).response else { panic!() };
+    let Response::Append(appended) = call_until_ok(server, request, &batch).response else {
+        panic!()
+    };
     appended
 }
 
@@ -130,7 +132,7 @@ fn damaged_records_of_a_leader_come_from_another_replica_and_heal() {
     let level = ReadLevel::Committed;
     let partition = PARTITION;
     let fetch = Fetch { log, partition, from, bytes_min: 1, bytes_max, wait_ms: 0, level };
-    assert!(ask(&servers[2], fetch, &[]).payload.concat().len() > 100_000);
+    assert!(call_until_ok(&servers[2], fetch, &[]).payload.concat().len() > 100_000);
     let is_sound =
         || client(&servers[2]).scrub("a", PARTITION).ok()?.damaged.is_empty().then_some(());
     until(is_sound);

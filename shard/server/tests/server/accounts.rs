@@ -35,7 +35,7 @@ fn add(admin: &Client, name: &str, words: &[&str]) {
 }
 
 /// Adds the admin Ann, and the user Bob with the given grants. Returns Ann's client.
-pub(crate) fn close(server: &Server, bobs: &[&str]) -> Client {
+pub(crate) fn enable_accounts(server: &Server, bobs: &[&str]) -> Client {
     add(&connect(server, "nobody", "is asked").unwrap(), "ann", &["admin:server"]);
     let ann = connect(server, "ann", PASSWORD).unwrap();
     add(&ann, "bob", bobs);
@@ -66,7 +66,7 @@ fn the_first_user_closes_open_connections_and_lasts_over_a_restart() {
     let server = start(durable_config(2, data.path()));
     let mut stranger = Peer::connect(&server);
     let log = stranger.create("a", log_config(1)).id;
-    drop(close(&server, &["write:log:a"]));
+    drop(enable_accounts(&server, &["write:log:a"]));
     assert_refused(stranger.append(log, 0, &batch(&[b"x"])), ErrorCode::LoginRequired);
     server.shutdown().unwrap();
 
@@ -81,7 +81,7 @@ fn the_first_user_closes_open_connections_and_lasts_over_a_restart() {
 #[test]
 fn a_login_ends_with_its_password_its_time_or_its_user() {
     let server = start(memory_config(2));
-    let ann = close(&server, &[]);
+    let ann = enable_accounts(&server, &[]);
     add(&ann, "bob+ci", &[]);
     let (mut bob, mut token) = (logged_in(&server, "bob"), logged_in(&server, "bob+ci"));
     let change = |change| ann.change_account(change).unwrap();
@@ -101,7 +101,7 @@ fn a_login_ends_with_its_password_its_time_or_its_user() {
 #[test]
 fn a_fetch_that_waits_gets_nothing_that_came_after_a_revocation() {
     let server = start(memory_config(2));
-    let ann = close(&server, &["read:log:a", "write:log:a"]);
+    let ann = enable_accounts(&server, &["read:log:a", "write:log:a"]);
     let log = ann.create_log("a", LogConfig::memory()).unwrap().id;
     let mut bob = logged_in(&server, "bob");
     let first = fetch(log, 0, FetchFrom::Offset(Offset::ZERO));
@@ -118,7 +118,7 @@ fn a_fetch_that_waits_gets_nothing_that_came_after_a_revocation() {
 #[test]
 fn a_listing_goes_on_through_pages_of_which_nothing_may_be_seen() {
     let server = start(memory_config(1));
-    let ann = close(&server, &["write:log:d"]);
+    let ann = enable_accounts(&server, &["write:log:d"]);
     for name in ["a", "b", "c", "d", "e"] {
         ann.create_log(name, LogConfig::memory()).unwrap();
     }
@@ -130,7 +130,7 @@ fn a_listing_goes_on_through_pages_of_which_nothing_may_be_seen() {
 #[test]
 fn users_pass_on_only_what_they_are_admins_of() {
     let server = start(memory_config(1));
-    let ann = close(&server, &["admin:log:team-*", "manage:server"]);
+    let ann = enable_accounts(&server, &["admin:log:team-*", "manage:server"]);
     add(&ann, "bob+ci", &[]);
     let grant = |word| ChangeAccount::Grant("bob".into(), grants(&[word]), Vec::new());
     let verifier = ann.verifier("mine");
@@ -161,7 +161,7 @@ fn users_pass_on_only_what_they_are_admins_of() {
 #[test]
 fn a_stranger_gets_no_memory_for_a_large_frame() {
     let server = start(memory_config(1));
-    drop(close(&server, &[]));
+    drop(enable_accounts(&server, &[]));
     let mut stranger = Peer::connect(&server);
     let (_, frame) = stranger.encode(append(LogId::new(1), 0, None), &batch(&[&vec![0; 2 << 20]]));
     std::io::Write::write_all(&mut stranger.socket, &frame[..1000]).unwrap();
@@ -174,7 +174,7 @@ fn a_quota_holds_its_user_back_and_nobody_else() {
     let mut config = memory_config(2);
     config.limits.frame_timeout = std::time::Duration::from_secs(2); // Cores exchange usage twice per second.
     let server = start(config);
-    let ann = close(&server, &["write:log:a"]);
+    let ann = enable_accounts(&server, &["write:log:a"]);
     let log = ann.create_log("a", LogConfig { partitions: 2, ..LogConfig::memory() }).unwrap().id;
     let limit = |quota| ann.change_account(ChangeAccount::Limit("bob".into(), quota)).unwrap();
     let (records, mut bob) = (batch(&[&[7; 10_000]]), logged_in(&server, "bob"));
@@ -200,7 +200,7 @@ fn a_quota_holds_its_user_back_and_nobody_else() {
 fn the_audit_log_says_who_did_what_and_nobody_else_writes_there() {
     let data = tempfile::tempdir().unwrap();
     let server = start(durable_config(1, data.path()));
-    let ann = close(&server, &["manage:log:a"]);
+    let ann = enable_accounts(&server, &["manage:log:a"]);
     let mut bob = logged_in(&server, "bob");
     assert_refused(bob.describe("b"), ErrorCode::Denied);
     assert_refused(

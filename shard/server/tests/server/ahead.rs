@@ -43,7 +43,7 @@ fn metric(server: &Server, name: &str) -> u64 {
 }
 
 /// Returns all values starting at `from`, and the number of fetches that this took.
-fn read_on(peer: &mut Peer, log: LogId, from: u64) -> (Vec<Vec<u8>>, u64) {
+fn read_sequentially(peer: &mut Peer, log: LogId, from: u64) -> (Vec<Vec<u8>>, u64) {
     let (mut values, mut next, mut answers) = (Vec::new(), Offset::new(from), 0);
     loop {
         let mut request = fetch(log, 0, FetchFrom::Offset(next));
@@ -70,7 +70,7 @@ fn whoever_reads_on_gets_what_was_read_ahead_and_the_same_records() {
     let folder = tempfile::tempdir().unwrap();
     let (server, log) = filled(folder.path());
     let mut peer = Peer::connect(&server);
-    let (values, answers) = read_on(&mut peer, log, 0);
+    let (values, answers) = read_sequentially(&mut peer, log, 0);
     assert!(values == all(), "the records, in order");
     // The first two fetches are not read ahead, because only the second reveals that the reader is sequential.
     assert_eq!(metric(&server, "pyralog_reads_ahead_total"), answers - 2);
@@ -120,7 +120,7 @@ fn a_block_that_nobody_comes_for_is_given_back() {
         std::thread::park_timeout(Duration::from_millis(10));
     }
     // The reader resumes later, and still gets its records.
-    let (values, _) = read_on(&mut peer, log, next.get());
+    let (values, _) = read_sequentially(&mut peer, log, next.get());
     assert!(values[..] == all()[usize::try_from(next.get()).unwrap()..]);
     server.shutdown().unwrap();
 }

@@ -13,13 +13,13 @@ use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, LogConfig, Request, Respo
 use crate::support::*;
 
 /// A server with short timeouts, and a witness client that must remain unaffected.
-struct Scene {
+struct BadInputFixture {
     server: Server,
     witness: Peer,
     log: LogId,
 }
 
-impl Scene {
+impl BadInputFixture {
     fn new() -> Self {
         Self::with(memory_config(1))
     }
@@ -42,7 +42,7 @@ impl Scene {
 
 /// Returns the error that the server sends before it closes the connection.
 #[track_caller]
-fn last_words(peer: &mut Peer) -> ErrorReply {
+fn closing_error(peer: &mut Peer) -> ErrorReply {
     let received = peer.receive().expect("an error before the end");
     let error = answer(received.reply).expect_err("an error");
     assert!(peer.receive().is_none(), "the connection ends after {error}");
@@ -58,10 +58,10 @@ fn send_broken(peer: &mut Peer, at: usize, bytes: &[u8]) {
 
 #[test]
 fn a_stranger_is_told_what_this_port_speaks() {
-    let scene = Scene::new();
+    let scene = BadInputFixture::new();
     let mut peer = Peer::dial(scene.server.addresses().listen);
     peer.socket.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
-    let error = last_words(&mut peer);
+    let error = closing_error(&mut peer);
     assert_eq!(error.code(), Some(ErrorCode::BadMagic));
     assert!(error.message.contains("HTTP"), "{error}");
     scene.end();
@@ -69,21 +69,21 @@ fn a_stranger_is_told_what_this_port_speaks() {
 
 #[test]
 fn the_first_frame_must_be_hello() {
-    let scene = Scene::new();
+    let scene = BadInputFixture::new();
     let mut peer = Peer::dial(scene.server.addresses().listen);
     peer.send(Ping { token: 1 }, &[]);
-    assert_eq!(last_words(&mut peer).code(), Some(ErrorCode::HandshakeRequired));
+    assert_eq!(closing_error(&mut peer).code(), Some(ErrorCode::HandshakeRequired));
     scene.end();
 }
 
 #[test]
 fn versions_without_overlap_are_refused_with_the_range() {
-    let scene = Scene::new();
+    let scene = BadInputFixture::new();
     let mut peer = Peer::dial(scene.server.addresses().listen);
     let mut newer = hello();
     (newer.protocol_min, newer.protocol_max) = (900, 901);
     peer.send(newer, &[]);
-    let error = last_words(&mut peer);
+    let error = closing_error(&mut peer);
     assert_eq!(error.code(), Some(ErrorCode::UnsupportedVersion));
     assert!(matches!(error.detail, ErrorDetail::UnsupportedVersion { .. }), "{error:?}");
     scene.end();
@@ -91,7 +91,7 @@ fn versions_without_overlap_are_refused_with_the_range() {
 
 #[test]
 fn broken_frames_end_their_own_connection() {
-    let scene = Scene::new();
+    let scene = BadInputFixture::new();
     let too_long = (limits::BODY_BYTES_MAX + 1).to_le_bytes();
     let too_much = (limits::PAYLOAD_BYTES_MAX + 1).to_le_bytes();
     let breaks: [(usize, &[u8], ErrorCode); 6] = [
@@ -105,14 +105,14 @@ fn broken_frames_end_their_own_connection() {
     for (at, bytes, code) in breaks {
         let mut peer = Peer::connect(&scene.server);
         send_broken(&mut peer, at, bytes);
-        assert_eq!(last_words(&mut peer).code(), Some(code), "byte {at}");
+        assert_eq!(closing_error(&mut peer).code(), Some(code), "byte {at}");
     }
     scene.end();
 }
 
 #[test]
 fn an_unknown_kind_is_refused_and_the_connection_goes_on() {
-    let scene = Scene::new();
+    let scene = BadInputFixture::new();
     let mut peer = Peer::connect(&scene.server);
     let (_, mut frame) = peer.encode(Ping { token: 1 }, &[]);
     frame[6..8].copy_from_slice(&777_u16.to_le_bytes());
@@ -139,7 +139,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
 
 #[test]
 fn a_batch_that_was_damaged_on_its_way_is_refused_whole() {
-    let mut scene = Scene::new();
+    let mut scene = BadInputFixture::new();
     let good = batch(&[b"good"]);
     let mut bad = batch(&[b"damaged"]);
     let middle = bad.len() / 2 + 64;
@@ -152,7 +152,7 @@ fn a_batch_that_was_damaged_on_its_way_is_refused_whole() {
 
 #[test]
 fn an_append_without_batches_and_a_ping_with_some_are_refused() {
-    let mut scene = Scene::new();
+    let mut scene = BadInputFixture::new();
     assert_refused(scene.witness.append(scene.log, 0, &[]), ErrorCode::BadPayload);
     let (_, mut frame) = scene.witness.encode(append(scene.log, 0, None), &batch(&[b"x"]));
     frame.truncate(40); // The server waits for the rest of the frame.
@@ -165,7 +165,7 @@ fn an_append_without_batches_and_a_ping_with_some_are_refused() {
 
 #[test]
 fn a_client_that_closes_its_direction_still_gets_its_answers() {
-    let scene = Scene::new();
+    let scene = BadInputFixture::new();
     let mut peer = Peer::connect(&scene.server);
     let appending = peer.send(append(scene.log, 0, None), &batch(&[b"last"]));
     let mut waiting = fetch(scene.log, 0, FetchFrom::Offset(Offset::new(2)));
@@ -181,7 +181,7 @@ fn a_client_that_closes_its_direction_still_gets_its_answers() {
 
 #[test]
 fn unknown_logs_and_partitions_are_refused_with_what_there_is() {
-    let mut scene = Scene::new();
+    let mut scene = BadInputFixture::new();
     let nothing = LogId::new(99);
     let good = batch(&[b"x"]);
     assert_refused(scene.witness.append(nothing, 0, &good), ErrorCode::UnknownLog);
@@ -199,7 +199,7 @@ fn unknown_logs_and_partitions_are_refused_with_what_there_is() {
 
 #[test]
 fn an_offset_out_of_range_is_refused_with_the_range() {
-    let mut scene = Scene::new();
+    let mut scene = BadInputFixture::new();
     let far = fetch(scene.log, 0, FetchFrom::Offset(Offset::new(1000)));
     let error = scene.witness.ask(far, &[]).unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::OffsetOutOfRange));
@@ -211,7 +211,7 @@ fn an_offset_out_of_range_is_refused_with_the_range() {
 
 #[test]
 fn bad_names_configurations_and_repeats_are_refused() {
-    let mut scene = Scene::new();
+    let mut scene = BadInputFixture::new();
     let mut create = |name: &str, config: LogConfig| {
         scene.witness.ask(CreateLog { name: name.into(), config }, &[])
     };
@@ -225,7 +225,7 @@ fn bad_names_configurations_and_repeats_are_refused() {
 
 #[test]
 fn a_memory_log_never_claims_to_have_synced() {
-    let mut scene = Scene::new();
+    let mut scene = BadInputFixture::new();
     let good = batch(&[b"x"]);
     let synced = append(scene.log, 0, Some(Durability::Synced));
     assert_refused(scene.witness.ask(synced, &good), ErrorCode::DurabilityUnavailable);
@@ -241,16 +241,16 @@ fn slow_and_silent_clients_lose_their_connection_and_are_told_why() {
     let server = start(config);
     // This client never sends a byte.
     let mut silent = Peer::dial(server.addresses().listen);
-    assert_eq!(last_words(&mut silent).code(), Some(ErrorCode::TimedOut));
+    assert_eq!(closing_error(&mut silent).code(), Some(ErrorCode::TimedOut));
     // This client never completes its frame.
     let mut dripping = Peer::connect(&server);
     let (_, frame) = dripping.encode(Ping { token: 1 }, &[]);
     dripping.socket.write_all(&frame[..frame.len() - 1]).unwrap();
-    let error = last_words(&mut dripping);
+    let error = closing_error(&mut dripping);
     assert!(error.message.contains("not complete"), "{error}");
     // This client sends nothing after the handshake.
     let mut idle = Peer::connect(&server);
-    let error = last_words(&mut idle);
+    let error = closing_error(&mut idle);
     assert!(error.message.contains("ping when idle"), "{error}");
     Peer::connect(&server).ping();
     server.shutdown().unwrap();
@@ -264,7 +264,7 @@ fn one_connection_too_many_is_told_so_and_the_others_go_on() {
     let mut first = Peer::connect(&server);
     let second = Peer::connect(&server);
     let mut third = Peer::dial(server.addresses().listen);
-    assert_eq!(last_words(&mut third).code(), Some(ErrorCode::TooManyConnections));
+    assert_eq!(closing_error(&mut third).code(), Some(ErrorCode::TooManyConnections));
     first.ping();
     drop(second);
     // A connection slot is free once the server has noticed that the second connection closed.
@@ -280,7 +280,7 @@ fn one_connection_too_many_is_told_so_and_the_others_go_on() {
 
 #[test]
 fn random_bytes_never_take_the_server_down() {
-    let scene = Scene::new();
+    let scene = BadInputFixture::new();
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = move || {
         state ^= state << 13;

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use pyralog_runtime::Machine;
 use pyralog_runtime::sim::{Crash, Simulation};
-use pyralog_shard::{DataDirError, Node, ServerConfig, StartError, Started};
+use pyralog_shard::{DataDirError, Node, ServerConfig, StartError, StartedNode};
 
 use crate::support::*;
 
 /// Runs a node until its startup has succeeded or failed.
-fn run(config: ServerConfig) -> (Node, Machine, Result<Started, StartError>) {
+fn run(config: ServerConfig) -> (Node, Machine, Result<StartedNode, StartError>) {
     let mut node = Node::open(config).unwrap();
     let machine = pyralog_runtime::start(&node.machine_config(), node.main()).unwrap();
     loop {
@@ -29,7 +29,7 @@ fn a_node_on_a_machine_of_its_callers_serves_and_stops_in_order() {
     let mut log = None;
     for round in 0..2 {
         let (mut node, machine, started) = run(durable_config(2, data.path()));
-        let Started { addresses, recovery, .. } = started.unwrap();
+        let StartedNode { addresses, recovery, .. } = started.unwrap();
         assert_eq!((addresses.shards.len(), addresses.http), (2, None));
         assert_eq!(recovery, &[] as &[String], "the stop was clean");
         assert!(node.try_started().is_none(), "the startup result is returned only once");

@@ -17,7 +17,7 @@ use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::positions::{PositionKey, Subject};
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, LogChanges, LogConfig, LogOptions, Request};
 
-use crate::accounts::{close, grants, logged_in};
+use crate::accounts::{enable_accounts, grants, logged_in};
 use crate::support::{Peer, append, assert_refused, batch, fetch, memory_config, start};
 
 /// The base64 encoding of `bob:` and the password, for `Authorization: Basic`.
@@ -146,7 +146,7 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
 }
 
 /// Sends a request, and returns the error if the Service denied access.
-fn kept_out(peer: &mut Peer, request: &Request) -> Option<ErrorReply> {
+fn access_denial(peer: &mut Peer, request: &Request) -> Option<ErrorReply> {
     let payload = if request.kind().request_has_payload() { batch(&[b"x"]) } else { Vec::new() };
     peer.ask(request.clone(), &payload).err().filter(|error| {
         error.is(ErrorCode::Denied)
@@ -179,7 +179,7 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
     let mut config = memory_config(2);
     config.http = Some(([127, 0, 0, 1], 0).into());
     let server = start(config);
-    let ann = close(&server, &[]);
+    let ann = enable_accounts(&server, &[]);
     let requests = requests(ann.create_log("a", LogConfig::memory()).unwrap().id, "none");
     // These three kinds are sent before a login, and carry their own credentials.
     let is_tried = |kind: &&Kind| {
@@ -188,8 +188,10 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
     assert!(requests.iter().map(Request::kind).eq(Kind::ALL.iter().filter(is_tried).copied()));
 
     let passing = |peer: &mut Peer, login| {
-        let native =
-            requests.iter().filter(|it| kept_out(peer, it).is_none()).map(|it| it.kind().name());
+        let native = requests
+            .iter()
+            .filter(|it| access_denial(peer, it).is_none())
+            .map(|it| it.kind().name());
         let http = PATHS.into_iter().filter(|path| passes_http(&server, path, login));
         native.chain(http).collect::<Vec<_>>()
     };
@@ -244,8 +246,10 @@ fn no_grants_on_other_names_tell_a_log_that_exists_from_one_that_does_not() {
     // These are the broadest grants on other names, so no other combination can reveal more.
     let all = ["log", "group", "counter", "transaction", "schema"]
         .map(|scope| format!("admin:{scope}:other*"));
-    let ann =
-        close(&server, &all.iter().map(String::as_str).chain(["admin:query"]).collect::<Vec<_>>());
+    let ann = enable_accounts(
+        &server,
+        &all.iter().map(String::as_str).chain(["admin:query"]).collect::<Vec<_>>(),
+    );
     let log = ann.create_log("secret", LogConfig::memory()).unwrap().id;
     let mut bob = logged_in(&server, "bob");
     let mut answers = |log: LogId, name| {
@@ -269,7 +273,7 @@ fn no_grants_on_other_names_tell_a_log_that_exists_from_one_that_does_not() {
 #[test]
 fn each_record_for_the_log_of_positions_is_judged_by_its_group() {
     let server = start(memory_config(1));
-    drop(close(&server, &["read:group:mine", "manage:group:own", "admin:log:*"]));
+    drop(enable_accounts(&server, &["read:group:mine", "manage:group:own", "admin:log:*"]));
     let mut bob = logged_in(&server, "bob");
     let log = bob.create(POSITIONS_LOG, LogConfig::default()).id;
     let key = |group: &str| {

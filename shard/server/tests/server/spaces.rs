@@ -15,7 +15,7 @@ use pyralog_log::ids::SessionId;
 use pyralog_shard::{RedisConfig, Server, ServerConfig};
 use pyralog_wire::resp::write_command;
 
-use crate::accounts::{PASSWORD, close};
+use crate::accounts::{PASSWORD, enable_accounts};
 use crate::support::{Peer, append, assert_refused, batch, durable_config, memory_config, start};
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -245,7 +245,7 @@ fn a_client_of_redis_may_do_what_its_grants_on_the_log_say() {
     client.create_space(CreateSpace::new("secret", SpaceConfig::default())).unwrap();
     let mut bob = Redis::connect(&server);
     bob.expect("get k -> v");
-    close(&server, &["read:log:s"]);
+    enable_accounts(&server, &["read:log:s"]);
     bob.expect("get k -> NOAUTH\nauth bob wrong -> WRONGPASS");
     let mut login = Vec::new();
     write_command(&mut login, &["auth", "bob", PASSWORD]);
@@ -337,7 +337,7 @@ fn nothing_is_popped_for_a_login_that_has_ended() {
     });
     assert!((0..1_000_000).any(|_| pusher.ask("info").contains("blocked_clients:4")));
     // Creating the first account ends every anonymous login.
-    close(&server, &grants);
+    enable_accounts(&server, &grants);
     let mut login = Vec::new();
     write_command(&mut login, &["auth", "bob", PASSWORD]);
     pusher.0.write_all(&login).unwrap();

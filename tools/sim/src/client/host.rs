@@ -89,7 +89,7 @@ impl Host for CoreHost {
         let address = address.parse();
         let mut dialling = SendWrapper::new(Box::pin(async move {
             let address = address.map_err(io::Error::other)?;
-            Stream::connect(address, StreamOptions::default()).await.map_err(broken)
+            Stream::connect(address, StreamOptions::default()).await.map_err(to_std_io_error)
         }));
         Box::pin(async move {
             let stream = poll_fn(|cx| dialling.as_mut().poll(cx).map(|done| done.map(Socket::new)));
@@ -102,11 +102,11 @@ impl Host for CoreHost {
     }
 
     fn asked(&self, question: Question<'_>) -> Option<Listener> {
-        let pending = self.journal.asked(question);
+        let pending = self.journal.record_request(question);
         let told = SendWrapper::new((Rc::clone(&self.journal), pending));
         Some(Box::new(move |ending| {
             let (journal, pending) = told.take();
-            journal.ended(&pending, ending);
+            journal.record_request_outcome(&pending, ending);
         }))
     }
 }
@@ -123,7 +123,7 @@ impl Socket {
 impl ByteStream for Socket {
     fn poll_read(&mut self, cx: &mut Context<'_>, space: &mut [u8]) -> Poll<io::Result<usize>> {
         // The socket stores the waker, so the future can be dropped after each poll.
-        pin!(self.0.0.read(space)).poll(cx).map_err(broken)
+        pin!(self.0.0.read(space)).poll(cx).map_err(to_std_io_error)
     }
 
     fn poll_write(
@@ -131,11 +131,11 @@ impl ByteStream for Socket {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        pin!(self.0.1.write_some(parts)).poll(cx).map_err(broken)
+        pin!(self.0.1.write_some(parts)).poll(cx).map_err(to_std_io_error)
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
-fn broken(error: IoError) -> io::Error {
+fn to_std_io_error(error: IoError) -> io::Error {
     io::Error::other(error.to_string())
 }

@@ -2,7 +2,7 @@
 //!
 //! The journal hooks in where requests are handed to a connection. It therefore sees only what goes over the wire,
 //! includes the requests that the production client sends on its own, and records each attempt separately. The one
-//! exception is the outcome of an abandoned append, which the caller reports ([`Journal::given_up`]).
+//! exception is the outcome of an abandoned append, which the caller reports ([`Journal::record_failed_delivery`]).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,9 +29,9 @@ use super::translation::{
     changes, content, ids, level, mode, place, refusal, seen, settings, state,
 };
 use crate::history::{
-    CatalogAnswer, CatalogAsk, CheckpointSeen, CounterAnswer, CounterAsk, History, IdsDealt, Key,
-    Kind, Mark, Outcome, Place, Read, ReadRefused, RecordId, Refusal, Seen, SessionUse, Truncated,
-    Watermarks,
+    CatalogRequest, CatalogResponse, CheckpointSeen, CounterRequest, CounterResponse, History,
+    IssuedIds, Key, Kind, LogPartition, Mark, Outcome, Read, ReadRefused, RecordId, Refusal,
+    SeenRecord, SessionUse, Truncated, Watermarks,
 };
 
 /// The history recorder of one client.
@@ -44,17 +44,17 @@ pub(super) struct Journal {
     /// For each record that was sent, the number of its append and its index within that append.
     records: RefCell<BTreeMap<RecordId, (u64, u64)>>,
     /// The appends, by number.
-    appends: RefCell<BTreeMap<u64, Sent>>,
+    appends: RefCell<BTreeMap<u64, SentAppend>>,
     /// The partitions in which records generated during fault injection have failed. Their producers fail later records
     /// without sending them.
-    lost: RefCell<BTreeSet<Place>>,
+    lost: RefCell<BTreeSet<LogPartition>>,
     /// For each partition, the offset at which its last fetch response was corrupt.
-    damaged: RefCell<BTreeMap<Place, Offset>>,
+    damaged: RefCell<BTreeMap<LogPartition, Offset>>,
 }
 
 /// An append that was sent.
 #[derive(Clone, Copy, Debug)]
-struct Sent {
+struct SentAppend {
     begun: Mark,
     attempts: u32,
     end: Option<Outcome>,
@@ -62,7 +62,7 @@ struct Sent {
 
 /// A request that awaits its response.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct JournaledRequest {
     begun: Mark,
     request: Request,
     /// The history number of the catalog request, counter request or append.
@@ -101,20 +101,20 @@ impl Journal {
     }
 
     /// Returns whether silent corruption has been injected into the database's files.
-    pub(super) fn is_struck(&self) -> bool {
+    pub(super) fn has_silent_corruption(&self) -> bool {
         let history = self.history.borrow();
         history.events().iter().any(|event| matches!(event.kind, Kind::Struck { .. }))
     }
 
     /// Records the compaction key of a newly generated record.
-    pub(super) fn made(&self, record: RecordId, key: Option<Key>) {
+    pub(super) fn record_compaction_key(&self, record: RecordId, key: Option<Key>) {
         if let Some(key) = key {
             self.keys.borrow_mut().insert(record, key);
         }
     }
 
     /// Records a request that is about to be sent.
-    pub(super) fn asked(&self, question: Question<'_>) -> Pending {
+    pub(super) fn record_request(&self, question: Question<'_>) -> JournaledRequest {
         let (begun, request) = (self.mark(), question.request.clone());
         let (mut number, mut attempt) = (0, 0);
         if let Some(ask) = catalog_ask(&request) {
@@ -127,9 +127,9 @@ impl Journal {
             let (place, before) = (place(truncate.log, truncate.partition), truncate.before.get());
             self.push(Kind::TruncateAsked { request: self.next_request(), place, before });
         } else if let Request::Append(append) = &request {
-            (number, attempt) = self.sent(append, question.payload);
+            (number, attempt) = self.record_append_attempt(append, question.payload);
         }
-        Pending { begun, request, number, attempt }
+        JournaledRequest { begun, request, number, attempt }
     }
 
     fn next_request(&self) -> u64 {
@@ -137,12 +137,12 @@ impl Journal {
     }
 
     /// Records an attempt of an append. Returns the append number and the attempt number.
-    fn sent(&self, append: &Append, payload: &[u8]) -> (u64, u32) {
+    fn record_append_attempt(&self, append: &Append, payload: &[u8]) -> (u64, u32) {
         let (records, session) = sent_records(payload);
         let known = self.records.borrow().get(&records[0]).map(|(append, _)| *append);
         let number = known.unwrap_or_else(|| {
             let place = place(append.log, append.partition);
-            self.begun(place, append.durability, session.is_some(), records)
+            self.record_new_append(place, append.durability, session.is_some(), records)
         });
         let attempt = {
             let mut appends = self.appends.borrow_mut();
@@ -161,9 +161,9 @@ impl Journal {
     }
 
     /// Records a new append, and returns its number.
-    fn begun(
+    fn record_new_append(
         &self,
-        place: Place,
+        place: LogPartition,
         level: Option<Durability>,
         idempotent: bool,
         records: Vec<RecordId>,
@@ -173,7 +173,7 @@ impl Journal {
         let keys: Vec<Option<Key>> = records.iter().map(|record| known.remove(record)).collect();
         let places = (0..).zip(&records).map(|(index, record)| (*record, (number, index)));
         self.records.borrow_mut().extend(places);
-        self.appends.borrow_mut().insert(number, Sent { begun, attempts: 0, end: None });
+        self.appends.borrow_mut().insert(number, SentAppend { begun, attempts: 0, end: None });
         let level = level.map(self::level);
         self.push(Kind::AppendBegun { append: number, place, level, idempotent, records });
         if keys.iter().any(Option::is_some) {
@@ -183,23 +183,27 @@ impl Journal {
     }
 
     /// Records the outcome of a request.
-    pub(super) fn ended(&self, asked: &Pending, ending: Result<&Answered, Fate>) {
+    pub(super) fn record_request_outcome(
+        &self,
+        asked: &JournaledRequest,
+        ending: Result<&Answered, Fate>,
+    ) {
         let ended = match ending {
             Ok(Answered { reply: Reply::Done(response), payload }) => {
                 let payload = payload.clone().unwrap_or_default();
-                self.answered(asked, response, payload);
-                Ended::Answered(response)
+                self.record_response(asked, response, payload);
+                AttemptOutcome::Answered(response)
             }
             Ok(Answered { reply: Reply::Refused(reply), .. }) => {
-                self.refused(asked, reply);
+                self.record_error_reply(asked, reply);
                 if reply.retry == Retry::UnknownOutcome {
-                    Ended::Unknown
+                    AttemptOutcome::Unknown
                 } else {
-                    Ended::Refused(reply)
+                    AttemptOutcome::Refused(reply)
                 }
             }
-            Err(Fate::Unsent) => Ended::Unsent,
-            Err(Fate::Lost) => Ended::Unknown,
+            Err(Fate::Unsent) => AttemptOutcome::Unsent,
+            Err(Fate::Lost) => AttemptOutcome::Unknown,
         };
         if catalog_ask(&asked.request).is_some() {
             let answer = catalog_answer(&ended);
@@ -211,7 +215,7 @@ impl Journal {
     }
 
     /// Records the server state that a response reveals, regardless of how the client handles it.
-    fn answered(&self, asked: &Pending, response: &Response, payload: Buffer) {
+    fn record_response(&self, asked: &JournaledRequest, response: &Response, payload: Buffer) {
         let begun = asked.begun;
         match (&asked.request, response) {
             (Request::Append(_), Response::Append(appended)) => {
@@ -269,7 +273,7 @@ impl Journal {
             }
             (Request::DealIds(_), Response::DealIds(dealt)) => {
                 let (slot, first, count) = (dealt.slot, dealt.first_tick, dealt.count.into());
-                self.push(Kind::IdsDealt(IdsDealt { begun, slot, first, count }));
+                self.push(Kind::IdsDealt(IssuedIds { begun, slot, first, count }));
             }
             (Request::ListCounters(_), Response::ListCounters(page)) => {
                 let counters = page.counters.iter();
@@ -281,7 +285,7 @@ impl Journal {
     }
 
     /// Records the server state that an error response reveals.
-    fn refused(&self, asked: &Pending, reply: &ErrorReply) {
+    fn record_error_reply(&self, asked: &JournaledRequest, reply: &ErrorReply) {
         let (begun, refusal) = (asked.begun, refusal(reply));
         match &asked.request {
             Request::Fetch(fetch) => self.push(Kind::ReadRefused(ReadRefused {
@@ -312,7 +316,7 @@ impl Journal {
 
     /// Returns the number of a record's append, its index within the append, and the append's state, if the record was
     /// ever sent.
-    fn append_of(&self, record: RecordId) -> Option<(u64, u64, Sent)> {
+    fn append_of(&self, record: RecordId) -> Option<(u64, u64, SentAppend)> {
         let (append, index) = *self.records.borrow().get(&record)?;
         Some((append, index, self.appends.borrow()[&append]))
     }
@@ -335,7 +339,7 @@ impl Journal {
 
     /// Records the failure of the sessionless append that starts with this record. Does nothing if the append was never
     /// sent.
-    pub(super) fn given_up_raw(&self, first: RecordId, outcome: Outcome) {
+    pub(super) fn record_failed_raw_append(&self, first: RecordId, outcome: Outcome) {
         if let Some((append, ..)) = self.append_of(first) {
             self.end(append, outcome);
         }
@@ -343,7 +347,13 @@ impl Journal {
 
     /// Records that the application was told that this record failed. `made` is the history position at which the
     /// record was generated.
-    pub(super) fn given_up(&self, record: RecordId, place: Place, made: Mark, outcome: Outcome) {
+    pub(super) fn record_failed_delivery(
+        &self,
+        record: RecordId,
+        place: LogPartition,
+        made: Mark,
+        outcome: Outcome,
+    ) {
         let stopped = {
             let history = self.history.borrow();
             let since = history.events().iter().enumerate().skip(made.0);
@@ -358,7 +368,7 @@ impl Journal {
             }
             None if stopped.is_some() => drop(self.lost.borrow_mut().insert(place)),
             None if !self.lost.borrow().contains(&place) => {
-                let append = self.begun(place, None, true, vec![record]);
+                let append = self.record_new_append(place, None, true, vec![record]);
                 self.end(append, outcome);
             }
             _ => {}
@@ -382,7 +392,7 @@ impl Journal {
             return; // No record has reached the requested timestamp yet.
         }
         let place = place(fetch.log, fetch.partition);
-        let mut records: Vec<Seen> = batches.iter().flat_map(seen).collect();
+        let mut records: Vec<SeenRecord> = batches.iter().flat_map(seen).collect();
         let handed = batches.first().zip(batches.last());
         let handed = handed.map(|(first, last)| first.offsets().start..last.offsets().end);
         // A read by timestamp starts at the first returned record, and earlier records in the response were not
@@ -396,7 +406,7 @@ impl Journal {
             // A single corrupt response may be caused by the network, and the client retries it.
             if self.damaged.borrow_mut().insert(place, end) == Some(end) {
                 let content = Err("arrived corrupt twice".to_owned());
-                records.push(Seen { offset: end.get(), content });
+                records.push(SeenRecord { offset: end.get(), content });
                 end = Offset::new(end.get() + 1);
             }
         } else {
@@ -432,7 +442,7 @@ impl Journal {
 }
 
 /// The outcome of an attempt.
-enum Ended<'a> {
+enum AttemptOutcome<'a> {
     Answered(&'a Response),
     Refused(&'a ErrorReply),
     /// The request was never sent.
@@ -465,63 +475,65 @@ fn sent_records(payload: &[u8]) -> (Vec<RecordId>, Option<Session>) {
 }
 
 /// Returns the catalog change that a request asks for, if any.
-fn catalog_ask(request: &Request) -> Option<CatalogAsk> {
+fn catalog_ask(request: &Request) -> Option<CatalogRequest> {
     Some(match request {
         Request::CreateLog(create) => {
-            CatalogAsk::Create { name: create.name.clone(), settings: settings(&create.config) }
+            CatalogRequest::Create { name: create.name.clone(), settings: settings(&create.config) }
         }
         Request::AlterLog(alter) => {
-            CatalogAsk::Alter { name: alter.name.clone(), changes: changes(&alter.changes) }
+            CatalogRequest::Alter { name: alter.name.clone(), changes: changes(&alter.changes) }
         }
-        Request::DeleteLog(delete) => CatalogAsk::Delete { name: delete.name.clone() },
+        Request::DeleteLog(delete) => CatalogRequest::Delete { name: delete.name.clone() },
         _ => return None,
     })
 }
 
-fn catalog_answer(ended: &Ended<'_>) -> CatalogAnswer {
+fn catalog_answer(ended: &AttemptOutcome<'_>) -> CatalogResponse {
     match ended {
-        Ended::Answered(Response::CreateLog(log) | Response::AlterLog(log)) => {
-            CatalogAnswer::Done { log: log.id.get() }
+        AttemptOutcome::Answered(Response::CreateLog(log) | Response::AlterLog(log)) => {
+            CatalogResponse::Done { log: log.id.get() }
         }
-        Ended::Answered(Response::DeleteLog(deleted)) => {
-            CatalogAnswer::Done { log: deleted.id.get() }
+        AttemptOutcome::Answered(Response::DeleteLog(deleted)) => {
+            CatalogResponse::Done { log: deleted.id.get() }
         }
-        Ended::Answered(_) | Ended::Unknown => CatalogAnswer::Unknown,
-        Ended::Refused(reply) => CatalogAnswer::Refused(refusal(reply)),
-        Ended::Unsent => CatalogAnswer::Refused(Refusal::default()),
+        AttemptOutcome::Answered(_) | AttemptOutcome::Unknown => CatalogResponse::Unknown,
+        AttemptOutcome::Refused(reply) => CatalogResponse::Refused(refusal(reply)),
+        AttemptOutcome::Unsent => CatalogResponse::Refused(Refusal::default()),
     }
 }
 
 /// Returns the counter name and the operation, for a counter request.
-fn counter_ask(request: &Request) -> Option<(String, CounterAsk)> {
+fn counter_ask(request: &Request) -> Option<(String, CounterRequest)> {
     Some(match request {
         Request::CreateCounter(create) => {
-            (create.name.clone(), CounterAsk::Create { mode: mode(&create.config) })
+            (create.name.clone(), CounterRequest::Create { mode: mode(&create.config) })
         }
         Request::TakeNumbers(take) => {
-            (take.name.clone(), CounterAsk::Take { count: take.count.into() })
+            (take.name.clone(), CounterRequest::Take { count: take.count.into() })
         }
-        Request::DescribeCounter(describe) => (describe.name.clone(), CounterAsk::Describe),
+        Request::DescribeCounter(describe) => (describe.name.clone(), CounterRequest::Describe),
         Request::RaiseCounter(raise) => {
-            (raise.name.clone(), CounterAsk::Raise { value: raise.value })
+            (raise.name.clone(), CounterRequest::Raise { value: raise.value })
         }
         _ => return None,
     })
 }
 
-fn counter_answer(ended: &Ended<'_>) -> CounterAnswer {
+fn counter_answer(ended: &AttemptOutcome<'_>) -> CounterResponse {
     match ended {
-        Ended::Answered(Response::TakeNumbers(taken)) => {
-            CounterAnswer::Taken { first: taken.first, count: taken.count.into() }
+        AttemptOutcome::Answered(Response::TakeNumbers(taken)) => {
+            CounterResponse::Taken { first: taken.first, count: taken.count.into() }
         }
-        Ended::Answered(
+        AttemptOutcome::Answered(
             Response::CreateCounter(info)
             | Response::DescribeCounter(info)
             | Response::RaiseCounter(info),
-        ) => state(info).map_or(CounterAnswer::Unopened, CounterAnswer::State),
-        Ended::Answered(_) | Ended::Unknown => CounterAnswer::Unknown,
-        Ended::Refused(reply) if reply.is(ErrorCode::CounterBehind) => CounterAnswer::Behind,
-        Ended::Refused(reply) => CounterAnswer::Refused(refusal(reply)),
-        Ended::Unsent => CounterAnswer::Refused(Refusal::default()),
+        ) => state(info).map_or(CounterResponse::Unopened, CounterResponse::State),
+        AttemptOutcome::Answered(_) | AttemptOutcome::Unknown => CounterResponse::Unknown,
+        AttemptOutcome::Refused(reply) if reply.is(ErrorCode::CounterBehind) => {
+            CounterResponse::Behind
+        }
+        AttemptOutcome::Refused(reply) => CounterResponse::Refused(refusal(reply)),
+        AttemptOutcome::Unsent => CounterResponse::Refused(Refusal::default()),
     }
 }

@@ -11,11 +11,11 @@ use pyralog_log::proof::{Checkpoint, NodeKey, SignedCheckpoint, Stated, Subject,
 
 use super::SimClient;
 use super::translation::{place, seen_in};
-use crate::history::{Kind, Proven, Seen};
+use crate::history::{Kind, ProvenRecord, SeenRecord};
 
 /// The checkpoints that a client trusts, for each partition.
 #[derive(Debug, Default)]
-pub struct Believed {
+pub struct TrustedCheckpoints {
     trust: BTreeMap<Subject, Trust>,
 }
 
@@ -29,7 +29,7 @@ impl SimClient {
         &self,
         log: &str,
         partition: PartitionId,
-        believed: &mut Believed,
+        believed: &mut TrustedCheckpoints,
     ) -> Result<(), ClientError> {
         let journal = &self.shared.journal;
         let (begun, id) = (journal.mark(), self.metadata(log).await?.id);
@@ -83,7 +83,7 @@ impl SimClient {
         &self,
         log: &str,
         partition: PartitionId,
-        believed: &Believed,
+        believed: &TrustedCheckpoints,
         pick: impl FnOnce(u64) -> u64,
     ) -> Result<(), ClientError> {
         let (journal, known) = (&self.shared.journal, self.metadata(log).await?.id);
@@ -107,7 +107,7 @@ impl SimClient {
             Err(error) => return Err(error),
         };
         journal.push(match proven {
-            Ok(()) => Kind::Proven(Proven { begun, place, seen }),
+            Ok(()) => Kind::Proven(ProvenRecord { begun, place, seen }),
             Err(problem) => {
                 let problem = format!("the record at {offset}: {problem}");
                 Kind::Distrusted { begun, place, problem }
@@ -122,7 +122,7 @@ impl SimClient {
         log: &str,
         partition: PartitionId,
         offset: Offset,
-    ) -> Result<Option<(Seen, Hash)>, ClientError> {
+    ) -> Result<Option<(SeenRecord, Hash)>, ClientError> {
         let mut stored = self.stored(log, partition, offset).await?;
         let pyralog_client::Stored::Batches(batches) = stored.next().await? else {
             return Ok(None);

@@ -13,7 +13,7 @@ use super::host::Tasks;
 use super::translation::{place, refusal};
 use super::{SimClient, journal::Journal};
 use crate::history::{Mark, Outcome, RecordId};
-use crate::record::{Made, Recipe};
+use crate::record::{GeneratedRecord, Recipe};
 
 /// A producer that sends records to one log, exactly once and in order per partition. After it is dropped, it still
 /// delivers the records that it has accepted.
@@ -54,13 +54,13 @@ impl Producer {
     ///
     /// # Errors
     /// Fails in the same cases as [`Producer::open`].
-    pub async fn open_mortal(
+    pub async fn open_killable(
         client: &SimClient,
         log: &str,
         config: ProducerConfig,
     ) -> Result<Self, ClientError> {
         let tasks = Tasks::default();
-        let client = client.mortal(&tasks).await?;
+        let client = client.killable_copy(&tasks).await?;
         let mut producer = Self::open(&client, log, config).await?;
         producer.tasks = Some(tasks);
         Ok(producer)
@@ -81,8 +81,8 @@ impl Producer {
         for _ in 0..count {
             let journal = &self.client.shared.journal;
             let (id, marked) = (self.client.new_record(), journal.mark());
-            let made = Made::draw(id, recipe, &mut self.rng);
-            journal.made(id, made.key);
+            let made = GeneratedRecord::draw(id, recipe, &mut self.rng);
+            journal.record_compaction_key(id, made.key);
             let headers = made.headers();
             let record = Record {
                 key: made.name(),
@@ -155,7 +155,7 @@ impl SentRecord {
                     Outcome::Refused(error.reply().map(refusal).unwrap_or_default())
                 };
                 let place = place(log, self.delivery.partition());
-                journal.given_up(self.id, place, self.made, outcome);
+                journal.record_failed_delivery(self.id, place, self.made, outcome);
             }
         }
     }

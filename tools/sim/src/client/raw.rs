@@ -23,7 +23,7 @@ use pyralog_wire::message::{Acks, Append, DealIds, Reply, TakeNumbers};
 use super::SimClient;
 use super::translation::refusal;
 use crate::history::{Outcome, RecordId, Refusal};
-use crate::record::{Made, Recipe};
+use crate::record::{GeneratedRecord, Recipe};
 
 /// The parameters of a raw append.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ impl SimClient {
                 Answer::Unsent | Answer::Refused(_) => {}
             }
         }
-        self.shared.journal.given_up_raw(first, outcome);
+        self.shared.journal.record_failed_raw_append(first, outcome);
         outcome
     }
 
@@ -99,8 +99,8 @@ impl SimClient {
             let mut builder = RowsBuilder::new(config);
             for _ in 0..count {
                 let id = self.new_record();
-                let made = Made::draw(id, append.recipe, rng);
-                self.shared.journal.made(id, made.key);
+                let made = GeneratedRecord::draw(id, append.recipe, rng);
+                self.shared.journal.record_compaction_key(id, made.key);
                 let headers = made.headers();
                 let create_time = Timestamp::new(time::unix_us());
                 let row = Record {
@@ -122,7 +122,7 @@ impl SimClient {
     /// # Errors
     /// Returns the error code, or `None` if there was no response.
     pub async fn deal_ids(&self, shard: Option<u16>, count: u32) -> Result<(), Option<ErrorCode>> {
-        self.ask_shard(shard, DealIds { count }.into()).await
+        self.send_to_shard_once(shard, DealIds { count }.into()).await
     }
 
     /// Takes counter numbers over a connection to the given shard, or to any shard.
@@ -135,12 +135,12 @@ impl SimClient {
         name: &str,
         count: u32,
     ) -> Result<(), Option<ErrorCode>> {
-        self.ask_shard(shard, TakeNumbers { name: name.to_owned(), count }.into()).await
+        self.send_to_shard_once(shard, TakeNumbers { name: name.to_owned(), count }.into()).await
     }
 
     /// Sends a request without retrying, because a lost response has still consumed its numbers. The journal records
     /// the response.
-    async fn ask_shard(
+    async fn send_to_shard_once(
         &self,
         shard: Option<u16>,
         request: Request,

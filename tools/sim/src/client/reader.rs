@@ -9,7 +9,7 @@ use pyralog_client::{
 use super::SimClient;
 use super::journal::Journal;
 use super::translation::{place, seen};
-use crate::history::{FinalRead, Kind, Seen};
+use crate::history::{FinalRead, Kind, SeenRecord};
 
 /// A reader of one partition, in offset order.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl Reader {
 
     /// Makes the reader assert that it receives every record exactly once.
     #[must_use]
-    pub fn whole(self, client: &SimClient) -> Self {
+    pub fn expect_contiguous(self, client: &SimClient) -> Self {
         Self { whole: Some(Rc::clone(&client.shared.journal)), ..self }
     }
 
@@ -64,7 +64,7 @@ impl Reader {
                 if let (Some(journal), Some(expected)) = (&self.whole, expected) {
                     let partition = self.partition;
                     assert!(
-                        start == expected || journal.is_struck(),
+                        start == expected || journal.has_silent_corruption(),
                         "partition {partition} continues at {start}, expected {expected}"
                     );
                 }
@@ -118,7 +118,7 @@ impl SimClient {
         let high = high.unwrap_or(found.high.get());
         // Records that retention has removed in the meantime are excluded.
         let low = found.low.get().min(high);
-        records.retain(|seen: &Seen| seen.offset >= low);
+        records.retain(|seen: &SeenRecord| seen.offset >= low);
         let read =
             FinalRead { begun, place: place(log.id, partition), low, high, records, damaged };
         self.shared.journal.push(Kind::FinalRead(read.clone()));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{CatalogAnswer, CounterAnswer, History, Kind, Outcome};
+use crate::history::{CatalogResponse, CounterResponse, History, Kind, Outcome};
 use crate::run::run;
 use crate::scenario::Scenario;
 
@@ -10,10 +10,10 @@ use crate::scenario::Scenario;
 fn name(kind: &Kind) -> Option<&'static str> {
     Some(match kind {
         Kind::AppendEnded { outcome: Outcome::Acked { .. }, .. } => "acknowledged",
-        Kind::CatalogAnswered { answer: CatalogAnswer::Done { .. }, .. } => "changed the catalog",
+        Kind::CatalogAnswered { answer: CatalogResponse::Done { .. }, .. } => "changed the catalog",
         Kind::CatalogSeen { present, .. } if !present.is_empty() => "looked at the catalog",
         Kind::CheckpointSeen(_) => "saw a checkpoint",
-        Kind::CounterAnswered { answer: CounterAnswer::Taken { .. }, .. } => "took numbers",
+        Kind::CounterAnswered { answer: CounterResponse::Taken { .. }, .. } => "took numbers",
         Kind::CountersSeen { counters, .. } if !counters.is_empty() => "looked at counters",
         Kind::FinalRead(read) if !read.records.is_empty() => "read everything",
         Kind::IdsDealt(_) => "got ids",

@@ -8,13 +8,14 @@ use pyralog_wire::message::{CounterConfig, CounterInfo, CounterMode};
 use pyralog_wire::{ErrorReply, Integrity, LogChanges, LogConfig};
 
 use crate::history::{
-    self, CounterState, IdRun, Level, LogSettings, Place, RecordId, Refusal, Seen, Storage,
+    self, CounterState, IdRun, Level, LogPartition, LogSettings, RecordId, Refusal, SeenRecord,
+    Storage,
 };
 use crate::record;
 
 /// Returns the history's identifier for a partition.
-pub(super) fn place(log: LogId, partition: PartitionId) -> Place {
-    Place { log: log.get(), partition: partition.get() }
+pub(super) fn place(log: LogId, partition: PartitionId) -> LogPartition {
+    LogPartition { log: log.get(), partition: partition.get() }
 }
 
 /// Converts a durability to the history's type.
@@ -37,7 +38,7 @@ pub(super) const fn settings(config: &LogConfig) -> LogSettings {
         },
         memory_bytes_max: config.memory_bytes_max,
         ttl_ms: config.ttl_ms,
-        life: history::Life {
+        life: history::Lifecycle {
             retention_ms: config.retention.age_ms,
             retention_bytes: config.retention.bytes,
             is_compacted: config.compaction.is_on,
@@ -55,7 +56,7 @@ pub(super) fn changes(changes: &LogChanges) -> history::LogChanges {
         level: changes.durability.map(level),
         memory_bytes_max: changes.memory_bytes_max,
         ttl_ms: changes.ttl_ms,
-        life: history::LifeChanges {
+        life: history::LifecycleChanges {
             retention_ms: changes.retention_ms,
             retention_bytes: changes.retention_bytes,
             is_compacted: changes.compaction,
@@ -73,19 +74,19 @@ pub(super) const fn refusal(reply: &ErrorReply) -> Refusal {
 }
 
 /// Converts the records of a fetched batch to the history's type.
-pub(super) fn seen(batch: &FetchedBatch) -> impl Iterator<Item = Seen> + '_ {
+pub(super) fn seen(batch: &FetchedBatch) -> impl Iterator<Item = SeenRecord> + '_ {
     batch.records().map(|FetchedRecord { offset, key, value, create_time, headers, .. }| {
         seen_in(&RecordView { offset, key, value, create_time, headers })
     })
 }
 
 /// Returns a record's offset, and the workload record id that is decoded from its content.
-pub(super) fn seen_in(record: &RecordView<'_>) -> Seen {
+pub(super) fn seen_in(record: &RecordView<'_>) -> SeenRecord {
     let content = content(record).map_err(|wrong| wrong.to_string());
-    Seen { offset: record.offset.get(), content }
+    SeenRecord { offset: record.offset.get(), content }
 }
 
-pub(super) fn content(record: &RecordView<'_>) -> Result<RecordId, record::Wrong> {
+pub(super) fn content(record: &RecordView<'_>) -> Result<RecordId, record::RecordValueError> {
     let header = record.headers.first(record::TOMBSTONE_HEADER).flatten();
     record::read(record.key, record.value, header)
 }

@@ -1,10 +1,10 @@
 //! History types for the record lifecycle: retention, compaction, tiering and proofs.
 
-use super::{Mark, Place, Seen};
+use super::{LogPartition, Mark, SeenRecord};
 
 /// The lifecycle settings of a log. A retention limit of zero means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Life {
+pub struct Lifecycle {
     /// The age in milliseconds of a segment's newest record at which the segment is deleted.
     pub retention_ms: u64,
     /// The partition size in bytes above which the oldest segments are deleted.
@@ -21,20 +21,20 @@ pub struct Life {
     pub is_proven: bool,
 }
 
-/// Changes to a [`Life`]. A field that is `None` leaves its setting unchanged.
+/// Changes to a [`Lifecycle`]. A field that is `None` leaves its setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LifeChanges {
-    /// The new value of [`Life::retention_ms`].
+pub struct LifecycleChanges {
+    /// The new value of [`Lifecycle::retention_ms`].
     pub retention_ms: Option<u64>,
-    /// The new value of [`Life::retention_bytes`].
+    /// The new value of [`Lifecycle::retention_bytes`].
     pub retention_bytes: Option<u64>,
-    /// The new value of [`Life::is_compacted`].
+    /// The new value of [`Lifecycle::is_compacted`].
     pub is_compacted: Option<bool>,
-    /// The new value of [`Life::lag_ms`].
+    /// The new value of [`Lifecycle::lag_ms`].
     pub lag_ms: Option<u64>,
-    /// The new value of [`Life::tombstone_ms`].
+    /// The new value of [`Lifecycle::tombstone_ms`].
     pub tombstone_ms: Option<u64>,
-    /// The new value of [`Life::is_tiered`].
+    /// The new value of [`Lifecycle::is_tiered`].
     pub is_tiered: Option<bool>,
 }
 
@@ -44,7 +44,7 @@ pub struct Orphan {
     /// The object's key.
     pub key: String,
     /// The partition that the object belongs to.
-    pub place: Place,
+    pub place: LogPartition,
 }
 
 /// An acknowledged request to remove the oldest records of a partition.
@@ -53,7 +53,7 @@ pub struct Truncated {
     /// The history position just before the request was sent.
     pub begun: Mark,
     /// The partition that the event refers to.
-    pub place: Place,
+    pub place: LogPartition,
     /// The first offset that the client requested to keep.
     pub before: u64,
     /// The low watermark in the response.
@@ -66,7 +66,7 @@ pub struct CheckpointSeen {
     /// The history position just before the request was sent.
     pub begun: Mark,
     /// The partition that the event refers to.
-    pub place: Place,
+    pub place: LogPartition,
     /// The cluster id in the checkpoint.
     pub cluster: u64,
     /// The number of batches in the tree.
@@ -79,13 +79,13 @@ pub struct CheckpointSeen {
 
 /// A record whose inclusion proof a client verified against a trusted checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proven {
+pub struct ProvenRecord {
     /// The history position just before the request was sent.
     pub begun: Mark,
     /// The partition that the event refers to.
-    pub place: Place,
+    pub place: LogPartition,
     /// The proven record.
-    pub seen: Seen,
+    pub seen: SeenRecord,
 }
 
 /// A record's compaction key, and whether the record is a tombstone.

@@ -1,6 +1,6 @@
 //! History types for catalog requests and their responses.
 
-use super::{Life, LifeChanges};
+use super::{Lifecycle, LifecycleChanges};
 
 /// The durability level that an acknowledgement guarantees, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,7 +36,7 @@ pub struct LogSettings {
     /// The time in milliseconds after which a record of an in-memory log may expire, or 0 for never.
     pub ttl_ms: u64,
     /// The lifecycle settings of a durable log.
-    pub life: Life,
+    pub life: Lifecycle,
 }
 
 /// Changes to a log's settings. A field that is `None` leaves its setting unchanged.
@@ -49,7 +49,7 @@ pub struct LogChanges {
     /// The new time to live in milliseconds.
     pub ttl_ms: Option<u64>,
     /// The changes to the lifecycle settings.
-    pub life: LifeChanges,
+    pub life: LifecycleChanges,
 }
 
 /// An error response from the server, with its code and detail as defined in docs/reference/protocol.md.
@@ -65,7 +65,7 @@ pub struct Refusal {
 
 /// A request to change the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CatalogAsk {
+pub enum CatalogRequest {
     /// Creates a log.
     Create {
         /// The name of the log.
@@ -87,7 +87,7 @@ pub enum CatalogAsk {
     },
 }
 
-impl CatalogAsk {
+impl CatalogRequest {
     /// Returns the name of the log that the request refers to.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -99,7 +99,7 @@ impl CatalogAsk {
 
 /// The outcome of a catalog request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CatalogAnswer {
+pub enum CatalogResponse {
     /// The request succeeded.
     Done {
         /// The id of the affected log.

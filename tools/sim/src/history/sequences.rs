@@ -17,7 +17,7 @@ pub struct IdRun {
 
 /// A run of ids that the id service issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IdsDealt {
+pub struct IssuedIds {
     /// The history position just before the request was sent.
     pub begun: Mark,
     /// The slot of the ids.
@@ -56,7 +56,7 @@ impl CounterMode {
 
 /// A request to a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CounterAsk {
+pub enum CounterRequest {
     /// Creates the counter.
     Create {
         /// The durability mode of the new counter.
@@ -89,7 +89,7 @@ pub struct CounterState {
 
 /// The outcome of a counter request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CounterAnswer {
+pub enum CounterResponse {
     /// The counter issued a range of numbers.
     Taken {
         /// The first number of the range.
@@ -120,12 +120,12 @@ impl History {
             match &event.kind {
                 Kind::CounterAsked { request, name, ask } if name == counter => {
                     let count = match ask {
-                        CounterAsk::Take { count } => *count,
-                        CounterAsk::Raise { value } => {
+                        CounterRequest::Take { count } => *count,
+                        CounterRequest::Raise { value } => {
                             highest = highest.max(*value);
                             0
                         }
-                        CounterAsk::Create { .. } | CounterAsk::Describe => 0,
+                        CounterRequest::Create { .. } | CounterRequest::Describe => 0,
                     };
                     doubtful = doubtful.saturating_add(count);
                     asked.insert(*request, count);
@@ -133,14 +133,14 @@ impl History {
                 Kind::CounterAnswered { request, answer } => {
                     let Some(count) = asked.remove(request) else { continue };
                     match answer {
-                        CounterAnswer::Taken { first, count } => {
+                        CounterResponse::Taken { first, count } => {
                             highest = highest.max(first.saturating_add(count - 1));
                         }
-                        CounterAnswer::State(state) => highest = highest.max(state.last),
-                        CounterAnswer::Unknown => continue,
-                        CounterAnswer::Behind
-                        | CounterAnswer::Unopened
-                        | CounterAnswer::Refused(_) => {}
+                        CounterResponse::State(state) => highest = highest.max(state.last),
+                        CounterResponse::Unknown => continue,
+                        CounterResponse::Behind
+                        | CounterResponse::Unopened
+                        | CounterResponse::Refused(_) => {}
                     }
                     doubtful -= count;
                 }
@@ -170,18 +170,18 @@ mod tests {
         };
         let answered = |request, answer| Kind::CounterAnswered { request, answer };
         let state = CounterState { mode: CounterMode::Always, last: 30, durable: 99 };
-        tell(asked(1, "a", CounterAsk::Take { count: 5 }));
-        tell(answered(1, CounterAnswer::Taken { first: 6, count: 5 }));
-        tell(asked(2, "a", CounterAsk::Take { count: 7 }));
-        tell(answered(2, CounterAnswer::Unknown));
-        tell(asked(3, "a", CounterAsk::Take { count: 11 }));
-        tell(answered(3, CounterAnswer::Behind));
-        tell(asked(4, "b", CounterAsk::Take { count: 1_000 }));
+        tell(asked(1, "a", CounterRequest::Take { count: 5 }));
+        tell(answered(1, CounterResponse::Taken { first: 6, count: 5 }));
+        tell(asked(2, "a", CounterRequest::Take { count: 7 }));
+        tell(answered(2, CounterResponse::Unknown));
+        tell(asked(3, "a", CounterRequest::Take { count: 11 }));
+        tell(answered(3, CounterResponse::Behind));
+        tell(asked(4, "b", CounterRequest::Take { count: 1_000 }));
         assert_eq!(history.highest_number("a"), 10 + 7);
         let counters = vec![("a".to_owned(), Some(state)), ("b".to_owned(), None)];
         history.push(1, 1, Kind::CountersSeen { begun: Mark(0), counters });
         assert_eq!(history.highest_number("a"), 30 + 7);
-        history.push(1, 1, asked(5, "a", CounterAsk::Raise { value: 50 }));
+        history.push(1, 1, asked(5, "a", CounterRequest::Raise { value: 50 }));
         assert_eq!(history.highest_number("a"), 50 + 7);
         assert_eq!(history.highest_number("b"), 1_000);
     }

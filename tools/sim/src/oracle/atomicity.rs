@@ -12,7 +12,7 @@ use super::evidence::{Evidence, Sighting};
 use super::{Violation, violation};
 use crate::history::{FinalRead, Kind, Read};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (event, sightings) in &evidence.sightings {
         for sighting in sightings.iter().filter(|sighting| sighting.base().is_none()) {
@@ -111,11 +111,11 @@ fn ends(
 #[cfg(test)]
 mod tests {
     use crate::history::{FinalRead, Kind};
-    use crate::oracle::story::Story;
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn a_read_may_begin_in_the_middle() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(4, 0);
         let begun = story.mark();
         story.read_seen(begun, 2, story.seen(append, 2..4));
@@ -124,58 +124,58 @@ mod tests {
 
     #[test]
     fn an_append_that_ends_too_early_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (one, next) = (story.append(3), story.append(1));
         let seen = [story.seen(one, 0..2), story.seen(next, 0..1)].concat();
         let begun = story.mark();
         story.read_seen(begun, 0, seen);
-        story.assert_guilty("atomicity", "ends with its record 1 of 3 at 1");
+        story.assert_violation("atomicity", "ends with its record 1 of 3 at 1");
     }
 
     #[test]
     fn an_append_that_begins_too_late_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (one, next) = (story.append(1), story.append(3));
         let seen = [story.seen(one, 0..1), story.seen(next, 1..3)].concat();
         let begun = story.mark();
         story.read_seen(begun, 0, seen);
-        story.assert_guilty("atomicity", "begins with its record 1 at 1");
+        story.assert_violation("atomicity", "begins with its record 1 at 1");
     }
 
     #[test]
     fn records_out_of_order_are_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(2);
         let seen = [story.seen(append, 1..2), story.seen(append, 0..1)].concat();
         let begun = story.mark();
         story.read_seen(begun, 0, seen);
-        story.assert_guilty("atomicity", "there is no room before it");
+        story.assert_violation("atomicity", "there is no room before it");
     }
 
     #[test]
     fn half_an_append_at_the_end_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(4);
         let begun = story.mark();
         story.read_seen(begun, 0, story.seen(append, 0..3));
-        story.assert_guilty("atomicity", "ends with its record 2 of 4 at 2");
+        story.assert_violation("atomicity", "ends with its record 2 of 4 at 2");
     }
 
     #[test]
     fn half_an_append_at_the_beginning_is_a_violation() {
-        let mut story = Story::in_memory(1 << 20);
+        let mut story = HistoryBuilder::in_memory(1 << 20);
         let append = story.wrote(4, 0);
         let begun = story.mark();
         let records = story.final_seen(append, 1..4, 0);
         let (place, damaged) = (story.place(), Vec::new());
         let read = FinalRead { begun, place, low: 1, high: 4, records, damaged };
         story.push(Kind::FinalRead(read));
-        story.assert_guilty("atomicity", "begins with its record 1 at 1");
+        story.assert_violation("atomicity", "begins with its record 1 at 1");
     }
 
     #[test]
     fn a_truncation_may_be_in_the_middle() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(4, 0);
         story.truncate(1);
         let begun = story.mark();
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn damage_takes_single_batches() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(4, 0);
         story.strike("bit rot");
         let begun = story.mark();

@@ -20,9 +20,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pyralog_client::is_internal;
 
-use super::evidence::{Append, Ask, Evidence, Window};
+use super::evidence::{Append, CatalogCall, Evidence, Window};
 use super::{Violation, violation};
-use crate::history::{CatalogAnswer, CatalogAsk, End, Kind, Mark, Outcome, Place, Target};
+use crate::history::{
+    CatalogRequest, CatalogResponse, Kind, LogPartition, Mark, Outcome, ProcessExit, Target,
+};
 
 /// The error code for a log that does not exist.
 const UNKNOWN_LOG: u16 = 300;
@@ -31,7 +33,7 @@ const UNKNOWN_PARTITION: u16 = 301;
 /// The error code for a log name that is already in use.
 const LOG_EXISTS: u16 = 302;
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     // Group the appends by the disk lifetime in which they ended.
     let mut ended = vec![Vec::new(); evidence.lives()];
@@ -41,7 +43,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
         }
     }
     for (life, ended) in ended.iter().enumerate() {
-        let mut judge = Judge::of(evidence, life);
+        let mut judge = CatalogChecker::of(evidence, life);
         judge.ids();
         judge.observations();
         judge.appends(ended);
@@ -60,19 +62,19 @@ struct Log<'h> {
     deleted: Option<usize>,
 }
 
-struct Judge<'a, 'h> {
+struct CatalogChecker<'a, 'h> {
     evidence: &'a Evidence<'h>,
     life: usize,
     logs: BTreeMap<u64, Log<'h>>,
     ids: BTreeMap<&'h str, BTreeSet<u64>>,
     /// The requests of this disk lifetime that were not rejected, by log name.
-    asks: BTreeMap<&'h str, Vec<&'a Ask<'h>>>,
+    asks: BTreeMap<&'h str, Vec<&'a CatalogCall<'h>>>,
     /// The first event that corrupted the catalog's files, or `usize::MAX` if none did.
     struck: usize,
     violations: Vec<Violation>,
 }
 
-impl<'a, 'h> Judge<'a, 'h> {
+impl<'a, 'h> CatalogChecker<'a, 'h> {
     fn of(evidence: &'a Evidence<'h>, life: usize) -> Self {
         let struck = evidence
             .of_life(life)
@@ -92,13 +94,13 @@ impl<'a, 'h> Judge<'a, 'h> {
                 judge.asks.entry(ask.what.name()).or_default().push(ask);
             }
         }
-        judge.learn();
+        judge.collect_logs();
         judge
     }
 
     /// Records every log that is known to have existed. Ignores responses after catalog corruption, because they may
     /// refer to other logs with the same ids.
-    fn learn(&mut self) {
+    fn collect_logs(&mut self) {
         let struck = self.struck;
         let told = self.evidence.of_life(self.life).take_while(|(event, _)| *event < struck);
         for (event, entry) in told {
@@ -111,12 +113,12 @@ impl<'a, 'h> Judge<'a, 'h> {
                         }
                     }
                 }
-                Kind::CatalogAnswered { request, answer: CatalogAnswer::Done { log } } => {
-                    if let Some(ask) = self.evidence.logs.ask(*request)
+                Kind::CatalogAnswered { request, answer: CatalogResponse::Done { log } } => {
+                    if let Some(ask) = self.evidence.logs.catalog_call(*request)
                         && self.evidence.life_of(ask.window(self.evidence)) == Some(self.life)
                     {
                         self.exists(*log, ask.what.name(), event);
-                        if let (CatalogAsk::Delete { .. }, Some(log)) =
+                        if let (CatalogRequest::Delete { .. }, Some(log)) =
                             (ask.what, self.logs.get_mut(log))
                         {
                             log.deleted.get_or_insert(event);
@@ -134,11 +136,11 @@ impl<'a, 'h> Judge<'a, 'h> {
         self.ids.entry(name).or_default().insert(id);
         if other != name {
             let what = format!("log {id} is called {name}, and was called {other}");
-            self.say([born, event], what);
+            self.add_violation([born, event], what);
         }
     }
 
-    fn say(&mut self, events: impl IntoIterator<Item = usize>, what: String) {
+    fn add_violation(&mut self, events: impl IntoIterator<Item = usize>, what: String) {
         self.violations.push(violation("catalog", self.evidence, events, what));
     }
 
@@ -146,7 +148,7 @@ impl<'a, 'h> Judge<'a, 'h> {
     fn ids(&mut self) {
         let creations = self.evidence.logs.asks.iter().filter_map(|ask| {
             let certain = self.evidence.life_of(ask.window(self.evidence)) == Some(self.life);
-            let created = matches!(ask.what, CatalogAsk::Create { .. }) && certain;
+            let created = matches!(ask.what, CatalogRequest::Create { .. }) && certain;
             let (event, id) = ask.done().filter(|_| created)?;
             Some((ask.asked, event, id))
         });
@@ -165,10 +167,13 @@ impl<'a, 'h> Judge<'a, 'h> {
                 continue;
             }
             if let Some((before, answer)) = highest.filter(|(before, _)| *before > id) {
-                self.say([answer, event], format!("id {id} was allocated after id {before}"));
+                self.add_violation(
+                    [answer, event],
+                    format!("id {id} was allocated after id {before}"),
+                );
             }
             if let Some(other) = dealt.insert(id, event) {
-                self.say([other, event], format!("id {id} was allocated twice"));
+                self.add_violation([other, event], format!("id {id} was allocated twice"));
             }
         }
     }
@@ -185,7 +190,7 @@ impl<'a, 'h> Judge<'a, 'h> {
                     self.seen(window, names.as_deref(), present);
                 }
                 Kind::CatalogAnswered { request, answer } => {
-                    if let Some(ask) = self.evidence.logs.ask(*request) {
+                    if let Some(ask) = self.evidence.logs.catalog_call(*request) {
                         self.answered(ask, event, *answer);
                     }
                 }
@@ -249,7 +254,7 @@ impl<'a, 'h> Judge<'a, 'h> {
             if self.is_known_to_all(window, id)
                 && let Some(born) = self.must_exist(window, id)
             {
-                self.say(
+                self.add_violation(
                     [born, window.until],
                     format!("log {name} (id {id}) is gone, but no client deleted it"),
                 );
@@ -260,8 +265,8 @@ impl<'a, 'h> Judge<'a, 'h> {
     /// Returns the event that proves that a log exists throughout `window`, or `None` if the log may be absent.
     fn must_exist(&self, window: Window, id: u64) -> Option<usize> {
         let log = self.logs.get(&id)?;
-        let may_go = |ask: &&Ask<'h>| {
-            let deletes = matches!(ask.what, CatalogAsk::Delete { .. });
+        let may_go = |ask: &&CatalogCall<'h>| {
+            let deletes = matches!(ask.what, CatalogRequest::Delete { .. });
             let it = ask.done().is_none_or(|(_, done)| done == id);
             deletes && it && ask.asked < window.until
         };
@@ -275,29 +280,29 @@ impl<'a, 'h> Judge<'a, 'h> {
         let Some(log) = self.logs.get(&id) else { return false };
         let mut creations = self.asks.get(log.name).into_iter().flatten();
         let acknowledged = creations.any(|ask| {
-            let creates = matches!(ask.what, CatalogAsk::Create { .. });
+            let creates = matches!(ask.what, CatalogRequest::Create { .. });
             creates && ask.done().is_some_and(|(at, done)| done == id && at < window.since)
         });
-        let ended = |(at, _): &(usize, End)| (log.born..window.since).contains(at);
+        let ended = |(at, _): &(usize, ProcessExit)| (log.born..window.since).contains(at);
         acknowledged || self.evidence.ends().iter().any(ended)
     }
 
     fn present(&mut self, window: Window, name: &str, id: u64) {
         if let Some(event) = self.is_deleted(window, id) {
-            self.say(
+            self.add_violation(
                 [event, window.until],
                 format!("log {name} (id {id}) is listed, but was deleted earlier"),
             );
         }
-        let created = |ask: &&Ask<'h>| {
-            let creates = matches!(ask.what, CatalogAsk::Create { .. });
+        let created = |ask: &&CatalogCall<'h>| {
+            let creates = matches!(ask.what, CatalogRequest::Create { .. });
             let it = ask.done().is_none_or(|(_, done)| done == id);
             creates && it && ask.asked < window.until
         };
         let mut asks = self.asks.get(name).into_iter().flatten().copied();
         if !asks.any(|ask| created(&ask)) && !is_internal(name) {
             let what = format!("log {name} (id {id}) exists, but no client requested its creation");
-            self.say([window.until], what);
+            self.add_violation([window.until], what);
         }
     }
 
@@ -306,28 +311,31 @@ impl<'a, 'h> Judge<'a, 'h> {
         self.logs.get(&id)?.deleted.filter(|event| *event < window.since)
     }
 
-    fn answered(&mut self, ask: &Ask<'h>, event: usize, answer: CatalogAnswer) {
+    fn answered(&mut self, ask: &CatalogCall<'h>, event: usize, answer: CatalogResponse) {
         let window = Window { since: ask.asked + 1, until: event };
         if !self.is_ours(window) {
             return;
         }
         match (answer, ask.what) {
-            (CatalogAnswer::Refused(refusal), CatalogAsk::Create { name, .. })
+            (CatalogResponse::Refused(refusal), CatalogRequest::Create { name, .. })
                 if refusal.code == LOG_EXISTS && !self.may_exist(window, name) =>
             {
                 let what =
                     format!("the name {name} was refused as taken, but no such log can exist");
-                self.say([ask.asked, event], what);
+                self.add_violation([ask.asked, event], what);
             }
             (
-                CatalogAnswer::Refused(refusal),
-                CatalogAsk::Alter { name, .. } | CatalogAsk::Delete { name },
+                CatalogResponse::Refused(refusal),
+                CatalogRequest::Alter { name, .. } | CatalogRequest::Delete { name },
             ) if refusal.code == UNKNOWN_LOG => {
                 self.absent(window, name, None);
             }
-            (CatalogAnswer::Done { log }, CatalogAsk::Alter { .. } | CatalogAsk::Delete { .. }) => {
+            (
+                CatalogResponse::Done { log },
+                CatalogRequest::Alter { .. } | CatalogRequest::Delete { .. },
+            ) => {
                 if let Some(deleted) = self.is_deleted(window, log) {
-                    self.say(
+                    self.add_violation(
                         [deleted, event],
                         format!("log {log} was changed, but was deleted earlier"),
                     );
@@ -341,18 +349,18 @@ impl<'a, 'h> Judge<'a, 'h> {
     fn may_exist(&self, window: Window, name: &str) -> bool {
         let mut asks = self.asks.get(name).into_iter().flatten();
         asks.any(|ask| {
-            let creates = matches!(ask.what, CatalogAsk::Create { .. });
+            let creates = matches!(ask.what, CatalogRequest::Create { .. });
             let gone = ask.done().is_some_and(|(_, id)| self.is_deleted(window, id).is_some());
             creates && !gone && ask.asked < window.until
         })
     }
 
     /// Checks that a partition that served a request does not belong to a deleted log.
-    fn served(&mut self, window: Window, place: Place) {
+    fn served(&mut self, window: Window, place: LogPartition) {
         if self.is_ours(window)
             && let Some(deleted) = self.is_deleted(window, place.log)
         {
-            self.say(
+            self.add_violation(
                 [deleted, window.until],
                 format!("{place} served a request, but was deleted earlier"),
             );
@@ -360,7 +368,7 @@ impl<'a, 'h> Judge<'a, 'h> {
     }
 
     /// Checks an error that reported a log or a partition as unknown.
-    fn refused(&mut self, window: Window, place: Place, code: u16) {
+    fn refused(&mut self, window: Window, place: LogPartition, code: u16) {
         if !self.is_ours(window) {
             return;
         }
@@ -368,7 +376,7 @@ impl<'a, 'h> Judge<'a, 'h> {
             && self.is_known_to_all(window, place.log)
             && let Some(born) = self.must_exist(window, place.log)
         {
-            self.say(
+            self.add_violation(
                 [born, window.until],
                 format!("log {} was reported as unknown, but must exist", place.log),
             );
@@ -381,7 +389,7 @@ impl<'a, 'h> Judge<'a, 'h> {
                 "{place} was reported as unknown, but its log has {} partitions",
                 settings.partitions
             );
-            self.say([window.until], what);
+            self.add_violation([window.until], what);
         }
     }
 }

@@ -15,12 +15,12 @@ use std::collections::BTreeMap;
 
 use super::evidence::{Evidence, Window};
 use super::{Violation, violation};
-use crate::history::{CheckpointSeen, Kind, Place, Target};
+use crate::history::{CheckpointSeen, Kind, LogPartition, Target};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let mut trees: BTreeMap<(u64, Place), Tree> = BTreeMap::new();
-    let is_hurt = |place: Place| {
+    let mut trees: BTreeMap<(u64, LogPartition), Tree> = BTreeMap::new();
+    let is_hurt = |place: LogPartition| {
         let struck = Target::Partition(place);
         evidence
             .numbered()
@@ -99,7 +99,12 @@ impl Tree {
 }
 
 /// Reports high watermarks that are below the end of an earlier checkpoint.
-fn uncovered(evidence: &Evidence<'_>, place: Place, tree: &Tree, violations: &mut Vec<Violation>) {
+fn uncovered(
+    evidence: &Evidence<'_>,
+    place: LogPartition,
+    tree: &Tree,
+    violations: &mut Vec<Violation>,
+) {
     for (known, size) in &tree.largest {
         let (_, end, _) = tree.by_size[size];
         // The response may have arrived after the server lost all of its data.
@@ -121,9 +126,9 @@ fn uncovered(evidence: &Evidence<'_>, place: Place, tree: &Tree, violations: &mu
 #[cfg(test)]
 mod tests {
     use crate::history::{CheckpointSeen, Kind};
-    use crate::oracle::story::Story;
+    use crate::oracle::story::HistoryBuilder;
 
-    fn seen(story: &mut Story, tree_size: u64, end: u64, mark: u8) {
+    fn seen(story: &mut HistoryBuilder, tree_size: u64, end: u64, mark: u8) {
         let (begun, place) = (story.mark(), story.place());
         let root = [mark; 32];
         let seen = CheckpointSeen { begun, place, cluster: 1, tree_size, end, root };
@@ -132,7 +137,7 @@ mod tests {
 
     #[test]
     fn one_tree_that_grows_is_right() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         seen(&mut story, 1, 4, 1);
         seen(&mut story, 1, 4, 1);
         seen(&mut story, 3, 9, 2);
@@ -141,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_tree_that_shrinks_is_a_violation_unless_it_was_asked_for_before() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         seen(&mut story, 1, 4, 1);
         let late = story.mark();
         seen(&mut story, 3, 9, 2);
@@ -151,12 +156,12 @@ mod tests {
         story.push(Kind::CheckpointSeen(old));
         story.assert_clean();
         seen(&mut story, 1, 4, 1);
-        story.assert_guilty("checkpoints", "has 1 batches, and had 3 before");
+        story.assert_violation("checkpoints", "has 1 batches, and had 3 before");
     }
 
     #[test]
     fn two_roots_of_one_size_are_a_violation_and_another_cluster_is_another_tree() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         seen(&mut story, 1, 4, 1);
         let (begun, place) = (story.mark(), story.place());
         let other =
@@ -164,25 +169,25 @@ mod tests {
         story.push(Kind::CheckpointSeen(other));
         story.assert_clean();
         seen(&mut story, 1, 4, 2);
-        story.assert_guilty("checkpoints", "two trees of 1 batches");
+        story.assert_violation("checkpoints", "two trees of 1 batches");
     }
 
     #[test]
     fn a_larger_tree_that_does_not_end_later_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         seen(&mut story, 1, 4, 1);
         seen(&mut story, 2, 4, 2);
-        story.assert_guilty("checkpoints", "do not end one after the other");
+        story.assert_violation("checkpoints", "do not end one after the other");
     }
 
     #[test]
     fn what_is_not_believed_is_a_violation_unless_files_were_damaged() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (begun, place) = (story.mark(), story.place());
         let mut hurt = story.clone();
         let distrusted = Kind::Distrusted { begun, place, problem: "it was rolled back".into() };
         story.push(distrusted.clone());
-        story.assert_guilty("checkpoints", "rolled back");
+        story.assert_violation("checkpoints", "rolled back");
         hurt.strike("lost write");
         hurt.push(distrusted);
         hurt.assert_clean();
@@ -190,7 +195,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_comes_after_everything_is_gone_is_of_the_life_before() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         let (begun, place) = (story.mark(), story.place());
         story.wipe();
@@ -203,13 +208,13 @@ mod tests {
 
     #[test]
     fn a_log_that_ends_before_its_checkpoint_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         seen(&mut story, 1, 4, 1);
         story.watermarks(0, 4);
         story.assert_clean();
         seen(&mut story, 2, 6, 2);
         story.watermarks(0, 5);
-        story.assert_guilty("checkpoints", "covered it up to 6");
+        story.assert_violation("checkpoints", "covered it up to 6");
     }
 }

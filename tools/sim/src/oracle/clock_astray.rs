@@ -18,7 +18,7 @@ const CLOCK_ASTRAY: u16 = 503;
 /// by which the mark of another process run or core may be ahead of the clock, minus a margin for clock drift.
 const LEAST_US: i64 = 2_500_000;
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let (mut off, mut least, mut most) = (0_i64, 0_i64, 0_i64);
     for (event, entry) in evidence.numbered() {
@@ -46,9 +46,9 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use crate::history::{Kind, Refusal};
-    use crate::oracle::story::Story;
+    use crate::oracle::story::HistoryBuilder;
 
-    fn refused(story: &mut Story, code: u16) {
+    fn refused(story: &mut HistoryBuilder, code: u16) {
         let begun = story.mark();
         let refusal = Refusal { code, ..Refusal::default() };
         story.push(Kind::IdsRefused { begun, refusal });
@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn a_clock_that_was_set_wrong_may_be_said_to_be() {
         for by_us in [-6_000_000, 3_700_000_000] {
-            let mut story = Story::new();
+            let mut story = HistoryBuilder::new();
             story.push(Kind::ClockJumped { by_us });
             refused(&mut story, 503);
             story.push(Kind::ClockJumped { by_us: -by_us });
@@ -68,13 +68,13 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_not_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.push(Kind::ClockJumped { by_us: 1_000_000 });
         story.push(Kind::ClockJumped { by_us: -2_400_000 });
         refused(&mut story, 500);
         story.assert_clean();
         refused(&mut story, 503);
-        story.assert_guilty("clock_astray", "was moved by 2400 ms");
-        story.assert_guilty_only("clock_astray");
+        story.assert_violation("clock_astray", "was moved by 2400 ms");
+        story.assert_no_other_violations("clock_astray");
     }
 }

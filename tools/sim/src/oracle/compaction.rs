@@ -23,23 +23,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::evidence::{Bounds, Evidence, Fact, Partition, Window, covers, merged};
+use super::evidence::{Evidence, Fact, LifecycleBounds, Partition, Window, covers, merged};
 use super::{Violation, violation};
-use crate::history::{FinalRead, Key, Kind, Place, Read, Seen, Storage};
+use crate::history::{FinalRead, Key, Kind, LogPartition, Read, SeenRecord, Storage};
 
 /// The minimum age in nanoseconds at which a segment is closed: `SEGMENT_AGE_MS_MIN` in `wire`.
-const QUICK: u64 = 100 * MS;
+const SEGMENT_AGE_NS_MIN: u64 = 100 * MS;
 /// Nanoseconds in a millisecond.
 const MS: u64 = 1_000_000;
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for ((life, place), partition) in &evidence.partitions {
         let log = (*life, place.log);
-        let bounds = evidence.logs.life(log, evidence.span_of(*life));
+        let bounds = evidence.logs.lifecycle_bounds(log, evidence.span_of(*life));
         let is_compacted = bounds.is_some_and(|bounds| bounds.is_compacted);
         if is_compacted && partition.storage == Some(Storage::Durable) {
-            Judge::new(evidence, partition).judge(&mut violations);
+            CompactionChecker::new(evidence, partition).find_violations(&mut violations);
         }
     }
     violations
@@ -47,10 +47,10 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 
 /// Returns whether a log may have been compacted before the response that ends `window`. A response that arrives after
 /// the server lost its data may describe the previous disk lifetime.
-pub(super) fn is_possible(evidence: &Evidence<'_>, place: Place, window: Window) -> bool {
+pub(super) fn is_possible(evidence: &Evidence<'_>, place: LogPartition, window: Window) -> bool {
     evidence.lives_of(window).into_iter().any(|life| {
         let window = Window { since: evidence.span_of(life).since, until: window.until };
-        let bounds = evidence.logs.life((life, place.log), window);
+        let bounds = evidence.logs.lifecycle_bounds((life, place.log), window);
         bounds.is_none_or(|bounds| bounds.is_compacted)
     })
 }
@@ -68,24 +68,24 @@ struct Candidate {
 
 /// The result of a read or a final read over a range of offsets.
 #[derive(Clone, Copy, Debug)]
-struct Reading<'h> {
+struct ObservedRead<'h> {
     window: Window,
     from: u64,
     next: u64,
-    records: &'h [Seen],
+    records: &'h [SeenRecord],
     damaged: &'h [Range<u64>],
     is_whole: bool,
 }
 
 /// A record that was known to exist but is missing from a read.
 #[derive(Clone, Copy, Debug)]
-struct Missing {
+struct MissingRecord {
     fact: Fact,
     offset: u64,
     key: Option<Key>,
 }
 
-struct Judge<'a, 'h> {
+struct CompactionChecker<'a, 'h> {
     evidence: &'a Evidence<'h>,
     partition: &'a Partition,
     /// The records of each key: first those with an unknown offset, then the rest by descending offset.
@@ -99,7 +99,7 @@ struct Judge<'a, 'h> {
     reported: Vec<Range<u64>>,
 }
 
-impl<'a, 'h> Judge<'a, 'h> {
+impl<'a, 'h> CompactionChecker<'a, 'h> {
     fn new(evidence: &'a Evidence<'h>, partition: &'a Partition) -> Self {
         let mut places: BTreeMap<usize, u64> = BTreeMap::new();
         for fact in &partition.facts {
@@ -125,7 +125,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         Self { evidence, partition, keys, known, gone, reported }
     }
 
-    fn judge(mut self, violations: &mut Vec<Violation>) {
+    fn find_violations(mut self, violations: &mut Vec<Violation>) {
         let mut readings: Vec<_> = self.readings().collect();
         readings.sort_by_key(|reading| reading.window.since);
         let mut facts = self.partition.facts.iter().peekable();
@@ -142,30 +142,32 @@ impl<'a, 'h> Judge<'a, 'h> {
                 if !reading.is_whole && lawful.contains(&offset) {
                     continue;
                 }
-                match self.wrong_with(&missing, reading) {
+                match self.invalid_removal_reason(&missing, reading) {
                     None => drop(lawful.insert(offset)),
-                    Some(wrong) => violations.push(self.complain(&missing, reading, &wrong)),
+                    Some(wrong) => {
+                        violations.push(self.removal_violation(&missing, reading, &wrong))
+                    }
                 }
             }
             self.resurrected(reading, violations);
         }
     }
 
-    fn readings(&self) -> impl Iterator<Item = Reading<'h>> + use<'h> {
+    fn readings(&self) -> impl Iterator<Item = ObservedRead<'h>> + use<'h> {
         let (place, span) = (self.partition.place, self.evidence.span_of(self.partition.life));
         self.evidence.of_life(self.partition.life).filter_map(move |(event, entry)| {
             let reading = match &entry.kind {
                 Kind::Read(Read { begun, place: of, from, records, next, .. }) if *of == place => {
                     let window = Window { since: begun.0, until: event };
                     let (from, next, damaged) = (*from, *next, &[][..]);
-                    Reading { window, from, next, records, damaged, is_whole: false }
+                    ObservedRead { window, from, next, records, damaged, is_whole: false }
                 }
                 Kind::FinalRead(FinalRead { begun, place: of, low, high, records, damaged })
                     if *of == place =>
                 {
                     let window = Window { since: begun.0, until: event };
                     let (from, next) = (*low, *high);
-                    Reading { window, from, next, records, damaged, is_whole: true }
+                    ObservedRead { window, from, next, records, damaged, is_whole: true }
                 }
                 _ => return None,
             };
@@ -181,7 +183,7 @@ impl<'a, 'h> Judge<'a, 'h> {
     }
 
     /// Returns the records that `reading` skips although they were known to exist.
-    fn missing(&self, reading: &Reading<'_>) -> Vec<Missing> {
+    fn missing(&self, reading: &ObservedRead<'_>) -> Vec<MissingRecord> {
         let ends = reading.records.iter().map(|seen| seen.offset..seen.offset + 1);
         let ends = ends.chain(std::iter::once(reading.next..reading.next));
         let (mut missing, mut expected) = (Vec::new(), reading.from);
@@ -195,7 +197,7 @@ impl<'a, 'h> Judge<'a, 'h> {
     }
 
     /// Returns the record that was known to exist at `offset` before `reading`.
-    fn certainly_at(&self, offset: u64, reading: &Reading<'_>) -> Option<Missing> {
+    fn certainly_at(&self, offset: u64, reading: &ObservedRead<'_>) -> Option<MissingRecord> {
         let one = offset..offset + 1;
         if covers(&self.reported, &one) || reading.damaged.iter().any(|bad| bad.contains(&offset)) {
             return None;
@@ -205,17 +207,21 @@ impl<'a, 'h> Judge<'a, 'h> {
         let mut facts = facts.filter(|fact| !self.partition.may_be_lost(fact, reading.window));
         let fact = *facts.next()?;
         let key = self.evidence.appends[fact.append].key(offset - fact.base);
-        Some(Missing { fact, offset, key })
+        Some(MissingRecord { fact, offset, key })
     }
 
-    fn bounds(&self, since: usize, until: usize) -> Bounds {
+    fn bounds(&self, since: usize, until: usize) -> LifecycleBounds {
         let log = (self.partition.life, self.partition.place.log);
-        self.evidence.logs.life(log, Window { since, until }).unwrap_or_default()
+        self.evidence.logs.lifecycle_bounds(log, Window { since, until }).unwrap_or_default()
     }
 
     /// Returns the reason why a missing record must not have been removed, or `None` if its removal is valid.
-    fn wrong_with(&self, missing: &Missing, reading: &Reading<'_>) -> Option<String> {
-        let Missing { fact, offset, key } = *missing;
+    fn invalid_removal_reason(
+        &self,
+        missing: &MissingRecord,
+        reading: &ObservedRead<'_>,
+    ) -> Option<String> {
+        let MissingRecord { fact, offset, key } = *missing;
         let (sent, until) = (self.evidence.appends[fact.append].first_sent(), reading.window.until);
         let bounds = self.bounds(sent, until);
         if !bounds.is_compacted {
@@ -235,7 +241,7 @@ impl<'a, 'h> Judge<'a, 'h> {
         };
         let mut newer = self.keys.get(&number).into_iter().flatten().filter(newer);
         let took = self.evidence.at(until) - self.evidence.at(reading.window.since);
-        if reading.is_whole && took < QUICK {
+        if reading.is_whole && took < SEGMENT_AGE_NS_MIN {
             // The record that replaced it must be in the read, or must be an expired tombstone.
             let shown = reading.records.iter().filter(|seen| seen.offset > offset);
             let mut shown = shown.filter_map(|seen| self.key_of(seen));
@@ -250,13 +256,13 @@ impl<'a, 'h> Judge<'a, 'h> {
         newer.next().is_none().then(|| format!("and nothing newer of its key {number} was sent"))
     }
 
-    fn key_of(&self, seen: &Seen) -> Option<Key> {
+    fn key_of(&self, seen: &SeenRecord) -> Option<Key> {
         let (append, index) = self.evidence.owner(*seen.content.as_ref().ok()?)?;
         self.evidence.appends[append].key(index)
     }
 
     /// Reports values that a read returns although newer records with their key were removed and none can still exist.
-    fn resurrected(&self, reading: &Reading<'_>, violations: &mut Vec<Violation>) {
+    fn resurrected(&self, reading: &ObservedRead<'_>, violations: &mut Vec<Violation>) {
         let Window { since, until } = reading.window;
         let is_gone = |record| self.gone.get(&record).filter(|at| **at < since);
         for seen in reading.records {
@@ -286,8 +292,13 @@ impl<'a, 'h> Judge<'a, 'h> {
         }
     }
 
-    fn complain(&self, missing: &Missing, reading: &Reading<'_>, wrong: &str) -> Violation {
-        let Missing { fact, offset, .. } = missing;
+    fn removal_violation(
+        &self,
+        missing: &MissingRecord,
+        reading: &ObservedRead<'_>,
+        wrong: &str,
+    ) -> Violation {
+        let MissingRecord { fact, offset, .. } = missing;
         let record = self.evidence.appends[fact.append].records
             [usize::try_from(offset - fact.base).unwrap_or(0)];
         let what =

@@ -10,7 +10,7 @@
 use super::evidence::Evidence;
 use super::{Violation, violation};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let strange = evidence.strange.iter();
     strange
         .map(|strange| {
@@ -22,49 +22,49 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{Kind, Place, Proven, RecordId, Seen};
-    use crate::oracle::story::Story;
+    use crate::history::{Kind, LogPartition, ProvenRecord, RecordId, SeenRecord};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn changed_bytes_are_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(2, 0);
         story.read(&[(append, 0)]);
         story.assert_clean();
         let begun = story.mark();
         story.read_seen(begun, 0, vec![Err("wrong from byte 12 on".to_owned())]);
-        story.assert_guilty("content", "wrong from byte 12 on");
+        story.assert_violation("content", "wrong from byte 12 on");
     }
 
     #[test]
     fn a_record_that_nobody_sent_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let begun = story.mark();
         story.read_seen(begun, 0, vec![Ok(RecordId { client: 9, sequence: 77 })]);
-        story.assert_guilty("content", "never appended");
+        story.assert_violation("content", "never appended");
     }
 
     #[test]
     fn a_record_of_another_partition_is_a_violation() {
-        let mut story = Story::new();
-        let append = story.at(Place { log: 7, partition: 1 }, |story| story.wrote(2, 0));
+        let mut story = HistoryBuilder::new();
+        let append = story.at(LogPartition { log: 7, partition: 1 }, |story| story.wrote(2, 0));
         story.read(&[(append, 0)]);
-        story.assert_guilty("content", "another partition");
+        story.assert_violation("content", "another partition");
     }
 
     #[test]
     fn a_record_that_is_not_sent_yet_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.begun(1);
         story.read(&[(append, 0)]);
         story.sent(append);
         story.acked(append, 0);
-        story.assert_guilty("content", "not been sent yet");
+        story.assert_violation("content", "not been sent yet");
     }
 
     #[test]
     fn a_replaced_disk_has_nothing_of_the_old_one_but_what_was_on_its_way() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let old = story.wrote(1, 0);
         let flying = story.append(1);
         story.wipe();
@@ -75,28 +75,28 @@ mod tests {
         let begun = story.mark();
         let ids = [flying, old].map(|append| Ok(story.records(append)[0]));
         story.read_seen(begun, 0, ids.to_vec());
-        story.assert_guilty("content", "before the disk was replaced");
+        story.assert_violation("content", "before the disk was replaced");
     }
 
     #[test]
     fn a_record_that_is_proven_and_was_never_sent_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(2, 0);
         let place = story.place();
-        let proven = |story: &mut Story, offset, content| {
-            let (begun, seen) = (story.mark(), Seen { offset, content });
-            story.push(Kind::Proven(Proven { begun, place, seen }));
+        let proven = |story: &mut HistoryBuilder, offset, content| {
+            let (begun, seen) = (story.mark(), SeenRecord { offset, content });
+            story.push(Kind::Proven(ProvenRecord { begun, place, seen }));
         };
         let second = story.records(append)[1];
         proven(&mut story, 1, Ok(second));
         story.assert_clean();
         let mut wrong = story.clone();
         proven(&mut wrong, 0, Err("wrong from byte 12 on".to_owned()));
-        wrong.assert_guilty("content", "wrong from byte 12 on");
+        wrong.assert_violation("content", "wrong from byte 12 on");
         let mut elsewhere = story.clone();
         proven(&mut elsewhere, 0, Ok(second));
-        elsewhere.assert_guilty("content", "too near zero");
+        elsewhere.assert_violation("content", "too near zero");
         proven(&mut story, 0, Ok(RecordId { client: 9, sequence: 77 }));
-        story.assert_guilty("content", "never appended");
+        story.assert_violation("content", "never appended");
     }
 }

@@ -19,7 +19,7 @@ use super::evidence::{Evidence, Window};
 use super::{Violation, violation};
 use crate::history::{Kind, Target};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let struck = evidence
         .numbered()
@@ -27,12 +27,12 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     // Raising a counter whose sidecar is corrupt cannot restore its original mode, so the mode checks end here.
     let struck = struck.map_or(usize::MAX, |(event, _)| event);
     for counter in counters(evidence) {
-        violations.extend(behind(evidence, &counter));
-        violations.extend(gone(evidence, &counter));
+        violations.extend(check_behind_errors(evidence, &counter));
+        violations.extend(check_unknown_errors(evidence, &counter));
         let mut say = |events: [usize; 2], what: String| {
             violations.push(violation("counter_states", evidence, events, what));
         };
-        let told = told(&counter);
+        let told = observed_numbers(&counter);
         for (window, state) in &counter.states {
             let name = counter.name;
             let mut asked_for = counter.asked_for.iter();
@@ -86,7 +86,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 }
 
 /// Returns a violation if the counter returned `CounterBehind` although no counter file was corrupted.
-fn behind(evidence: &Evidence<'_>, counter: &Counter<'_>) -> Option<Violation> {
+fn check_behind_errors(evidence: &Evidence<'_>, counter: &Counter<'_>) -> Option<Violation> {
     let strikes = evidence
         .of_life(counter.life)
         .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
@@ -98,8 +98,9 @@ fn behind(evidence: &Evidence<'_>, counter: &Counter<'_>) -> Option<Violation> {
 }
 
 /// Returns a violation if the counter was reported as unknown after it was known to exist.
-fn gone(evidence: &Evidence<'_>, counter: &Counter<'_>) -> Option<Violation> {
-    let mut known: Vec<usize> = told(counter).iter().map(|(window, _)| window.until).collect();
+fn check_unknown_errors(evidence: &Evidence<'_>, counter: &Counter<'_>) -> Option<Violation> {
+    let mut known: Vec<usize> =
+        observed_numbers(counter).iter().map(|(window, _)| window.until).collect();
     known.extend(&counter.behind);
     let known = known.into_iter().min()?;
     let unknown = counter.unknown.iter().find(|window| known < window.since)?;
@@ -108,7 +109,7 @@ fn gone(evidence: &Evidence<'_>, counter: &Counter<'_>) -> Option<Violation> {
 }
 
 /// Returns every observation of the counter's progress: its window and the last issued number.
-fn told(counter: &Counter<'_>) -> Vec<(Window, u64)> {
+fn observed_numbers(counter: &Counter<'_>) -> Vec<(Window, u64)> {
     let taken = counter.taken.iter().map(|taken| (taken.window, taken.end() - 1));
     taken.chain(counter.states.iter().map(|(window, state)| (*window, state.last))).collect()
 }
@@ -116,16 +117,16 @@ fn told(counter: &Counter<'_>) -> Vec<(Window, u64)> {
 #[cfg(test)]
 mod tests {
     use crate::history::CounterMode::{Always, Memory, Reserve};
-    use crate::history::{CounterAnswer, CounterAsk, End, Refusal};
-    use crate::oracle::story::Story;
+    use crate::history::{CounterRequest, CounterResponse, ProcessExit, Refusal};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn what_is_true_is_clean() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Reserve { block: 10 });
         story.took(1, 3);
         story.counter_state(Reserve { block: 10 }, 3, 10);
-        story.end(End::Process);
+        story.end(ProcessExit::Process);
         story.counter_state(Reserve { block: 10 }, 10, 10);
         story.took(11, 1);
         story.counter_state(Reserve { block: 10 }, 11, 21);
@@ -135,74 +136,76 @@ mod tests {
     #[test]
     fn a_last_number_below_one_that_was_answered_is_a_violation() {
         for ends in [false, true] {
-            let mut story = Story::new();
+            let mut story = HistoryBuilder::new();
             story.counter(Always);
             story.took(1, 3);
             if ends {
-                story.end(End::Power);
+                story.end(ProcessExit::Power);
             }
             story.counter_state(Always, 2, 3);
-            story
-                .assert_guilty("counter_states", "reports 2 as its last number, but had reached 3");
-            story.assert_guilty_only("counter_states");
+            story.assert_violation(
+                "counter_states",
+                "reports 2 as its last number, but had reached 3",
+            );
+            story.assert_no_other_violations("counter_states");
         }
     }
 
     #[test]
     fn a_last_number_that_falls_is_a_violation_unless_the_counter_forgets() {
         for (mode, wrong) in [(Always, true), (Memory, false)] {
-            let mut story = Story::new();
+            let mut story = HistoryBuilder::new();
             story.counter(mode);
             story.counter_state(mode, 9, 9);
-            story.end(End::Process);
+            story.end(ProcessExit::Process);
             story.counter_state(mode, 8, 9);
-            assert_eq!(!story.judge("counter_states").is_empty(), wrong);
+            assert_eq!(!story.violation_messages("counter_states").is_empty(), wrong);
         }
     }
 
     #[test]
     fn a_number_that_was_said_to_be_dealt_and_comes_later_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Reserve { block: 10 });
-        story.end(End::Process);
+        story.end(ProcessExit::Process);
         story.counter_state(Reserve { block: 10 }, 9, 10);
         story.took(9, 1);
-        story.assert_guilty("counter_states", "counter issued 9 after");
-        story.assert_guilty_only("counter_states");
+        story.assert_violation("counter_states", "counter issued 9 after");
+        story.assert_no_other_violations("counter_states");
     }
 
     #[test]
     fn more_dealt_than_durable_is_a_violation_in_a_strict_mode() {
         for (mode, wrong) in [(Always, true), (Memory, false)] {
-            let mut story = Story::new();
+            let mut story = HistoryBuilder::new();
             story.counter(mode);
             story.counter_state(mode, 9, 8);
-            assert_eq!(!story.judge("counter_states").is_empty(), wrong);
+            assert_eq!(!story.violation_messages("counter_states").is_empty(), wrong);
         }
     }
 
     #[test]
     fn a_counter_that_is_behind_without_damage_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
         let mut struck = story.clone();
-        story.counter_asked(CounterAsk::Describe, CounterAnswer::Behind);
-        story.assert_guilty("counter_states", "returned `CounterBehind`");
-        story.assert_guilty_only("counter_states");
+        story.counter_asked(CounterRequest::Describe, CounterResponse::Behind);
+        story.assert_violation("counter_states", "returned `CounterBehind`");
+        story.assert_no_other_violations("counter_states");
         struck.strike_counters();
-        struck.counter_asked(CounterAsk::Describe, CounterAnswer::Behind);
+        struck.counter_asked(CounterRequest::Describe, CounterResponse::Behind);
         struck.assert_clean();
     }
 
     #[test]
     fn a_mode_that_changes_or_that_nobody_has_asked_for_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
         story.counter_state(Memory, 0, 0);
-        story.assert_guilty("counter_states", "was first reported with mode");
-        story.assert_guilty("counter_states", "which no client requested");
-        let mut story = Story::new();
-        let (ask, unknown) = (CounterAsk::Create { mode: Always }, CounterAnswer::Unknown);
+        story.assert_violation("counter_states", "was first reported with mode");
+        story.assert_violation("counter_states", "which no client requested");
+        let mut story = HistoryBuilder::new();
+        let (ask, unknown) = (CounterRequest::Create { mode: Always }, CounterResponse::Unknown);
         story.counter_asked(ask, unknown);
         story.counter_state(Always, 0, 0);
         story.assert_clean();
@@ -210,19 +213,19 @@ mod tests {
 
     #[test]
     fn a_counter_that_is_gone_is_a_violation() {
-        let unknown = CounterAnswer::Refused(Refusal { code: 310, ..Refusal::default() });
-        let mut story = Story::new();
-        story.counter_asked(CounterAsk::Describe, unknown);
+        let unknown = CounterResponse::Refused(Refusal { code: 310, ..Refusal::default() });
+        let mut story = HistoryBuilder::new();
+        story.counter_asked(CounterRequest::Describe, unknown);
         story.counter(Always);
         story.assert_clean();
         let mut wiped = story.clone();
-        story.end(End::Power);
-        story.counter_asked(CounterAsk::Take { count: 1 }, unknown);
-        story.assert_guilty("counter_states", "was reported as unknown, but existed before");
-        story.assert_guilty_only("counter_states");
+        story.end(ProcessExit::Power);
+        story.counter_asked(CounterRequest::Take { count: 1 }, unknown);
+        story.assert_violation("counter_states", "was reported as unknown, but existed before");
+        story.assert_no_other_violations("counter_states");
         wiped.wipe();
         wiped.create();
-        wiped.counter_asked(CounterAsk::Take { count: 1 }, unknown);
+        wiped.counter_asked(CounterRequest::Take { count: 1 }, unknown);
         wiped.assert_clean();
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::evidence::{Evidence, Window};
 use crate::history::{
-    CounterAnswer, CounterAsk, CounterMode, CounterState, End, Kind, Refusal, Target,
+    CounterMode, CounterRequest, CounterResponse, CounterState, Kind, ProcessExit, Refusal, Target,
 };
 
 /// The error code for a counter that does not exist.
@@ -21,13 +21,13 @@ const NO_SPACE: u16 = 600;
 
 /// A range of numbers that a counter issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Taken {
+pub(super) struct IssuedRange {
     pub(super) first: u64,
     pub(super) count: u64,
     pub(super) window: Window,
 }
 
-impl Taken {
+impl IssuedRange {
     /// Returns the number after the last one in the range.
     pub(super) const fn end(&self) -> u64 {
         self.first.saturating_add(self.count)
@@ -46,7 +46,7 @@ pub(super) struct Counter<'h> {
     pub(super) name: &'h str,
     pub(super) mode: Option<CounterMode>,
     /// The issued ranges, in the order of their responses.
-    pub(super) taken: Vec<Taken>,
+    pub(super) taken: Vec<IssuedRange>,
     /// The requests that may have consumed numbers without returning them: the request event and the count.
     pub(super) doubtful: Vec<(usize, u64)>,
     /// The requests that were rejected for lack of disk space: the request event and the count.
@@ -74,28 +74,28 @@ impl Counter<'_> {
 }
 
 /// A counter request that has no response yet.
-struct Open<'h> {
+struct PendingCounterRequest<'h> {
     asked: usize,
     name: &'h str,
-    ask: CounterAsk,
+    ask: CounterRequest,
 }
 
 /// Returns all counters, ordered by disk lifetime and name.
 pub(super) fn counters<'h>(evidence: &Evidence<'h>) -> Vec<Counter<'h>> {
     let mut counters: BTreeMap<(usize, &'h str), Counter<'h>> = BTreeMap::new();
-    let mut open: BTreeMap<u64, Open<'h>> = BTreeMap::new();
+    let mut open: BTreeMap<u64, PendingCounterRequest<'h>> = BTreeMap::new();
     let last = evidence.events().len();
     for (event, entry) in evidence.numbered() {
         match &entry.kind {
             Kind::CounterAsked { request, name, ask } => {
-                open.insert(*request, Open { asked: event, name, ask: *ask });
+                open.insert(*request, PendingCounterRequest { asked: event, name, ask: *ask });
                 // The request may be executed at any time until its response, whose time is not known here.
                 for life in evidence.lives_of(Window { since: event, until: last }) {
                     let counter = entry_of(&mut counters, life, name);
                     match ask {
-                        CounterAsk::Raise { value } => counter.raises.push((event, *value)),
-                        CounterAsk::Create { mode } => counter.asked_for.push((event, *mode)),
-                        CounterAsk::Take { .. } | CounterAsk::Describe => {}
+                        CounterRequest::Raise { value } => counter.raises.push((event, *value)),
+                        CounterRequest::Create { mode } => counter.asked_for.push((event, *mode)),
+                        CounterRequest::Take { .. } | CounterRequest::Describe => {}
                     }
                 }
             }
@@ -136,20 +136,20 @@ fn entry_of<'a, 'h>(
 fn note<'h>(
     evidence: &Evidence<'h>,
     counters: &mut BTreeMap<(usize, &'h str), Counter<'h>>,
-    question: &Open<'h>,
-    answer: Option<(usize, CounterAnswer)>,
+    question: &PendingCounterRequest<'h>,
+    answer: Option<(usize, CounterResponse)>,
 ) {
-    let Open { asked, name, ask } = *question;
+    let PendingCounterRequest { asked, name, ask } = *question;
     let until = answer.map_or(evidence.events().len(), |(event, _)| event);
     let window = Window { since: asked, until };
-    let count = if let CounterAsk::Take { count } = ask { count } else { 0 };
+    let count = if let CounterRequest::Take { count } = ask { count } else { 0 };
     let skips = match answer.map(|(_, answer)| answer) {
-        Some(CounterAnswer::Refused(Refusal { code, .. })) => code == SHUTTING_DOWN,
-        Some(CounterAnswer::Unknown) | None => true,
-        Some(CounterAnswer::Taken { .. }) => evidence.life_of(window).is_none(),
+        Some(CounterResponse::Refused(Refusal { code, .. })) => code == SHUTTING_DOWN,
+        Some(CounterResponse::Unknown) | None => true,
+        Some(CounterResponse::Taken { .. }) => evidence.life_of(window).is_none(),
         Some(_) => false,
     };
-    if let Some((_, CounterAnswer::Refused(Refusal { code: NO_SPACE, .. }))) = answer {
+    if let Some((_, CounterResponse::Refused(Refusal { code: NO_SPACE, .. }))) = answer {
         for life in evidence.lives_of(window) {
             entry_of(counters, life, name).cramped.push((asked, count));
         }
@@ -162,12 +162,12 @@ fn note<'h>(
     let Some(life) = evidence.life_of(window) else { return };
     let counter = entry_of(counters, life, name);
     match answer {
-        Some((_, CounterAnswer::Taken { first, count })) => {
-            counter.taken.push(Taken { first, count, window });
+        Some((_, CounterResponse::Taken { first, count })) => {
+            counter.taken.push(IssuedRange { first, count, window });
         }
-        Some((_, CounterAnswer::State(state))) => counter.states.push((window, state)),
-        Some((event, CounterAnswer::Behind)) => counter.behind.push(event),
-        Some((_, CounterAnswer::Refused(Refusal { code: UNKNOWN_COUNTER, .. }))) => {
+        Some((_, CounterResponse::State(state))) => counter.states.push((window, state)),
+        Some((event, CounterResponse::Behind)) => counter.behind.push(event),
+        Some((_, CounterResponse::Refused(Refusal { code: UNKNOWN_COUNTER, .. }))) => {
             counter.unknown.push(window);
         }
         _ => {}
@@ -176,7 +176,7 @@ fn note<'h>(
 
 /// Sorts a counter's observations, and derives its mode and the events at which it may have lost state.
 fn settle(evidence: &Evidence<'_>, life: usize, counter: &mut Counter<'_>) {
-    counter.taken.sort_by_key(Taken::event);
+    counter.taken.sort_by_key(IssuedRange::event);
     counter.states.sort_by_key(|(window, _)| window.until);
     counter.mode = counter.states.first().map(|(_, state)| state.mode);
     let mode = counter.mode;
@@ -185,7 +185,7 @@ fn settle(evidence: &Evidence<'_>, life: usize, counter: &mut Counter<'_>) {
         .filter(|(_, entry)| match (&entry.kind, mode) {
             (_, Some(mode)) if mode.is_strict() => false,
             (Kind::Ended { .. }, Some(CounterMode::Memory) | None) => true,
-            (Kind::Ended { end, .. }, _) => *end != End::Stopped,
+            (Kind::Ended { end, .. }, _) => *end != ProcessExit::Stopped,
             (Kind::CallFailed { target, .. }, _) => *target == Target::Counters,
             _ => false,
         })

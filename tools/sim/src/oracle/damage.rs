@@ -16,11 +16,11 @@ use super::evidence::{DATA_DAMAGED, Evidence};
 use super::{Violation, violation};
 use crate::history::{Kind, ReadRefused};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for partition in evidence.partitions.values() {
         for (event, range) in &partition.reports {
-            if !range.is_empty() && !partition.struck_before(*event) {
+            if !range.is_empty() && !partition.is_corrupted_before(*event) {
                 let what = format!(
                     "partition {} reports corruption at offsets {}..{}, but no silent damage was \
                      done to it",
@@ -48,12 +48,12 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{End, Kind, Refusal};
-    use crate::oracle::story::Story;
+    use crate::history::{Kind, ProcessExit, Refusal};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn damage_that_was_done_may_be_reported() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         story.strike("bit rot");
         story.read_refused(Some(2), Refusal { code: 602, a: 1, b: 4 });
@@ -62,34 +62,34 @@ mod tests {
 
     #[test]
     fn a_torn_tail_that_is_taken_for_damage_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.append(4);
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         let place = story.place();
         story.push(Kind::DamageReported { place, range: 0..4 });
-        story.assert_guilty("damage", "no silent damage was done");
+        story.assert_violation("damage", "no silent damage was done");
     }
 
     #[test]
     fn a_read_that_is_refused_without_damage_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         story.read_refused(Some(2), Refusal { code: 602, a: 1, b: 4 });
-        story.assert_guilty("damage", "no silent damage was done");
+        story.assert_violation("damage", "no silent damage was done");
     }
 
     #[test]
     fn a_refusal_that_speaks_of_other_offsets_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         story.strike("bit rot");
         story.read_refused(Some(3), Refusal { code: 602, a: 1, b: 3 });
-        story.assert_guilty("damage", "refused for damage at 1..3");
+        story.assert_violation("damage", "refused for damage at 1..3");
     }
 
     #[test]
     fn damage_to_marks_alone_hides_no_records() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let place = story.place();
         story.push(Kind::DamageReported { place, range: 3..3 });
         story.assert_clean();

@@ -19,22 +19,22 @@ use super::evidence::{Evidence, Fact, Partition, Sighting, covers, merged};
 use super::{Violation, violation};
 use crate::history::Kind;
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for partition in evidence.partitions.values() {
-        for (append, facts) in of_more_than_one_place(partition) {
+        for (append, facts) in appends_at_several_offsets(partition) {
             too_many_copies(evidence, append, &facts, &mut violations);
             if evidence.appends[append].idempotent {
                 copies(evidence, partition, &facts, &mut violations);
             }
         }
     }
-    twice_in_an_answer(evidence, &mut violations);
+    check_single_reads(evidence, &mut violations);
     violations
 }
 
 /// Returns the appends that were seen at more than one base offset, each with its facts in event order.
-fn of_more_than_one_place(partition: &Partition) -> BTreeMap<usize, Vec<Fact>> {
+fn appends_at_several_offsets(partition: &Partition) -> BTreeMap<usize, Vec<Fact>> {
     let mut first: BTreeMap<usize, u64> = BTreeMap::new();
     let facts = partition.facts.iter();
     let moved: BTreeSet<usize> = facts
@@ -95,7 +95,7 @@ fn is_hidden(partition: &Partition, fact: &Fact) -> bool {
     covers(&merged(reports), &(fact.base..fact.end))
 }
 
-fn twice_in_an_answer(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
+fn check_single_reads(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
     for (event, sightings) in &evidence.sightings {
         if !matches!(evidence.events()[*event].kind, Kind::Read(_)) {
             continue; // A final read consists of many responses, so it is not a snapshot.
@@ -114,38 +114,38 @@ fn twice_in_an_answer(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) 
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{End, Kind, Level};
-    use crate::oracle::story::Story;
+    use crate::history::{Kind, Level, ProcessExit};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn a_retry_that_left_a_second_copy_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(2);
         story.sent(append);
         story.acked(append, 0);
         story.read(&[(append, 0), (append, 2)]);
-        story.assert_guilty("duplicates", "twice, at 0 and at 2");
-        story.assert_guilty("duplicates", "twice in one read response");
+        story.assert_violation("duplicates", "twice, at 0 and at 2");
+        story.assert_violation("duplicates", "twice in one read response");
     }
 
     #[test]
     fn a_second_copy_after_an_end_that_spared_the_first_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(2);
         story.read(&[(append, 0)]);
-        story.end(End::Process);
+        story.end(ProcessExit::Process);
         story.sent(append);
         story.acked(append, 2);
-        story.assert_guilty("duplicates", "twice, at 0 and at 2");
+        story.assert_violation("duplicates", "twice, at 0 and at 2");
     }
 
     #[test]
     fn a_retry_of_what_a_recovery_cut_is_appended_again() {
-        let mut story = Story::of(Level::Memory);
+        let mut story = HistoryBuilder::of(Level::Memory);
         let (one, append) = (story.append(1), story.append(2));
         story.acked(one, 0);
         story.read(&[(one, 0), (append, 1)]);
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.sent(append);
         story.acked(append, 0);
         story.final_read(&[(append, 0)]);
@@ -154,9 +154,9 @@ mod tests {
 
     #[test]
     fn a_retry_of_what_a_recovery_kept_is_answered_with_its_place() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(2);
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.sent(append);
         story.duplicate(append, 0);
         story.final_read(&[(append, 0)]);
@@ -165,11 +165,11 @@ mod tests {
 
     #[test]
     fn a_copy_that_is_reported_as_damaged_is_none() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(2);
         story.read(&[(append, 0)]);
         story.strike("bit rot");
-        story.end(End::Process);
+        story.end(ProcessExit::Process);
         let place = story.place();
         story.push(Kind::DamageReported { place, range: 0..2 });
         story.sent(append);
@@ -180,13 +180,13 @@ mod tests {
 
     #[test]
     fn without_a_session_each_attempt_may_leave_a_copy_and_no_more() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.raw(1);
         story.sent(append);
         story.acked(append, 0);
         story.read(&[(append, 0), (append, 1)]);
         story.assert_clean();
         story.read(&[(append, 0), (append, 1), (append, 2)]);
-        story.assert_guilty("duplicates", "sent 2 times and is at 3 places");
+        story.assert_violation("duplicates", "sent 2 times and is at 3 places");
     }
 }

@@ -27,11 +27,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::evidence::{Evidence, Fact, Pair, Partition, Window, covers, merged};
+use super::evidence::{AppendAtOffset, Evidence, Fact, Partition, Window, covers, merged};
 use super::{Violation, compaction, violation};
-use crate::history::{Kind, Place};
+use crate::history::{Kind, LogPartition};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for partition in evidence.partitions.values() {
         replaced(evidence, partition, &mut violations);
@@ -57,7 +57,7 @@ fn replaced(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec
         let again = covers(&reported, &(before.base..before.end));
         // Bit rot in the last write group, which no later write confirms, looks like a torn tail and is reported as
         // one. Recovery reports where it truncated, and reuses those offsets.
-        let lawful = partition.struck_before(after.event())
+        let lawful = partition.is_corrupted_before(after.event())
             || partition.may_follow_in_some_order(&before, &after);
         if again || ended && !lawful {
             let what = format!(
@@ -80,7 +80,7 @@ fn missing(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<
         let is_compacted = compaction::is_possible(evidence, partition.place, window);
         let reports = partition.reports.iter().filter(|(at, _)| at <= event);
         let reported = merged(reports.map(|(_, range)| range.clone()));
-        for (pair, facts) in told_before(partition, window) {
+        for (pair, facts) in facts_before(partition, window) {
             let Some(any) = facts.iter().flatten().next_back() else { continue };
             let wanted = any.base.max(read.low)..any.end;
             if wanted.is_empty() || present.contains(&pair) || covers(&reported, &wanted) {
@@ -100,15 +100,18 @@ fn missing(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<
 }
 
 /// Returns the appends that a final read contains, with their base offsets.
-fn present(evidence: &Evidence<'_>, event: usize) -> BTreeSet<Pair> {
+fn present(evidence: &Evidence<'_>, event: usize) -> BTreeSet<AppendAtOffset> {
     let sightings = evidence.sightings.get(&event).into_iter().flatten();
     sightings.filter_map(|sighting| Some((sighting.append, sighting.base()?))).collect()
 }
 
 /// Returns the facts reported before `window`: for each append and base offset, the latest fact at each durability
 /// level.
-fn told_before(partition: &Partition, window: Window) -> BTreeMap<Pair, [Option<Fact>; 3]> {
-    let mut told: BTreeMap<Pair, [Option<Fact>; 3]> = BTreeMap::new();
+fn facts_before(
+    partition: &Partition,
+    window: Window,
+) -> BTreeMap<AppendAtOffset, [Option<Fact>; 3]> {
+    let mut told: BTreeMap<AppendAtOffset, [Option<Fact>; 3]> = BTreeMap::new();
     for fact in partition.facts.iter().filter(|fact| fact.event() < window.since) {
         let last = &mut told.entry(fact.pair()).or_default()[fact.level as usize];
         if last.is_none_or(|last| last.window.since < fact.window.since) {
@@ -120,7 +123,7 @@ fn told_before(partition: &Partition, window: Window) -> BTreeMap<Pair, [Option<
 
 impl Evidence<'_> {
     /// Describes a fact for a violation message.
-    fn describe(&self, place: Place, fact: &Fact) -> String {
+    fn describe(&self, place: LogPartition, fact: &Fact) -> String {
         let Fact { base, end, level, .. } = fact;
         let level = format!("{level:?}").to_lowercase();
         format!("{}, {level} at {base}..{end} of {place},", self.name(fact.append))

@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 
 use super::Violation;
 use crate::history::{
-    End, Event, FinalRead, History, Key, Kind, Level, Mark, Outcome, Place, Proven, Read,
-    ReadRefused, RecordId, Seen, SessionUse,
+    Event, FinalRead, History, Key, Kind, Level, LogPartition, Mark, Outcome, ProcessExit,
+    ProvenRecord, Read, ReadRefused, RecordId, SeenRecord, SessionUse,
 };
 
 mod harm;
 mod logs;
 mod partition;
 
-pub(super) use logs::{Ask, Bounds, Logs};
+pub(super) use logs::{CatalogCall, LifecycleBounds, Logs};
 use partition::Recovery;
-pub(super) use partition::{Bound, Fact, Pair, Partition, Range};
+pub(super) use partition::{AppendAtOffset, Bound, Fact, Partition, Range};
 
 /// A range of offsets in a partition.
 pub(super) type Offsets = std::ops::Range<u64>;
@@ -45,7 +45,7 @@ impl Window {
 
 /// One attempt to send an append.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sent {
+pub(super) struct AppendAttempt {
     pub(super) event: usize,
     pub(super) attempt: u32,
     pub(super) session: Option<SessionUse>,
@@ -56,13 +56,13 @@ pub(super) struct Sent {
 #[derive(Clone, Debug)]
 pub(super) struct Append<'h> {
     pub(super) begun: usize,
-    pub(super) place: Place,
+    pub(super) place: LogPartition,
     pub(super) level: Option<Level>,
     pub(super) idempotent: bool,
     pub(super) records: &'h [RecordId],
     /// The compaction key of each record. Empty if no record has a key.
     pub(super) keys: &'h [Option<Key>],
-    pub(super) sent: Vec<Sent>,
+    pub(super) sent: Vec<AppendAttempt>,
     pub(super) end: Option<(usize, Outcome)>,
 }
 
@@ -119,7 +119,7 @@ impl Sighting {
 
 /// A record that a read must not have returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Strange {
+pub(super) struct InvalidRecord {
     pub(super) event: usize,
     pub(super) what: String,
     /// The event that began the record's append, if any.
@@ -128,7 +128,7 @@ pub(super) struct Strange {
 
 /// A disk lifetime: the range of events between two disk replacements.
 #[derive(Clone, Copy, Debug)]
-struct Life {
+struct DiskLifetime {
     start: usize,
     end: usize,
 }
@@ -145,15 +145,15 @@ struct Run {
 #[derive(Debug)]
 pub(crate) struct Evidence<'h> {
     history: &'h History,
-    lives: Vec<Life>,
+    lives: Vec<DiskLifetime>,
     runs: BTreeMap<RecordId, Run>,
     pub(super) appends: Vec<Append<'h>>,
     pub(super) logs: Logs<'h>,
     /// The partitions, by disk lifetime and partition id.
-    pub(super) partitions: BTreeMap<(usize, Place), Partition>,
+    pub(super) partitions: BTreeMap<(usize, LogPartition), Partition>,
     /// The records that each read and final read returned, by event.
     pub(super) sightings: BTreeMap<usize, Vec<Sighting>>,
-    pub(super) strange: Vec<Strange>,
+    pub(super) strange: Vec<InvalidRecord>,
     /// The maximum staleness of an unconfirmed response, in nanoseconds.
     lag: u64,
     /// The first event at which the database's wall clock jumped.
@@ -186,10 +186,10 @@ impl<'h> Evidence<'h> {
         evidence.gather_appends();
         evidence.logs = Logs::of(&evidence);
         evidence.gather_facts();
-        evidence.gather_harm();
+        evidence.collect_faults();
         let ends = evidence.recoveries();
         for ((life, _), partition) in &mut evidence.partitions {
-            let Life { start, end } = evidence.lives[*life];
+            let DiskLifetime { start, end } = evidence.lives[*life];
             // The exit that wipes the disk ends the disk lifetime, and nothing has to survive it.
             let ends =
                 ends.iter().filter(|recovery| start <= recovery.event && recovery.event < end);
@@ -214,7 +214,7 @@ impl<'h> Evidence<'h> {
     }
 
     /// Returns all process exits in order.
-    pub(super) fn ends(&self) -> Vec<(usize, End)> {
+    pub(super) fn ends(&self) -> Vec<(usize, ProcessExit)> {
         let end = |(at, event): (usize, &Event)| match event.kind {
             Kind::Ended { end, .. } => Some((at, end)),
             _ => None,
@@ -277,7 +277,7 @@ impl<'h> Evidence<'h> {
         &self,
         life: usize,
     ) -> impl Iterator<Item = (usize, &'h Event)> + use<'h> {
-        let Life { start, end } = self.lives[life];
+        let DiskLifetime { start, end } = self.lives[life];
         self.numbered().take(end + 1).skip(start)
     }
 
@@ -290,7 +290,7 @@ impl<'h> Evidence<'h> {
 
     /// Returns the window that spans a whole disk lifetime.
     pub(super) fn span_of(&self, life: usize) -> Window {
-        let Life { start, end } = self.lives[life];
+        let DiskLifetime { start, end } = self.lives[life];
         Window { since: start, until: end }
     }
 
@@ -333,7 +333,12 @@ impl<'h> Evidence<'h> {
                     }
                 }
                 Kind::AppendSent { append, attempt, session, bytes } => {
-                    let sent = Sent { event, attempt: *attempt, session: *session, bytes: *bytes };
+                    let sent = AppendAttempt {
+                        event,
+                        attempt: *attempt,
+                        session: *session,
+                        bytes: *bytes,
+                    };
                     if let Some(append) = self.open_append(event, &numbers, *append) {
                         append.sent.push(sent);
                     }
@@ -415,7 +420,7 @@ impl<'h> Evidence<'h> {
                     let window = Window { since: found.begun.0, until: event };
                     self.note_range(window, found.place, found.low, found.high);
                 }
-                Kind::Proven(Proven { begun, place, seen }) => {
+                Kind::Proven(ProvenRecord { begun, place, seen }) => {
                     self.note_proven(Window { since: begun.0, until: event }, *place, seen);
                 }
                 Kind::ReadRefused(ReadRefused { begun, place, refusal, .. }) => {
@@ -449,7 +454,7 @@ impl<'h> Evidence<'h> {
     }
 
     /// Records which appends a read returned.
-    fn note_sightings(&mut self, window: Window, place: Place, records: &[Seen]) {
+    fn note_sightings(&mut self, window: Window, place: LogPartition, records: &[SeenRecord]) {
         let sightings = self.sight(window, place, records);
         if let Some(life) = self.life_of(window) {
             let (level, _) = self.logs.levels((life, place.log), window);
@@ -465,14 +470,14 @@ impl<'h> Evidence<'h> {
     }
 
     /// Records the append that contains a proven record. The proof implies that the append is on stable storage.
-    fn note_proven(&mut self, window: Window, place: Place, seen: &Seen) {
+    fn note_proven(&mut self, window: Window, place: LogPartition, seen: &SeenRecord) {
         let sightings = self.sight(window, place, std::slice::from_ref(seen));
         let Some((sighting, life)) = sightings.first().zip(self.life_of(window)) else { return };
         let append = sighting.append;
         let Some(base) = sighting.base() else {
             let what = format!("the proven record at {} of {place} is too near zero", seen.offset);
             let begun = Some(self.appends[append].begun);
-            self.strange.push(Strange { event: window.until, what, begun });
+            self.strange.push(InvalidRecord { event: window.until, what, begun });
             return;
         };
         let end = base + self.appends[append].len();
@@ -480,7 +485,12 @@ impl<'h> Evidence<'h> {
         self.partition(life, place).facts.push(fact);
     }
 
-    fn sight(&mut self, window: Window, place: Place, records: &[Seen]) -> Vec<Sighting> {
+    fn sight(
+        &mut self,
+        window: Window,
+        place: LogPartition,
+        records: &[SeenRecord],
+    ) -> Vec<Sighting> {
         let mut sightings: Vec<Sighting> = Vec::new();
         for seen in records {
             let id = match &seen.content {
@@ -488,7 +498,7 @@ impl<'h> Evidence<'h> {
                 Err(wrong) => {
                     let what =
                         format!("the record at {} of {place} is invalid: {wrong}", seen.offset);
-                    self.strange.push(Strange { event: window.until, what, begun: None });
+                    self.strange.push(InvalidRecord { event: window.until, what, begun: None });
                     continue;
                 }
             };
@@ -506,7 +516,7 @@ impl<'h> Evidence<'h> {
                 }
                 Err((why, begun)) => {
                     let what = format!("{id}, read at offset {} of {place}, {why}", seen.offset);
-                    self.strange.push(Strange { event: window.until, what, begun });
+                    self.strange.push(InvalidRecord { event: window.until, what, begun });
                 }
             }
         }
@@ -518,7 +528,7 @@ impl<'h> Evidence<'h> {
         &self,
         id: RecordId,
         window: Window,
-        place: Place,
+        place: LogPartition,
     ) -> Result<(usize, u64), (&'static str, Option<usize>)> {
         let (at, first) = self.owner(id).ok_or(("was never appended", None))?;
         let append = &self.appends[at];
@@ -537,26 +547,26 @@ impl<'h> Evidence<'h> {
         Ok((at, first))
     }
 
-    fn note_range(&mut self, window: Window, place: Place, low: u64, high: u64) {
+    fn note_range(&mut self, window: Window, place: LogPartition, low: u64, high: u64) {
         let Some(life) = self.life_of(window) else { return };
         let (level, _) = self.logs.levels((life, place.log), window);
         self.partition(life, place).ranges.push(Range { window, low, high, level });
     }
 
-    fn partition(&mut self, life: usize, place: Place) -> &mut Partition {
+    fn partition(&mut self, life: usize, place: LogPartition) -> &mut Partition {
         let storage = self.logs.storage((life, place.log));
         self.partitions.entry((life, place)).or_insert_with(|| Partition::new(life, place, storage))
     }
 }
 
 /// Splits a history into disk lifetimes. Each one except the last ends with the event that wiped the disk.
-fn lives(history: &History) -> Vec<Life> {
+fn lives(history: &History) -> Vec<DiskLifetime> {
     let events = history.events();
     let ends_life = |event: &Event| matches!(event.kind, Kind::Ended { wiped: true, .. });
     let wipes = events.iter().enumerate().filter(|(_, event)| ends_life(event)).map(|(at, _)| at);
     let ends: Vec<usize> = wipes.chain([events.len()]).collect();
     let starts = std::iter::once(0).chain(ends.iter().map(|end| end + 1));
-    starts.zip(&ends).map(|(start, end)| Life { start, end: *end }).collect()
+    starts.zip(&ends).map(|(start, end)| DiskLifetime { start, end: *end }).collect()
 }
 
 /// Merges `ranges` into sorted, disjoint ranges that cover the same offsets.

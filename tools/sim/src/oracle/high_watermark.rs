@@ -16,7 +16,7 @@ use super::evidence::{Evidence, Partition};
 use super::{Violation, violation};
 use crate::history::{Kind, Watermarks};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for partition in evidence.partitions.values() {
         too_low(evidence, partition, &mut violations);
@@ -61,22 +61,22 @@ fn ends(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{End, Kind, Level, Watermarks};
-    use crate::oracle::story::Story;
+    use crate::history::{Kind, Level, ProcessExit, Watermarks};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn a_high_watermark_below_an_acknowledgement_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         story.watermarks(0, 4);
         story.assert_clean();
         story.watermarks(0, 3);
-        story.assert_guilty("high_watermark", "everything below 4 was visible");
+        story.assert_violation("high_watermark", "everything below 4 was visible");
     }
 
     #[test]
     fn an_acknowledgement_below_the_level_of_the_log_is_not_visible_yet() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.leveled(Level::Memory, 4);
         story.acked(append, 0);
         story.watermarks(0, 0);
@@ -85,19 +85,19 @@ mod tests {
 
     #[test]
     fn a_high_watermark_below_a_read_is_a_violation() {
-        let mut story = Story::of(Level::Memory);
+        let mut story = HistoryBuilder::of(Level::Memory);
         let append = story.append(4);
         story.read(&[(append, 0)]);
         story.watermarks(0, 0);
-        story.assert_guilty("high_watermark", "everything below 4 was visible");
+        story.assert_violation("high_watermark", "everything below 4 was visible");
     }
 
     #[test]
     fn a_former_leader_may_lag_and_a_confirmed_one_may_not() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.push(Kind::MayLag { ns: 5_000_000 });
         story.wrote(4, 0);
-        let marks = |story: &Story| {
+        let marks = |story: &HistoryBuilder| {
             let (begun, place) = (story.mark(), story.place());
             Watermarks { begun, place, low: 0, high: 0, end: None }
         };
@@ -107,40 +107,40 @@ mod tests {
         let mut confirmed = story.clone();
         let stale = marks(&confirmed);
         confirmed.push(Kind::Confirmed(stale));
-        confirmed.assert_guilty("high_watermark", "everything below 4 was visible");
+        confirmed.assert_violation("high_watermark", "everything below 4 was visible");
         story.pass(6_000_000);
         story.watermarks(0, 4);
         story.watermarks(0, 0);
-        story.assert_guilty("high_watermark", "everything below 4 was visible");
+        story.assert_violation("high_watermark", "everything below 4 was visible");
     }
 
     #[test]
     fn a_high_watermark_that_goes_back_is_a_violation_at_any_level() {
-        let mut story = Story::of(Level::Memory);
+        let mut story = HistoryBuilder::of(Level::Memory);
         story.watermarks(0, 9);
         story.watermarks(0, 8);
-        story.assert_guilty("high_watermark", "everything below 9 was visible");
+        story.assert_violation("high_watermark", "everything below 9 was visible");
     }
 
     #[test]
     fn it_may_go_back_to_what_a_recovery_certainly_keeps() {
-        let mut story = Story::of(Level::Memory);
+        let mut story = HistoryBuilder::of(Level::Memory);
         let kept = story.leveled(Level::Synced, 2);
         story.acked(kept, 0);
         story.wrote(4, 2);
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.watermarks(0, 2);
         story.assert_clean();
         story.watermarks(0, 1);
-        story.assert_guilty("high_watermark", "everything below 2 was visible");
+        story.assert_violation("high_watermark", "everything below 2 was visible");
     }
 
     #[test]
     fn a_question_that_spans_an_end_may_be_answered_after_it() {
-        let mut story = Story::of(Level::Memory);
+        let mut story = HistoryBuilder::of(Level::Memory);
         story.wrote(4, 0);
         let begun = story.mark();
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.watermarks_since(begun, 0, 0);
         story.assert_clean();
     }
@@ -148,22 +148,22 @@ mod tests {
     #[test]
     fn an_acknowledgement_that_spans_an_end_counts_if_its_level_survives_that() {
         for (level, bound) in [(Level::Synced, true), (Level::Written, false)] {
-            let mut story = Story::of(level);
+            let mut story = HistoryBuilder::of(level);
             let append = story.append(4);
-            story.end(End::Power);
+            story.end(ProcessExit::Power);
             story.acked(append, 0);
             story.watermarks(0, 3);
             if bound {
-                story.assert_guilty("high_watermark", "everything below 4 was visible");
+                story.assert_violation("high_watermark", "everything below 4 was visible");
             } else {
                 story.assert_clean();
             }
         }
         // After silent corruption, no record from before the process exit is certain to survive.
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(4);
         story.strike("bit rot");
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.acked(append, 0);
         story.watermarks(0, 0);
         story.assert_clean();
@@ -171,12 +171,12 @@ mod tests {
 
     #[test]
     fn an_end_below_the_high_watermark_or_an_acknowledgement_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.leveled(Level::Memory, 4);
         story.acked(append, 0);
         let (begun, place) = (story.mark(), story.place());
         let marks = Watermarks { begun, place, low: 0, high: 0, end: Some(3) };
         story.push(Kind::Watermarks(marks));
-        story.assert_guilty("high_watermark", "everything below 4 was taken");
+        story.assert_violation("high_watermark", "everything below 4 was taken");
     }
 }

@@ -18,7 +18,7 @@ use super::evidence::{Evidence, Window};
 use super::{Violation, violation};
 use crate::history::{Level, Outcome, Refusal};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let ends: Vec<usize> = evidence.ends().iter().map(|(event, _)| *event).collect();
     let mut seen: BTreeMap<usize, usize> = BTreeMap::new();
@@ -70,8 +70,8 @@ fn may_have_gone(evidence: &Evidence<'_>, append: usize, seen: usize, ends: &[us
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{End, Level};
-    use crate::oracle::story::Story;
+    use crate::history::{Level, ProcessExit};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn what_was_seen_in_memory_may_be_refused_when_it_goes_with_the_process() {
@@ -81,45 +81,49 @@ mod tests {
             (Level::Memory, false, false),
             (Level::Written, true, false),
         ] {
-            let mut story = Story::of(level);
+            let mut story = HistoryBuilder::of(level);
             let append = story.append(2);
             story.read(&[(append, 0)]);
             if fails {
                 story.call_failed();
             }
-            story.end(End::Stopped);
+            story.end(ProcessExit::Stopped);
             story.refused(append, 0);
             if again {
                 story.read(&[(append, 0)]);
             }
             let allowed = level == Level::Memory && fails && !again;
-            assert_eq!(story.judge("honesty").is_empty(), allowed, "{level:?} {fails} {again}");
+            assert_eq!(
+                story.violation_messages("honesty").is_empty(),
+                allowed,
+                "{level:?} {fails} {again}"
+            );
         }
     }
 
     #[test]
     fn what_was_refused_is_never_seen() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(2);
         story.refused(append, 500);
         story.assert_clean();
         story.read(&[(append, 0)]);
-        story.assert_guilty("honesty", "refused (code 500)");
+        story.assert_violation("honesty", "refused (code 500)");
     }
 
     #[test]
     fn what_was_seen_is_never_refused() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(2);
         story.read(&[(append, 0)]);
         story.assert_clean();
         story.refused(append, 500);
-        story.assert_guilty("honesty", "refused (code 500)");
+        story.assert_violation("honesty", "refused (code 500)");
     }
 
     #[test]
     fn what_is_unknown_may_be_there_or_not() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (there, gone) = (story.append(2), story.append(2));
         story.unknown(there);
         story.unknown(gone);
@@ -129,9 +133,9 @@ mod tests {
 
     #[test]
     fn a_first_attempt_is_no_repetition() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(2);
         story.duplicate(append, 0);
-        story.assert_guilty("honesty", "was acknowledged as a duplicate");
+        story.assert_violation("honesty", "was acknowledged as a duplicate");
     }
 }

@@ -16,7 +16,7 @@ use super::evidence::Evidence;
 use super::ids::{Owner, Run, id, runs};
 use super::{Violation, violation};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let runs = runs(evidence);
     let mut violations = Vec::new();
     within_reads(evidence, &runs, &mut violations);
@@ -63,16 +63,16 @@ fn between_answers(evidence: &Evidence<'_>, runs: &[Run], violations: &mut Vec<V
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{End, IdsDealt, Kind};
-    use crate::oracle::story::Story;
+    use crate::history::{IssuedIds, Kind, ProcessExit};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn ids_that_rise_are_clean_and_slots_have_nothing_to_do_with_each_other() {
-        let mut story = Story::new();
-        story.dealt(0, 200, 10);
-        story.dealt(1, 100, 10);
-        story.end(End::Power);
-        story.dealt(1, 110, 10);
+        let mut story = HistoryBuilder::new();
+        story.issued_ids(0, 200, 10);
+        story.issued_ids(1, 100, 10);
+        story.end(ProcessExit::Power);
+        story.issued_ids(1, 110, 10);
         let (one, other) = (story.wrote(2, 0), story.wrote(2, 2));
         story.read_both((one, (0, 500)), (other, (1, 400)));
         story.assert_clean();
@@ -81,41 +81,41 @@ mod tests {
     #[test]
     fn an_id_that_goes_back_is_a_violation_across_an_end_too() {
         for ends in [false, true] {
-            let mut story = Story::new();
-            story.dealt(0, 200, 10);
+            let mut story = HistoryBuilder::new();
+            story.issued_ids(0, 200, 10);
             if ends {
-                story.end(End::Process);
+                story.end(ProcessExit::Process);
             }
-            story.dealt(0, 199, 1);
-            story.assert_guilty("id_order", "was known");
-            story.assert_guilty_only("id_order");
+            story.issued_ids(0, 199, 1);
+            story.assert_violation("id_order", "was known");
+            story.assert_no_other_violations("id_order");
         }
     }
 
     #[test]
     fn what_is_asked_at_once_may_be_dealt_in_any_order() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let begun = story.mark();
-        story.dealt(0, 200, 10);
-        story.push(Kind::IdsDealt(IdsDealt { begun, slot: 0, first: 100, count: 1 }));
+        story.issued_ids(0, 200, 10);
+        story.push(Kind::IdsDealt(IssuedIds { begun, slot: 0, first: 100, count: 1 }));
         story.assert_clean();
     }
 
     #[test]
     fn records_of_a_slot_that_go_back_are_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (one, other) = (story.wrote(2, 0), story.wrote(2, 2));
         story.read_both((one, (0, 500)), (other, (0, 400)));
-        story.assert_guilty("id_order", "the record at 2 of 7/0");
-        story.assert_guilty_only("id_order");
+        story.assert_violation("id_order", "the record at 2 of 7/0");
+        story.assert_no_other_violations("id_order");
     }
 
     #[test]
     fn ids_below_those_of_a_record_that_was_read_are_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(2, 0);
         story.read_ids(append, 0, (0, 500));
-        story.dealt(0, 400, 1);
-        story.assert_guilty("id_order", "was known");
+        story.issued_ids(0, 400, 1);
+        story.assert_violation("id_order", "was known");
     }
 }

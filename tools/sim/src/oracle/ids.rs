@@ -8,7 +8,7 @@
 //! lost disk. In that case the ids of both disk lifetimes belong to one *era*.
 
 use super::evidence::{Evidence, Window};
-use crate::history::{IdRun, IdsDealt, Kind, Place, Read};
+use crate::history::{IdRun, IssuedIds, Kind, LogPartition, Read};
 
 /// The number of bits in the sequence field.
 const SEQUENCE_BITS: u32 = 13;
@@ -25,7 +25,7 @@ pub(super) enum Owner {
         /// The disk lifetime.
         life: usize,
         /// The partition that the event refers to.
-        place: Place,
+        place: LogPartition,
         /// The offset of the first record.
         offset: u64,
         /// The append that contains the first record, and the record's index within it, if known.
@@ -70,7 +70,7 @@ pub(super) fn runs(evidence: &Evidence<'_>) -> Vec<Run> {
     let mut runs = Vec::new();
     for (event, entry) in evidence.numbered() {
         match &entry.kind {
-            Kind::IdsDealt(IdsDealt { begun, slot, first, count }) => {
+            Kind::IdsDealt(IssuedIds { begun, slot, first, count }) => {
                 let window = Window { since: begun.0, until: event };
                 let lives = evidence.lives_of(window);
                 let era = eras[*lives.start()];

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::evidence::{Append, Bound, Evidence, Partition, Range, Window, covers, merged};
 use super::{Violation, violation};
-use crate::history::{Kind, Mark, Outcome, Place, Storage, Truncated};
+use crate::history::{Kind, LogPartition, Mark, Outcome, Storage, Truncated};
 
 /// The maximum bytes of memory per byte of payload, averaged over a whole partition.
 const OVERHEAD_MAX: u64 = 16;
@@ -35,9 +35,9 @@ const MS: u64 = 1_000_000;
 /// The time in nanoseconds after which an abandoned request can no longer arrive: see `history`.
 const LATE_MAX: u64 = 60_000 * MS;
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let mut appends: BTreeMap<Place, Vec<&Append<'_>>> = BTreeMap::new();
+    let mut appends: BTreeMap<LogPartition, Vec<&Append<'_>>> = BTreeMap::new();
     for append in &evidence.appends {
         appends.entry(append.place).or_default().push(append);
     }
@@ -53,7 +53,9 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
         let appends = appends.get(&partition.place).map_or(&[][..], Vec::as_slice);
         backwards(evidence, partition, &mut violations);
         match partition.storage {
-            Some(Storage::Durable) => gone(evidence, partition, appends, &mut violations),
+            Some(Storage::Durable) => {
+                check_durable_removals(evidence, partition, appends, &mut violations)
+            }
             Some(Storage::Memory) => {
                 let traffic = Traffic::of(evidence, partition, appends);
                 evicted(evidence, partition, &traffic, &mut violations);
@@ -103,7 +105,7 @@ fn backwards(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Ve
 }
 
 /// Reports a durable log whose oldest records were removed without a valid reason.
-fn gone(
+fn check_durable_removals(
     evidence: &Evidence<'_>,
     partition: &Partition,
     appends: &[&Append<'_>],
@@ -118,7 +120,7 @@ fn gone(
         let is_damaged = covers(&reported, &(explained..range.low));
         if is_damaged
             || is_truncated(partition, range)
-            || is_over(evidence, partition, appends, range)
+            || may_have_expired(evidence, partition, appends, range)
         {
             explained = range.low;
             continue;
@@ -137,7 +139,7 @@ fn is_truncated(partition: &Partition, range: &Range) -> bool {
 }
 
 /// Returns whether retention may have removed all records below the low watermark of `range`.
-fn is_over(
+fn may_have_expired(
     evidence: &Evidence<'_>,
     partition: &Partition,
     appends: &[&Append<'_>],
@@ -150,7 +152,7 @@ fn is_over(
     let log = (partition.life, partition.place.log);
     // The leader may learn of a change to the log's settings with a delay.
     let window = evidence.answered(Mark(since), until);
-    let Some(bounds) = evidence.logs.life(log, window) else { return true };
+    let Some(bounds) = evidence.logs.lifecycle_bounds(log, window) else { return true };
     let is_old = |ms| newest.is_none_or(|newest| !evidence.is_younger(newest, until, ms));
     let sent = appends.iter().filter(|append| append.first_sent() < until);
     let bytes = |append: &Append<'_>| append.sent.iter().map(|sent| sent.bytes + STORED_MAX).sum();
@@ -190,7 +192,7 @@ fn evicted(
             continue;
         }
         if let Some((base, append)) = known.range(low..range.low).next_back() {
-            let reason = Reason { evidence, partition, traffic };
+            let reason = EvictionCheck { evidence, partition, traffic };
             if let Some(missing) = reason.missing(*append, range) {
                 let what = format!(
                     "{} at offset {base} of {} was evicted, {missing}",
@@ -206,13 +208,13 @@ fn evicted(
 }
 
 /// The context for deciding whether an eviction was justified.
-struct Reason<'a, 'h> {
+struct EvictionCheck<'a, 'h> {
     evidence: &'a Evidence<'h>,
     partition: &'a Partition,
     traffic: &'a Traffic,
 }
 
-impl Reason<'_, '_> {
+impl EvictionCheck<'_, '_> {
     /// Returns the reason why `append` must not have been evicted when `range` was reported, or `None` if it may have
     /// been.
     fn missing(&self, append: usize, range: &Range) -> Option<String> {
@@ -321,29 +323,31 @@ impl Traffic {
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{End, Kind, Level, Life, LogChanges, LogSettings, Storage, Truncated};
-    use crate::oracle::story::{Story, durable, in_memory};
+    use crate::history::{
+        Kind, Level, Lifecycle, LogChanges, LogSettings, ProcessExit, Storage, Truncated,
+    };
+    use crate::oracle::story::{HistoryBuilder, durable, in_memory};
 
     const BUDGET: u64 = 1 << 20;
 
     #[test]
     fn a_low_watermark_that_goes_back_is_a_violation() {
-        let mut story = Story::in_memory(BUDGET);
+        let mut story = HistoryBuilder::in_memory(BUDGET);
         story.wrote_bytes(4, 0, BUDGET);
         story.wrote_bytes(4, 4, BUDGET);
         story.watermarks(4, 8);
         story.assert_clean();
         story.watermarks(3, 8);
-        story.assert_guilty("low_watermark", "was at least 4 before");
+        story.assert_violation("low_watermark", "was at least 4 before");
     }
 
     #[test]
     fn a_log_in_memory_begins_anew_with_the_process() {
-        let mut story = Story::in_memory(BUDGET);
+        let mut story = HistoryBuilder::in_memory(BUDGET);
         story.wrote_bytes(4, 0, BUDGET);
         story.wrote_bytes(4, 4, BUDGET);
         story.watermarks(4, 8);
-        story.end(End::Process);
+        story.end(ProcessExit::Process);
         story.watermarks(0, 0);
         story.wrote(1, 0);
         story.assert_clean();
@@ -351,7 +355,7 @@ mod tests {
 
     #[test]
     fn answers_that_overtake_each_other_are_no_way_back() {
-        let mut story = Story::in_memory(BUDGET);
+        let mut story = HistoryBuilder::in_memory(BUDGET);
         story.wrote_bytes(4, 0, BUDGET);
         let early = story.mark();
         story.wrote_bytes(4, 4, BUDGET);
@@ -362,41 +366,41 @@ mod tests {
 
     #[test]
     fn a_durable_log_that_loses_its_beginning_is_a_violation() {
-        let mut story = Story::of(Level::Synced);
+        let mut story = HistoryBuilder::of(Level::Synced);
         story.wrote(4, 0);
         story.watermarks(2, 4);
-        story.assert_guilty("low_watermark", "begins at 2, not at 0");
+        story.assert_violation("low_watermark", "begins at 2, not at 0");
     }
 
-    fn with_life(life: Life) -> Story {
-        Story::with(LogSettings { life, ..durable(Level::Synced) })
+    fn with_life(life: Lifecycle) -> HistoryBuilder {
+        HistoryBuilder::with(LogSettings { life, ..durable(Level::Synced) })
     }
 
     #[test]
     fn the_beginning_may_be_truncated_as_far_as_was_asked() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         story.truncate(2);
         story.watermarks(2, 4);
         story.assert_clean();
         story.watermarks(3, 4);
-        story.assert_guilty("low_watermark", "begins at 3, not at 2");
+        story.assert_violation("low_watermark", "begins at 3, not at 2");
     }
 
     #[test]
     fn a_truncation_that_a_restart_has_forgotten_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(4, 0);
         story.truncate(2);
         story.watermarks(2, 4);
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.watermarks(0, 4);
-        story.assert_guilty("low_watermark", "was at least 2 before");
+        story.assert_violation("low_watermark", "was at least 2 before");
     }
 
     #[test]
     fn what_is_old_enough_may_go() {
-        let life = Life { retention_ms: 10, ..Life::default() };
+        let life = Lifecycle { retention_ms: 10, ..Lifecycle::default() };
         let mut story = with_life(life);
         story.wrote(2, 0);
         story.pass(10_000_000);
@@ -404,23 +408,23 @@ mod tests {
         story.watermarks(2, 4);
         story.assert_clean();
         story.watermarks(4, 4);
-        story.assert_guilty("low_watermark", "begins at 4, not at 2");
-        story.assert_guilty_only("low_watermark");
+        story.assert_violation("low_watermark", "begins at 4, not at 2");
+        story.assert_no_other_violations("low_watermark");
     }
 
     #[test]
     fn what_is_too_much_may_go() {
-        let life = Life { retention_bytes: 1 << 20, ..Life::default() };
+        let life = Lifecycle { retention_bytes: 1 << 20, ..Lifecycle::default() };
         for (bytes, is_over) in [(400_000, false), (600_000, true)] {
             let mut story = with_life(life);
             story.wrote_bytes(4, 0, bytes);
             story.wrote_bytes(4, 4, bytes);
             story.watermarks(4, 8);
-            assert_eq!(story.judge("low_watermark").is_empty(), is_over, "{bytes}");
+            assert_eq!(story.violation_messages("low_watermark").is_empty(), is_over, "{bytes}");
         }
     }
 
-    fn truncated(story: &mut Story, before: u64, low: u64) {
+    fn truncated(story: &mut HistoryBuilder, before: u64, low: u64) {
         story.truncate(before);
         let (begun, place) = (story.mark(), story.place());
         story.push(Kind::Truncated(Truncated { begun, place, before, low }));
@@ -428,30 +432,30 @@ mod tests {
 
     #[test]
     fn a_truncation_that_was_acknowledged_holds() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(8, 0);
         truncated(&mut story, 4, 4);
         story.watermarks(4, 8);
         story.assert_clean();
         let mut back = story.clone();
         back.watermarks(3, 8);
-        back.assert_guilty("low_watermark", "is 3, and was at least 4 before");
+        back.assert_violation("low_watermark", "is 3, and was at least 4 before");
         truncated(&mut story, 6, 6);
         story.watermarks(4, 8);
-        story.assert_guilty("low_watermark", "is 4, and was at least 6 before");
+        story.assert_violation("low_watermark", "is 4, and was at least 6 before");
     }
 
     #[test]
     fn a_truncation_that_leaves_something_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(8, 0);
         truncated(&mut story, 4, 3);
-        story.assert_guilty("low_watermark", "truncated before 4, and begins at 3");
+        story.assert_violation("low_watermark", "truncated before 4, and begins at 3");
     }
 
     #[test]
     fn the_beginning_may_be_damaged() {
-        let mut story = Story::of(Level::Synced);
+        let mut story = HistoryBuilder::of(Level::Synced);
         story.wrote(4, 0);
         story.strike("bit rot");
         let place = story.place();
@@ -462,60 +466,60 @@ mod tests {
 
     #[test]
     fn a_low_watermark_above_the_high_one_is_a_violation() {
-        let mut story = Story::in_memory(BUDGET);
+        let mut story = HistoryBuilder::in_memory(BUDGET);
         story.watermarks(2, 1);
-        story.assert_guilty("low_watermark", "above the high watermark");
+        story.assert_violation("low_watermark", "above the high watermark");
     }
 
     #[test]
     fn dropping_what_there_was_room_for_is_a_violation() {
-        let mut story = Story::in_memory(BUDGET);
+        let mut story = HistoryBuilder::in_memory(BUDGET);
         story.wrote_bytes(4, 0, 1000);
         story.wrote_bytes(4, 4, 1000);
         story.watermarks(4, 8);
-        story.assert_guilty("low_watermark", "at most 2000 bytes of 1048576 came after it");
+        story.assert_violation("low_watermark", "at most 2000 bytes of 1048576 came after it");
     }
 
     #[test]
     fn the_smallest_budget_that_is_possible_counts() {
-        let mut story = Story::in_memory(64 * BUDGET);
+        let mut story = HistoryBuilder::in_memory(64 * BUDGET);
         let smaller = LogChanges { memory_bytes_max: Some(BUDGET), ..LogChanges::default() };
         story.alter_without_answer(smaller);
         story.wrote_bytes(4, 0, BUDGET);
         story.watermarks(4, 4);
         story.assert_clean();
         let larger = LogChanges { memory_bytes_max: Some(64 * BUDGET), ..LogChanges::default() };
-        let mut story = Story::in_memory(BUDGET);
+        let mut story = HistoryBuilder::in_memory(BUDGET);
         story.alter(larger);
         story.wrote_bytes(4, 0, BUDGET);
         story.watermarks(4, 4);
-        story.assert_guilty("low_watermark", "at most 1048576 bytes of 67108864");
+        story.assert_violation("low_watermark", "at most 1048576 bytes of 67108864");
     }
 
     #[test]
     fn what_was_given_up_long_before_the_process_began_needs_no_room() {
-        let mut story = Story::in_memory(BUDGET);
+        let mut story = HistoryBuilder::in_memory(BUDGET);
         let given_up = story.begun(1);
         story.sent_bytes(given_up, BUDGET);
         story.unknown(given_up);
         let refused = story.begun(1);
         story.sent_bytes(refused, BUDGET);
         story.refused(refused, 500);
-        story.end(End::Process);
+        story.end(ProcessExit::Process);
         let mut late = story.clone();
         late.wrote_bytes(4, 0, 1000);
         late.watermarks(4, 4);
         late.assert_clean();
         story.pass(super::LATE_MAX);
-        story.end(End::Process);
+        story.end(ProcessExit::Process);
         story.wrote_bytes(4, 0, 1000);
         story.watermarks(4, 4);
-        story.assert_guilty("low_watermark", "at most 1000 bytes");
+        story.assert_violation("low_watermark", "at most 1000 bytes");
     }
 
     #[test]
     fn what_is_on_its_way_may_need_the_room() {
-        let mut story = Story::in_memory(BUDGET);
+        let mut story = HistoryBuilder::in_memory(BUDGET);
         let unknown = story.begun(1);
         story.sent_bytes(unknown, BUDGET);
         story.wrote_bytes(4, 0, 1000);
@@ -528,15 +532,15 @@ mod tests {
         let ttl_ms = 50;
         let settings = LogSettings { ttl_ms, ..in_memory(BUDGET) };
         assert_eq!(settings.storage, Storage::Memory);
-        let mut story = Story::with(settings);
+        let mut story = HistoryBuilder::with(settings);
         story.wrote_bytes(4, 0, 1000);
         story.pass(60 * 1_000_000);
         story.wrote_bytes(4, 4, 1000);
         story.watermarks(4, 8);
         story.assert_clean();
         story.watermarks(8, 8);
-        story.assert_guilty("low_watermark", "ms old of 50");
-        let mut jumped = Story::with(settings);
+        story.assert_violation("low_watermark", "ms old of 50");
+        let mut jumped = HistoryBuilder::with(settings);
         jumped.wrote_bytes(4, 0, 1000);
         jumped.push(Kind::ClockJumped { by_us: 1_000_000 });
         jumped.watermarks(4, 4);

@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 
 use super::evidence::{Evidence, Window};
 use super::{Violation, violation};
-use crate::history::{Kind, Outcome, Place, Storage};
+use crate::history::{Kind, LogPartition, Outcome, Storage};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
-    let (mut violations, carried_out) = (Vec::new(), carried_out(evidence));
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
+    let (mut violations, carried_out) = (Vec::new(), execution_bounds(evidence));
     for (event, entry) in evidence.numbered() {
         let Kind::MemoryObserved { begun, place, bytes } = &entry.kind else { continue };
         let window = Window { since: begun.0, until: event };
@@ -37,8 +37,8 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 
 /// Returns, for each partition and each acknowledgement in event order, the latest event after which an append
 /// acknowledged so far was certainly executed.
-fn carried_out(evidence: &Evidence<'_>) -> BTreeMap<Place, Vec<(usize, usize)>> {
-    let mut appends: BTreeMap<Place, Vec<(usize, usize)>> = BTreeMap::new();
+fn execution_bounds(evidence: &Evidence<'_>) -> BTreeMap<LogPartition, Vec<(usize, usize)>> {
+    let mut appends: BTreeMap<LogPartition, Vec<(usize, usize)>> = BTreeMap::new();
     for append in &evidence.appends {
         // Skip duplicates: their original was executed at an unknown earlier time.
         if let Some((event, Outcome::Acked { attempt, duplicate: false, .. })) = append.end {
@@ -66,34 +66,34 @@ fn last_before(appends: &[(usize, usize)], event: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use crate::history::{Kind, LogChanges};
-    use crate::oracle::story::Story;
+    use crate::oracle::story::HistoryBuilder;
 
     const BUDGET: u64 = 1 << 20;
 
-    fn holds(story: &mut Story, bytes: u64) {
+    fn holds(story: &mut HistoryBuilder, bytes: u64) {
         let (begun, place) = (story.mark(), story.place());
         story.push(Kind::MemoryObserved { begun, place, bytes });
     }
 
     #[test]
     fn more_than_the_budget_is_a_violation() {
-        let mut story = Story::in_memory(BUDGET);
+        let mut story = HistoryBuilder::in_memory(BUDGET);
         holds(&mut story, BUDGET);
         story.assert_clean();
         holds(&mut story, BUDGET + 1);
-        story.assert_guilty("memory_budget", "its budget is 1048576");
+        story.assert_violation("memory_budget", "its budget is 1048576");
     }
 
     #[test]
     fn a_log_in_files_has_no_budget() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         holds(&mut story, BUDGET);
         story.assert_clean();
     }
 
     #[test]
     fn a_repetition_makes_no_room() {
-        let mut story = Story::in_memory(2 * BUDGET);
+        let mut story = HistoryBuilder::in_memory(2 * BUDGET);
         let append = story.append(4);
         let changes = LogChanges { memory_bytes_max: Some(BUDGET), ..LogChanges::default() };
         story.alter(changes);
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_lower_budget_counts_from_the_next_append_on() {
-        let mut story = Story::in_memory(2 * BUDGET);
+        let mut story = HistoryBuilder::in_memory(2 * BUDGET);
         story.wrote(4, 0);
         let changes = LogChanges { memory_bytes_max: Some(BUDGET), ..LogChanges::default() };
         story.alter(changes);
@@ -113,12 +113,12 @@ mod tests {
         story.assert_clean();
         story.wrote(4, 4);
         holds(&mut story, 2 * BUDGET);
-        story.assert_guilty("memory_budget", "its budget is 1048576");
+        story.assert_violation("memory_budget", "its budget is 1048576");
     }
 
     #[test]
     fn a_higher_budget_counts_as_soon_as_it_may_be_in_force() {
-        let mut story = Story::in_memory(BUDGET);
+        let mut story = HistoryBuilder::in_memory(BUDGET);
         story.wrote(4, 0);
         let changes = LogChanges { memory_bytes_max: Some(2 * BUDGET), ..LogChanges::default() };
         story.alter_without_answer(changes);

@@ -10,7 +10,7 @@
 //! explains only one gap. A late response fills its gap like any other. Once a counter file has been silently
 //! corrupted, an operator decides where the counter resumes, and the check ends.
 
-use super::counters::{Counter, Taken, counters};
+use super::counters::{Counter, IssuedRange, counters};
 use super::evidence::Evidence;
 use super::{Violation, violation};
 use crate::history::{CounterMode, Kind, Target};
@@ -18,7 +18,7 @@ use crate::history::{CounterMode, Kind, Target};
 /// The smallest stride. Every counter file starts at a multiple of this number.
 const STRIDE_LEAST: u64 = 1 << 32;
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let struck = evidence
         .numbered()
@@ -45,7 +45,7 @@ fn gaps(
     struck: usize,
 ) -> Option<Violation> {
     let ends: Vec<usize> = evidence.ends().into_iter().map(|(event, _)| event).collect();
-    let mut taken: Vec<Taken> =
+    let mut taken: Vec<IssuedRange> =
         counter.taken.iter().filter(|taken| taken.event() < struck).copied().collect();
     taken.sort_by_key(|taken| taken.first);
     // Ranges that were requested before the corruption but reported after it are not in `taken`, so they may explain
@@ -93,96 +93,96 @@ fn gaps(
 #[cfg(test)]
 mod tests {
     use crate::history::CounterMode::{Always, Group, Reserve};
-    use crate::history::{CounterAnswer, CounterAsk, End, Kind, Refusal};
-    use crate::oracle::story::Story;
+    use crate::history::{CounterRequest, CounterResponse, Kind, ProcessExit, Refusal};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn a_dense_counter_that_skips_is_a_violation() {
         for mode in [Always, Group] {
-            let mut story = Story::new();
+            let mut story = HistoryBuilder::new();
             story.counter(mode);
             story.took(1, 10);
-            story.end(End::Power);
+            story.end(ProcessExit::Power);
             story.took(11, 1);
             story.assert_clean();
             story.took(13, 1);
-            story.assert_guilty("number_gaps", "has skipped 1 numbers up to 13");
-            story.assert_guilty_only("number_gaps");
+            story.assert_violation("number_gaps", "has skipped 1 numbers up to 13");
+            story.assert_no_other_violations("number_gaps");
         }
     }
 
     #[test]
     fn the_first_number_is_one() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
         story.took(2, 1);
-        story.assert_guilty("number_gaps", "has skipped 1");
+        story.assert_violation("number_gaps", "has skipped 1");
     }
 
     #[test]
     fn an_answer_that_was_lost_explains_its_numbers_and_no_more() {
         for answer in [
-            CounterAnswer::Unknown,
-            CounterAnswer::Refused(Refusal { code: 501, ..Refusal::default() }),
+            CounterResponse::Unknown,
+            CounterResponse::Refused(Refusal { code: 501, ..Refusal::default() }),
         ] {
-            let mut story = Story::new();
+            let mut story = HistoryBuilder::new();
             story.counter(Always);
-            story.counter_asked(CounterAsk::Take { count: 4 }, answer);
+            story.counter_asked(CounterRequest::Take { count: 4 }, answer);
             story.took(5, 1);
             story.assert_clean();
             story.took(7, 1);
-            story.assert_guilty("number_gaps", "has skipped 5");
+            story.assert_violation("number_gaps", "has skipped 5");
         }
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
-        let refused = CounterAnswer::Refused(Refusal { code: 500, ..Refusal::default() });
-        story.counter_asked(CounterAsk::Take { count: 4 }, refused);
+        let refused = CounterResponse::Refused(Refusal { code: 500, ..Refusal::default() });
+        story.counter_asked(CounterRequest::Take { count: 4 }, refused);
         story.took(5, 1);
-        story.assert_guilty("number_gaps", "has skipped 4");
+        story.assert_violation("number_gaps", "has skipped 4");
     }
 
     #[test]
     fn each_end_may_skip_a_block_of_a_reserve() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Reserve { block: 10 });
         story.took(1, 5);
-        story.end(End::Process);
+        story.end(ProcessExit::Process);
         story.took(16, 1);
         story.assert_clean();
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.took(28, 1);
-        story.assert_guilty("number_gaps", "may have skipped 20: 2 ends");
+        story.assert_violation("number_gaps", "may have skipped 20: 2 ends");
     }
 
     #[test]
     fn an_end_that_comes_later_does_not_explain_a_gap() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Reserve { block: 10 });
         story.took(2, 1);
-        story.end(End::Process);
-        story.assert_guilty("number_gaps", "0 ends");
+        story.end(ProcessExit::Process);
+        story.assert_violation("number_gaps", "0 ends");
     }
 
     #[test]
     fn numbers_below_a_raise_are_skipped_on_purpose() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
         story.took(1, 5);
-        story.counter_asked(CounterAsk::Raise { value: 100 }, CounterAnswer::Unknown);
+        story.counter_asked(CounterRequest::Raise { value: 100 }, CounterResponse::Unknown);
         story.took(6, 1);
         story.took(101, 1);
         story.assert_clean();
         story.took(103, 1);
-        story.assert_guilty("number_gaps", "has skipped 1");
+        story.assert_violation("number_gaps", "has skipped 1");
     }
 
     #[test]
     fn a_raise_that_was_cut_off_may_have_come_part_of_the_way() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
         story.took(1, 5);
-        story.counter_asked(CounterAsk::Raise { value: 100 }, CounterAnswer::Unknown);
-        story.end(End::Power);
+        story.counter_asked(CounterRequest::Raise { value: 100 }, CounterResponse::Unknown);
+        story.end(ProcessExit::Power);
         story.took(65, 1);
         story.assert_clean();
     }
@@ -190,36 +190,36 @@ mod tests {
     #[test]
     fn a_file_that_could_not_be_begun_skips_what_was_asked_of_it_and_only_there() {
         let end = 1 << 43;
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
-        story.counter_asked(CounterAsk::Raise { value: end - 10 }, CounterAnswer::Unknown);
+        story.counter_asked(CounterRequest::Raise { value: end - 10 }, CounterResponse::Unknown);
         story.took(end - 9, 1);
-        let refused = CounterAnswer::Refused(Refusal { code: 600, ..Refusal::default() });
-        story.counter_asked(CounterAsk::Take { count: 20 }, refused);
+        let refused = CounterResponse::Refused(Refusal { code: 600, ..Refusal::default() });
+        story.counter_asked(CounterRequest::Take { count: 20 }, refused);
         let mut elsewhere = story.clone();
         story.took(end + 1, 1);
         story.took(end + 2, 1);
         story.assert_clean();
         elsewhere.took(end - 7, 1);
-        elsewhere.assert_guilty("number_gaps", "has skipped 1 numbers");
+        elsewhere.assert_violation("number_gaps", "has skipped 1 numbers");
     }
 
     #[test]
     fn an_answer_that_comes_after_damage_still_explains_its_numbers() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
         let (request, name) = (100, "counter".to_owned());
-        story.push(Kind::CounterAsked { request, name, ask: CounterAsk::Take { count: 3 } });
+        story.push(Kind::CounterAsked { request, name, ask: CounterRequest::Take { count: 3 } });
         story.took(4, 1);
         story.strike_counters();
-        let answer = CounterAnswer::Taken { first: 1, count: 3 };
+        let answer = CounterResponse::Taken { first: 1, count: 3 };
         story.push(Kind::CounterAnswered { request, answer });
         story.assert_clean();
     }
 
     #[test]
     fn nothing_is_asked_once_files_were_damaged() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
         story.strike_counters();
         story.took(50, 1);

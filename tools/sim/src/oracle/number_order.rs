@@ -10,7 +10,7 @@ use super::counters::counters;
 use super::evidence::Evidence;
 use super::{Violation, violation};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for counter in counters(evidence) {
         let mut asked = counter.taken.clone();
@@ -52,48 +52,48 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use crate::history::CounterMode::{Always, Memory, Reserve, UnsafeInterval};
-    use crate::history::{CounterAnswer, CounterAsk, End, Kind};
-    use crate::oracle::story::Story;
+    use crate::history::{CounterRequest, CounterResponse, Kind, ProcessExit};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn numbers_that_rise_are_clean() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Reserve { block: 10 });
         story.took(1, 3);
         story.took(4, 3);
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.took(11, 3);
         story.assert_clean();
     }
 
     #[test]
     fn a_lower_number_after_a_higher_one_was_answered_is_a_violation() {
-        for end in [None, Some(End::Power)] {
-            let mut story = Story::new();
+        for end in [None, Some(ProcessExit::Power)] {
+            let mut story = HistoryBuilder::new();
             story.counter(Reserve { block: 1_000 });
-            story.end(End::Process);
+            story.end(ProcessExit::Process);
             story.took(100, 3);
             if let Some(end) = end {
                 story.end(end);
             }
             story.took(50, 3);
-            story.assert_guilty(
+            story.assert_violation(
                 "number_order",
                 "50 of counter was issued to a request sent after 102",
             );
-            story.assert_guilty_only("number_order");
+            story.assert_no_other_violations("number_order");
         }
     }
 
     #[test]
     fn who_asks_at_once_may_get_numbers_in_any_order() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
-        let ask = CounterAsk::Take { count: 1 };
+        let ask = CounterRequest::Take { count: 1 };
         let name = || "counter".to_owned();
         story.push(Kind::CounterAsked { request: 100, name: name(), ask });
         story.push(Kind::CounterAsked { request: 101, name: name(), ask });
-        let answer = |first| CounterAnswer::Taken { first, count: 1 };
+        let answer = |first| CounterResponse::Taken { first, count: 1 };
         story.push(Kind::CounterAnswered { request: 101, answer: answer(2) });
         story.push(Kind::CounterAnswered { request: 100, answer: answer(1) });
         story.assert_clean();
@@ -101,8 +101,8 @@ mod tests {
 
     #[test]
     fn a_counter_that_forgets_begins_again_and_rises_from_there() {
-        for (mode, end) in [(Memory, End::Stopped), (UnsafeInterval, End::Power)] {
-            let mut story = Story::new();
+        for (mode, end) in [(Memory, ProcessExit::Stopped), (UnsafeInterval, ProcessExit::Power)] {
+            let mut story = HistoryBuilder::new();
             story.counter(mode);
             story.took(100, 1);
             story.end(end);
@@ -110,7 +110,7 @@ mod tests {
             story.took(2, 1);
             story.assert_clean();
             story.took(2, 1);
-            story.assert_guilty("number_order", "after 2 was answered");
+            story.assert_violation("number_order", "after 2 was answered");
         }
     }
 }

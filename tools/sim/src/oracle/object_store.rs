@@ -13,7 +13,7 @@ use super::evidence::Evidence;
 use super::{Violation, violation};
 use crate::history::{Kind, Orphan, Target};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (event, entry) in evidence.numbered() {
         let Kind::StoreCompared { missing, orphans } = &entry.kind else { continue };
@@ -21,7 +21,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
             let what = format!("the object store has no {key}, although a manifest lists it");
             violations.push(violation("object_store", evidence, [event], what));
         }
-        let left = orphans.iter().find(|orphan| !is_hurt(evidence, event, orphan));
+        let left = orphans.iter().find(|orphan| !may_be_unopenable(evidence, event, orphan));
         if let Some(orphan) = left {
             let what = format!("no manifest names {}, but the object still exists", orphan.key);
             violations.push(violation("object_store", evidence, [event], what));
@@ -31,7 +31,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 }
 
 /// Returns whether corruption may prevent the server from opening the orphan's partition, or from finding its log.
-fn is_hurt(evidence: &Evidence<'_>, event: usize, orphan: &Orphan) -> bool {
+fn may_be_unopenable(evidence: &Evidence<'_>, event: usize, orphan: &Orphan) -> bool {
     let Some(life) = evidence.life_at(event) else { return true };
     evidence.of_life(life).any(|(_, entry)| match entry.kind {
         Kind::Struck { target: Target::Partition(place), .. } => place == orphan.place,
@@ -42,10 +42,10 @@ fn is_hurt(evidence: &Evidence<'_>, event: usize, orphan: &Orphan) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{Kind, Orphan, Place, Target};
-    use crate::oracle::story::Story;
+    use crate::history::{Kind, LogPartition, Orphan, Target};
+    use crate::oracle::story::HistoryBuilder;
 
-    fn compared(story: &mut Story, missing: &[&str], orphans: &[&str]) {
+    fn compared(story: &mut HistoryBuilder, missing: &[&str], orphans: &[&str]) {
         let missing = missing.iter().map(|key| (*key).to_owned()).collect();
         let place = story.place();
         let orphan = |key: &&str| Orphan { key: (*key).to_owned(), place };
@@ -55,25 +55,25 @@ mod tests {
 
     #[test]
     fn a_store_that_has_what_is_named_and_no_more_is_right() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         compared(&mut story, &[], &[]);
         story.assert_clean();
     }
 
     #[test]
     fn an_object_that_is_named_and_missing_is_a_violation_whatever_was_struck() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.strike("bit rot");
         compared(&mut story, &["a.seg"], &[]);
-        story.assert_guilty("object_store", "has no a.seg");
+        story.assert_violation("object_store", "has no a.seg");
     }
 
     #[test]
     fn an_object_that_nobody_names_is_a_violation_unless_something_was_damaged() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let mut hurt = story.clone();
         compared(&mut story, &[], &["b.seg"]);
-        story.assert_guilty("object_store", "no manifest names b.seg");
+        story.assert_violation("object_store", "no manifest names b.seg");
         hurt.strike("bit rot");
         compared(&mut hurt, &[], &["b.seg"]);
         hurt.assert_clean();
@@ -81,14 +81,14 @@ mod tests {
 
     #[test]
     fn what_befell_other_partitions_excuses_nothing() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let place = story.place();
-        let other = Place { partition: place.partition + 1, ..place };
+        let other = LogPartition { partition: place.partition + 1, ..place };
         story.at(other, |story| story.strike("bit rot"));
         story.push(Kind::Struck { target: Target::Counters, fault: "bit rot" });
         let mut catalog = story.clone();
         compared(&mut story, &[], &["b.seg"]);
-        story.assert_guilty("object_store", "no manifest names b.seg");
+        story.assert_violation("object_store", "no manifest names b.seg");
         catalog.push(Kind::Struck { target: Target::Catalog, fault: "bit rot" });
         compared(&mut catalog, &[], &["b.seg"]);
         catalog.assert_clean();
@@ -96,11 +96,11 @@ mod tests {
 
     #[test]
     fn damage_to_a_disk_that_was_replaced_since_excuses_nothing() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.strike("bit rot");
         story.wipe();
         story.create();
         compared(&mut story, &[], &["b.seg"]);
-        story.assert_guilty("object_store", "no manifest names b.seg");
+        story.assert_violation("object_store", "no manifest names b.seg");
     }
 }

@@ -19,13 +19,13 @@ use std::collections::BTreeMap;
 
 use super::evidence::{Evidence, Partition, Window};
 use super::{Violation, violation};
-use crate::history::{Outcome, Place, SessionUse};
+use crate::history::{LogPartition, Outcome, SessionUse};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for partition in evidence.partitions.values() {
         two_at_one_offset(evidence, partition, &mut violations);
-        out_of_time(evidence, partition, &mut violations);
+        check_real_time_order(evidence, partition, &mut violations);
     }
     out_of_sequence(evidence, &mut violations);
     violations
@@ -52,7 +52,11 @@ fn two_at_one_offset(
     }
 }
 
-fn out_of_time(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<Violation>) {
+fn check_real_time_order(
+    evidence: &Evidence<'_>,
+    partition: &Partition,
+    violations: &mut Vec<Violation>,
+) {
     for fact in &partition.facts {
         let sent = evidence.appends[fact.append].first_sent();
         let window = Window { since: sent, until: fact.event() };
@@ -71,14 +75,15 @@ fn out_of_time(evidence: &Evidence<'_>, partition: &Partition, violations: &mut 
 }
 
 /// An acknowledged append of a producer session.
-struct Member {
+struct SessionAppend {
     append: usize,
     window: Window,
     base: u64,
 }
 
 fn out_of_sequence(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
-    let mut sessions: BTreeMap<(Place, u64, u32), BTreeMap<u64, Member>> = BTreeMap::new();
+    let mut sessions: BTreeMap<(LogPartition, u64, u32), BTreeMap<u64, SessionAppend>> =
+        BTreeMap::new();
     for (at, append) in evidence.appends.iter().enumerate() {
         let Some((event, Outcome::Acked { attempt, base_offset, .. })) = append.end else {
             continue;
@@ -88,7 +93,7 @@ fn out_of_sequence(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
             continue;
         };
         let window = append.window(attempt, event);
-        let member = Member { append: at, window, base: base_offset };
+        let member = SessionAppend { append: at, window, base: base_offset };
         sessions.entry((append.place, id, epoch)).or_default().insert(sequence, member);
     }
     for ((place, ..), session) in &sessions {
@@ -118,39 +123,39 @@ fn out_of_sequence(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{End, Level};
-    use crate::oracle::story::Story;
+    use crate::history::{Level, ProcessExit};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn two_acknowledgements_of_one_offset_are_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (one, other) = (story.append(2), story.append(2));
         story.acked(one, 0);
         story.acked(other, 1);
-        story.assert_guilty("offsets", "both at 1");
+        story.assert_violation("offsets", "both at 1");
     }
 
     #[test]
     fn a_read_that_has_another_record_than_acknowledged_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (one, other) = (story.append(1), story.append(1));
         story.acked(one, 0);
         story.read(&[(other, 0)]);
-        story.assert_guilty("offsets", "both at 0");
+        story.assert_violation("offsets", "both at 0");
     }
 
     #[test]
     fn two_reads_that_disagree_are_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (one, other) = (story.append(1), story.append(1));
         story.read(&[(one, 0)]);
         story.read(&[(other, 0)]);
-        story.assert_guilty("offsets", "both at 0");
+        story.assert_violation("offsets", "both at 0");
     }
 
     #[test]
     fn appends_in_flight_together_may_land_in_any_order() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (one, other) = (story.append(2), story.append(3));
         story.acked(one, 3);
         story.acked(other, 0);
@@ -160,27 +165,27 @@ mod tests {
 
     #[test]
     fn an_append_before_what_was_acknowledged_earlier_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.wrote(2, 5);
         story.wrote(2, 2);
-        story.assert_guilty("offsets", "everything below 7 was taken");
+        story.assert_violation("offsets", "everything below 7 was taken");
     }
 
     #[test]
     fn an_append_before_what_was_visible_earlier_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let flying = story.append(2);
         story.read(&[(flying, 4)]);
         story.wrote(2, 2);
-        story.assert_guilty("offsets", "everything below 6 was taken");
+        story.assert_violation("offsets", "everything below 6 was taken");
     }
 
     #[test]
     fn what_a_recovery_cut_is_dealt_again() {
-        let mut story = Story::of(Level::Memory);
+        let mut story = HistoryBuilder::of(Level::Memory);
         let one = story.wrote(2, 0);
         story.wrote(2, 2);
-        story.end(End::Process);
+        story.end(ProcessExit::Process);
         let other = story.wrote(3, 2);
         story.read(&[(one, 0), (other, 2)]);
         story.assert_clean();
@@ -188,18 +193,18 @@ mod tests {
 
     #[test]
     fn a_session_out_of_order_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (one, other) = (story.begun(2), story.begun(2));
         story.sent_in(one, 5, 0);
         story.sent_in(other, 5, 2);
         story.acked(one, 2);
         story.acked(other, 0);
-        story.assert_guilty("offsets", "in their session");
+        story.assert_violation("offsets", "in their session");
     }
 
     #[test]
     fn two_sessions_have_no_order() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (one, other) = (story.begun(2), story.begun(2));
         story.sent_in(one, 5, 0);
         story.sent_in(other, 6, 2);

@@ -8,7 +8,7 @@ use super::evidence::Evidence;
 use super::{Violation, violation};
 use crate::history::Kind;
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let panics = evidence.numbered().filter_map(|(event, entry)| match &entry.kind {
         Kind::Panicked { message } => Some((event, message)),
         _ => None,
@@ -23,13 +23,13 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use crate::history::Kind;
-    use crate::oracle::story::Story;
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn a_panic_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.assert_clean();
         story.push(Kind::Panicked { message: "index out of bounds".to_owned() });
-        story.assert_guilty("panics", "index out of bounds");
+        story.assert_violation("panics", "index out of bounds");
     }
 }

@@ -20,11 +20,11 @@ use std::collections::BTreeSet;
 
 use super::evidence::{Append, Evidence, Window};
 use super::{Violation, violation};
-use crate::history::{CatalogAsk, Event, Kind, Outcome, Place, Target};
+use crate::history::{CatalogRequest, Event, Kind, LogPartition, Outcome, Target};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let Some(stopped) = faults_stopped(evidence) else { return Vec::new() };
-    let mut violations = judge_probes(evidence);
+    let mut violations = check_probes(evidence);
     let is_excused = |(event, entry): (usize, &Event)| {
         matches!(entry.kind, Kind::BootFailed { .. }) && needs_an_operator(evidence, event)
     };
@@ -43,7 +43,7 @@ fn faults_stopped(evidence: &Evidence<'_>) -> Option<usize> {
 }
 
 /// Checks that the servers start and that every probe succeeds.
-pub(super) fn judge_probes(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn check_probes(evidence: &Evidence<'_>) -> Vec<Violation> {
     let Some(stopped) = faults_stopped(evidence) else { return Vec::new() };
     let mut violations = Vec::new();
     let mut tried = false;
@@ -83,14 +83,14 @@ fn needs_an_operator(evidence: &Evidence<'_>, event: usize) -> bool {
 }
 
 /// Returns whether the catalog was silently corrupted during a disk lifetime.
-fn catalog_struck(evidence: &Evidence<'_>, life: usize) -> bool {
+fn is_catalog_corrupted(evidence: &Evidence<'_>, life: usize) -> bool {
     let mut events = evidence.of_life(life);
     events.any(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Catalog, .. }))
 }
 
 /// Reports appends that were not acknowledged although no fault prevented it.
 fn unanswered(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Violation>) {
-    if catalog_struck(evidence, evidence.lives() - 1) {
+    if is_catalog_corrupted(evidence, evidence.lives() - 1) {
         return; // A log may have been lost with the last entries of the catalog.
     }
     if evidence.lives() > 1 {
@@ -102,7 +102,7 @@ fn unanswered(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Viol
     };
     let earlier = evidence.appends.iter().filter(|append| append.begun < stopped);
     let old: BTreeSet<u64> = earlier.clone().flat_map(sessions).collect();
-    let lost: BTreeSet<(Place, u32)> = earlier
+    let lost: BTreeSet<(LogPartition, u32)> = earlier
         .filter(|append| append.idempotent && append.acked().is_none())
         .filter_map(|append| Some((append.place, append.client()?)))
         .collect();
@@ -138,7 +138,7 @@ fn may_be_deleted(evidence: &Evidence<'_>, log: u64, event: usize) -> bool {
     let Some(life) = evidence.life_at(event) else { return true };
     let Some(name) = evidence.logs.name((life, log)) else { return true };
     evidence.logs.asks.iter().any(|ask| {
-        let deletes = matches!(ask.what, CatalogAsk::Delete { .. }) && !ask.is_refused();
+        let deletes = matches!(ask.what, CatalogRequest::Delete { .. }) && !ask.is_refused();
         let it = ask.done().is_none_or(|(_, done)| done == log);
         deletes && it && ask.asked < event && ask.what.name() == name
     })
@@ -148,10 +148,10 @@ fn may_be_deleted(evidence: &Evidence<'_>, log: u64, event: usize) -> bool {
 fn unread(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Violation>) {
     let last = evidence.events().len();
     let life = evidence.lives() - 1;
-    if catalog_struck(evidence, life) || evidence.span_of(life).since > stopped {
+    if is_catalog_corrupted(evidence, life) || evidence.span_of(life).since > stopped {
         return;
     }
-    let read: BTreeSet<Place> = evidence
+    let read: BTreeSet<LogPartition> = evidence
         .partitions
         .iter()
         .filter(|((of, _), partition)| {
@@ -164,7 +164,7 @@ fn unread(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Violatio
         let Some(settings) = settings.filter(|_| !may_be_deleted(evidence, log, last)) else {
             continue;
         };
-        for partition in (0..settings.partitions).map(|partition| Place { log, partition }) {
+        for partition in (0..settings.partitions).map(|partition| LogPartition { log, partition }) {
             if !read.contains(&partition) {
                 let what = format!("partition {partition} of {name} was not read to its end");
                 violations.push(violation("progress", evidence, [stopped], what));
@@ -175,15 +175,15 @@ fn unread(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Violatio
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{CatalogAnswer, CatalogAsk, End, Kind, Target};
-    use crate::oracle::story::Story;
+    use crate::history::{CatalogRequest, CatalogResponse, Kind, ProcessExit, Target};
+    use crate::oracle::story::HistoryBuilder;
 
     /// Returns a test history in which fault injection has stopped and everything works.
-    fn calm() -> Story {
-        let mut story = Story::new();
+    fn calm() -> HistoryBuilder {
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(2, 0);
         story.push(Kind::FaultsStopped);
-        story.end(End::Stopped);
+        story.end(ProcessExit::Stopped);
         story.push(Kind::Booted { shards: 1, lines: Vec::new() });
         story.probe(Ok(()));
         story.final_read(&[(append, 0)]);
@@ -202,27 +202,27 @@ mod tests {
     fn a_probe_that_fails_is_a_violation() {
         let mut story = calm();
         story.probe(Err("the follower does not respond".to_owned()));
-        story.assert_guilty("progress", "the follower does not respond");
+        story.assert_violation("progress", "the follower does not respond");
     }
 
     #[test]
     fn a_run_that_tries_nothing_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.push(Kind::FaultsStopped);
-        story.assert_guilty("progress", "nothing was tried");
-        story.assert_guilty_only("progress");
+        story.assert_violation("progress", "nothing was tried");
+        story.assert_no_other_violations("progress");
     }
 
     #[test]
     fn a_server_that_does_not_start_is_a_violation() {
         let mut story = calm();
         story.push(Kind::BootFailed { reason: "the lock is taken".to_owned() });
-        story.assert_guilty("progress", "does not start: the lock is taken");
+        story.assert_violation("progress", "does not start: the lock is taken");
     }
 
     #[test]
     fn a_server_may_refuse_to_start_with_a_damaged_catalog() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.push(Kind::Struck { target: Target::Catalog, fault: "bit rot" });
         story.push(Kind::FaultsStopped);
         story.push(Kind::BootFailed { reason: "the catalog is damaged".to_owned() });
@@ -232,11 +232,13 @@ mod tests {
 
     #[test]
     fn an_append_that_is_not_acknowledged_is_a_violation() {
-        for end in [Story::unknown, |story: &mut Story, append| story.refused(append, 500)] {
+        for end in [HistoryBuilder::unknown, |story: &mut HistoryBuilder, append| {
+            story.refused(append, 500)
+        }] {
             let mut story = calm();
             let append = story.append(1);
             end(&mut story, append);
-            story.assert_guilty("progress", "was not acknowledged");
+            story.assert_violation("progress", "was not acknowledged");
         }
         let mut story = calm();
         story.append(1);
@@ -249,10 +251,13 @@ mod tests {
         let wrong = story.append(1);
         story.refused(wrong, 207);
         let cut_off = story.append(1);
-        story.end(End::Process);
+        story.end(ProcessExit::Process);
         story.unknown(cut_off);
         let gone = story.append(1);
-        story.ask(CatalogAsk::Delete { name: "log".to_owned() }, CatalogAnswer::Unknown);
+        story.catalog_request(
+            CatalogRequest::Delete { name: "log".to_owned() },
+            CatalogResponse::Unknown,
+        );
         story.refused(gone, 300);
         story.assert_clean();
         let mut story = calm();
@@ -270,12 +275,12 @@ mod tests {
 
     #[test]
     fn a_read_before_faults_have_stopped_is_none() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(2, 0);
         story.final_read(&[(append, 0)]);
         story.push(Kind::FaultsStopped);
         story.probe(Ok(()));
-        story.assert_guilty("progress", "partition 7/0 of log was not read");
+        story.assert_violation("progress", "partition 7/0 of log was not read");
         // A log does not have to be read if its disk was wiped or if the corrupt catalog may have lost it.
         let mut damaged = story.clone();
         damaged.push(Kind::Struck { target: Target::Catalog, fault: "bit rot" });
@@ -288,7 +293,7 @@ mod tests {
     #[test]
     fn an_older_session_may_have_lost_something() {
         for before in [false, true] {
-            let mut story = Story::new();
+            let mut story = HistoryBuilder::new();
             let other = story.begun(1);
             story.sent_in(other, if before { 5 } else { 6 }, 0);
             story.push(Kind::FaultsStopped);
@@ -297,7 +302,7 @@ mod tests {
             story.unknown(append);
             story.probe(Ok(()));
             story.final_read(&[]);
-            let complaints = story.judge("progress");
+            let complaints = story.violation_messages("progress");
             assert_eq!(complaints.is_empty(), before, "{complaints:?}");
         }
     }
@@ -305,7 +310,7 @@ mod tests {
     #[test]
     fn a_producer_that_has_lost_something_may_give_up_what_follows_without_sending_it() {
         for (before, after, clean) in [(1, 1, true), (1, 2, false), (2, 1, false)] {
-            let mut story = Story::new();
+            let mut story = HistoryBuilder::new();
             for client in 1..=2 {
                 let append = story.begun_by(client, 1);
                 story.sent(append);
@@ -323,11 +328,11 @@ mod tests {
             story.acked(other, 1);
             story.probe(Ok(()));
             story.final_read(&[]);
-            let complaints = story.judge("progress");
+            let complaints = story.violation_messages("progress");
             assert_eq!(complaints.is_empty(), clean, "{before} {after}: {complaints:?}");
         }
         // An append that the producer does send must still be acknowledged.
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let lost = story.append(1);
         story.unknown(lost);
         story.push(Kind::FaultsStopped);
@@ -335,13 +340,13 @@ mod tests {
         story.refused(sent, 0);
         story.probe(Ok(()));
         story.final_read(&[]);
-        assert_eq!(story.judge("progress").len(), 1);
+        assert_eq!(story.violation_messages("progress").len(), 1);
     }
 
     #[test]
     fn a_partition_that_nobody_reads_is_a_violation() {
         let mut story = calm();
         story.create_as("other", 8);
-        story.assert_guilty("progress", "partition 8/0 of other was not read");
+        story.assert_violation("progress", "partition 8/0 of other was not read");
     }
 }

@@ -15,19 +15,19 @@
 use super::compaction::is_possible as is_compacted;
 use super::evidence::{Evidence, OFFSET_OUT_OF_RANGE, Window, covers, merged};
 use super::{Violation, violation};
-use crate::history::{FinalRead, Kind, Mark, Read, ReadRefused, Seen};
+use crate::history::{FinalRead, Kind, Mark, Read, ReadRefused, SeenRecord};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (event, entry) in evidence.numbered() {
         let window = |begun: Mark| Window { since: begun.0, until: event };
         let wrong = match &entry.kind {
             Kind::Read(read) => {
-                wrong_with(read, || is_compacted(evidence, read.place, window(read.begun)))
+                check_read(read, || is_compacted(evidence, read.place, window(read.begun)))
             }
-            Kind::ReadRefused(refused) => wrong_with_refusal(refused),
+            Kind::ReadRefused(refused) => check_rejected_read(refused),
             Kind::FinalRead(read) => {
-                wrong_with_final(read, || is_compacted(evidence, read.place, window(read.begun)))
+                check_final_read(read, || is_compacted(evidence, read.place, window(read.begun)))
             }
             _ => None,
         };
@@ -36,7 +36,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-fn wrong_with(read: &Read, may_have_gaps: impl Fn() -> bool) -> Option<String> {
+fn check_read(read: &Read, may_have_gaps: impl Fn() -> bool) -> Option<String> {
     let Read { place, from, records, next, low, high, .. } = read;
     let of = format!("a read of {place} at offset {from}");
     if from < low || from > high {
@@ -62,12 +62,12 @@ fn wrong_with(read: &Read, may_have_gaps: impl Fn() -> bool) -> Option<String> {
 }
 
 /// Returns whether the offsets of `records` are at least `from` and strictly increasing.
-fn is_rising(from: u64, records: &[Seen]) -> bool {
+fn is_rising(from: u64, records: &[SeenRecord]) -> bool {
     let starts = records.first().is_none_or(|seen| seen.offset >= from);
     starts && records.windows(2).all(|pair| pair[0].offset < pair[1].offset)
 }
 
-fn wrong_with_refusal(refused: &ReadRefused) -> Option<String> {
+fn check_rejected_read(refused: &ReadRefused) -> Option<String> {
     let ReadRefused { place, from, refusal, .. } = refused;
     let from = from.filter(|_| refusal.code == OFFSET_OUT_OF_RANGE)?;
     let inside = refusal.a <= from && from <= refusal.b;
@@ -76,7 +76,7 @@ fn wrong_with_refusal(refused: &ReadRefused) -> Option<String> {
     })
 }
 
-fn wrong_with_final(read: &FinalRead, may_have_gaps: impl Fn() -> bool) -> Option<String> {
+fn check_final_read(read: &FinalRead, may_have_gaps: impl Fn() -> bool) -> Option<String> {
     let FinalRead { place, low, high, records, damaged, .. } = read;
     let (of, damaged) = (format!("a final read of {place}"), merged(damaged.iter().cloned()));
     let mut expected = *low;
@@ -103,11 +103,11 @@ fn wrong_with_final(read: &FinalRead, may_have_gaps: impl Fn() -> bool) -> Optio
 #[cfg(test)]
 mod tests {
     use crate::history::{FinalRead, Kind, Read, Refusal};
-    use crate::oracle::story::Story;
+    use crate::oracle::story::HistoryBuilder;
 
     /// Returns a test history with six records, and a valid read of the last four.
-    fn read() -> (Story, Read) {
-        let mut story = Story::new();
+    fn read() -> (HistoryBuilder, Read) {
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(6, 0);
         let (begun, place) = (story.mark(), story.place());
         let records = story.final_seen(append, 2..6, 0);
@@ -118,7 +118,7 @@ mod tests {
         let (mut story, mut read) = read();
         change(&mut read);
         story.push(Kind::Read(read));
-        story.assert_guilty("reads", what);
+        story.assert_violation("reads", what);
     }
 
     #[test]
@@ -163,11 +163,11 @@ mod tests {
 
     #[test]
     fn a_refusal_names_a_range_that_the_offset_is_outside_of() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.read_refused(Some(7), Refusal { code: 304, a: 0, b: 6 });
         story.assert_clean();
         story.read_refused(Some(6), Refusal { code: 304, a: 0, b: 6 });
-        story.assert_guilty("reads", "refused as outside 0..6");
+        story.assert_violation("reads", "refused as outside 0..6");
     }
 
     #[test]
@@ -189,10 +189,10 @@ mod tests {
         ] {
             let mut story = story.clone();
             story.push(Kind::FinalRead(read));
-            story.assert_guilty("reads", what);
+            story.assert_violation("reads", what);
         }
         let damaged = vec![4..5, 3..4, 6..9, 0..2];
         story.push(Kind::FinalRead(FinalRead { low: 0, high: 9, damaged, ..hole }));
-        assert_eq!(story.judge("reads"), Vec::<String>::new());
+        assert_eq!(story.violation_messages("reads"), Vec::<String>::new());
     }
 }

@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use super::evidence::Evidence;
 use super::ids::{Owner, Run, id, runs};
 use super::{Violation, violation};
-use crate::history::{Kind, Place};
+use crate::history::{Kind, LogPartition};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (event, entry) in evidence.numbered() {
         let Kind::Read(read) = &entry.kind else { continue };
@@ -29,11 +29,11 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 }
 
 /// The location of an append: its disk lifetime, partition, append index and base offset.
-type Seat = (usize, Place, usize, u64);
+type AppendLocation = (usize, LogPartition, usize, u64);
 
 /// Reports records whose id differs between two reads.
 fn changed(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
-    let mut seats: BTreeMap<Seat, Vec<(u64, Run)>> = BTreeMap::new();
+    let mut seats: BTreeMap<AppendLocation, Vec<(u64, Run)>> = BTreeMap::new();
     for run in runs(evidence) {
         let Owner::Records { life, place, offset, append: Some((append, at)) } = run.owner else {
             continue;
@@ -52,7 +52,7 @@ fn changed(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
             let other = told.iter().find(|told| {
                 let is_other = (told.1.slot, told.1.tick.wrapping_sub(told.0))
                     != (run.slot, run.tick.wrapping_sub(at));
-                overlaps(told) && is_other && !may_be_again(&ends, acked, &told.1, &run)
+                overlaps(told) && is_other && !may_be_reappended(&ends, acked, &told.1, &run)
             });
             if let Some((start, other)) = other {
                 let nth = at.max(*start);
@@ -76,7 +76,7 @@ fn changed(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
 }
 
 /// Returns whether the append may have been truncated and appended again between two reads.
-fn may_be_again(ends: &[usize], acked: Option<usize>, one: &Run, other: &Run) -> bool {
+fn may_be_reappended(ends: &[usize], acked: Option<usize>, one: &Run, other: &Run) -> bool {
     let since = one.window.since.min(other.window.since);
     let until = one.window.until.max(other.window.until);
     let mut between = ends.iter().filter(|end| (since..until).contains(end));
@@ -86,53 +86,53 @@ fn may_be_again(ends: &[usize], acked: Option<usize>, one: &Run, other: &Run) ->
 
 #[cfg(test)]
 mod tests {
-    use crate::history::End;
-    use crate::oracle::story::Story;
+    use crate::history::ProcessExit;
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn a_record_keeps_its_id_through_every_end() {
-        for end in [End::Stopped, End::Process, End::Power] {
-            let mut story = Story::new();
+        for end in [ProcessExit::Stopped, ProcessExit::Process, ProcessExit::Power] {
+            let mut story = HistoryBuilder::new();
             let append = story.wrote(4, 0);
             story.read_ids(append, 0, (0, 100));
             story.end(end);
             story.read_ids(append, 0, (0, 100));
             story.assert_clean();
             story.read_ids(append, 0, (0, 104));
-            story.assert_guilty("record_ids", "record 0 of");
+            story.assert_violation("record_ids", "record 0 of");
         }
     }
 
     #[test]
     fn a_record_without_an_id_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(4, 0);
         story.read_ids(append, 0, (0, 0));
-        story.assert_guilty("record_ids", "the record at 0 of 7/0 has no id");
-        story.assert_guilty_only("record_ids");
+        story.assert_violation("record_ids", "the record at 0 of 7/0 has no id");
+        story.assert_no_other_violations("record_ids");
     }
 
     #[test]
     fn two_readers_at_once_get_the_same_id() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(4);
         story.read_ids(append, 0, (0, 100));
         story.read_ids(append, 0, (1, 100));
-        story.assert_guilty("record_ids", "had id 100 and has id 8292");
+        story.assert_violation("record_ids", "had id 100 and has id 8292");
     }
 
     #[test]
     fn an_append_without_an_answer_may_come_again_after_an_end() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.append(4);
         story.read_ids(append, 0, (0, 100));
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.read_ids(append, 0, (0, 200));
         story.assert_clean();
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.read_ids(append, 0, (0, 300));
         story.assert_clean();
         story.read_ids(append, 0, (0, 400));
-        story.assert_guilty("record_ids", "and has id");
+        story.assert_violation("record_ids", "and has id");
     }
 }

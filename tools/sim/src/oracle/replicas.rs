@@ -17,22 +17,22 @@ use pyralog_shard::limits::ID_SLOTS_PER_NODE;
 
 use super::evidence::{Evidence, Window};
 use super::{Violation, compaction, ids, violation};
-use crate::history::{Kind, Place, StoredBatch, Target};
+use crate::history::{Kind, LogPartition, StoredBatch, Target};
 
 /// The batches of a partition on one server's disk at one event.
 #[derive(Clone, Copy)]
-struct Look<'h> {
+struct ReplicaSnapshot<'h> {
     event: usize,
     batches: &'h [StoredBatch],
 }
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let settled = evidence.numbered().find(|(_, entry)| entry.kind == Kind::Settled);
     let settled = settled.map_or(usize::MAX, |(event, _)| event);
-    let mut looks: BTreeMap<Place, Vec<Look<'_>>> = BTreeMap::new();
+    let mut looks: BTreeMap<LogPartition, Vec<ReplicaSnapshot<'_>>> = BTreeMap::new();
     for (event, entry) in evidence.numbered() {
         if let Kind::Stored { place, batches } = &entry.kind {
-            looks.entry(*place).or_default().push(Look { event, batches });
+            looks.entry(*place).or_default().push(ReplicaSnapshot { event, batches });
         }
     }
     let has_store = |kind: &Kind| matches!(kind, Kind::StoreCompared { .. });
@@ -50,16 +50,20 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
         };
         let may_lack = has_store || evidence.events().iter().any(|entry| is_struck(&entry.kind));
         if !compaction::is_possible(evidence, place, window) {
-            violations.extend(other_end(evidence, place, &last, may_lack));
+            violations.extend(check_convergence(evidence, place, &last, may_lack));
         }
     }
     violations
 }
 
 /// Returns a violation if two nodes assigned ids in the same epoch.
-fn other_writer(evidence: &Evidence<'_>, place: Place, looks: &[Look<'_>]) -> Option<Violation> {
+fn other_writer(
+    evidence: &Evidence<'_>,
+    place: LogPartition,
+    looks: &[ReplicaSnapshot<'_>],
+) -> Option<Violation> {
     let mut writers: BTreeMap<u64, (u16, usize)> = BTreeMap::new();
-    for Look { event, batches } in looks {
+    for ReplicaSnapshot { event, batches } in looks {
         for batch in *batches {
             let node = ids::parts(batch.first_id).0 / ID_SLOTS_PER_NODE;
             let (known, seen) = *writers.entry(batch.epoch).or_insert((node, *event));
@@ -76,9 +80,13 @@ fn other_writer(evidence: &Evidence<'_>, place: Place, looks: &[Look<'_>]) -> Op
 }
 
 /// Returns a violation if two different batches have the same epoch and base offset.
-fn other_batch(evidence: &Evidence<'_>, place: Place, looks: &[Look<'_>]) -> Option<Violation> {
+fn other_batch(
+    evidence: &Evidence<'_>,
+    place: LogPartition,
+    looks: &[ReplicaSnapshot<'_>],
+) -> Option<Violation> {
     let mut known: BTreeMap<(u64, u64), (StoredBatch, usize)> = BTreeMap::new();
-    for Look { event, batches } in looks {
+    for ReplicaSnapshot { event, batches } in looks {
         for batch in *batches {
             let (epoch, base) = (batch.epoch, batch.base);
             let (other, seen) = *known.entry((epoch, base)).or_insert((*batch, *event));
@@ -92,16 +100,16 @@ fn other_batch(evidence: &Evidence<'_>, place: Place, looks: &[Look<'_>]) -> Opt
 }
 
 /// Returns a violation if a replica's final batches differ from those of the first replica.
-fn other_end(
+fn check_convergence(
     evidence: &Evidence<'_>,
-    place: Place,
-    looks: &[Look<'_>],
+    place: LogPartition,
+    looks: &[ReplicaSnapshot<'_>],
     may_lack: bool,
 ) -> Option<Violation> {
     let (first, others) = looks.split_first()?;
     others.iter().find_map(|other| {
         // A replica that has no batches left is not compared.
-        let low = |look: &Look<'_>| look.batches.first().map_or(u64::MAX, |batch| batch.base);
+        let low = |look: &ReplicaSnapshot<'_>| look.batches.first().map_or(u64::MAX, |batch| batch.base);
         let from = low(first).max(low(other));
         let [one, two] = [first, other].map(|look| {
             let below = look.batches.partition_point(|batch| batch.base < from);
@@ -125,7 +133,7 @@ fn other_end(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oracle::story::Story;
+    use crate::oracle::story::HistoryBuilder;
 
     /// Returns a batch of two records that `node` has written.
     fn batch(epoch: u64, base: u64, node: u16) -> StoredBatch {
@@ -133,14 +141,14 @@ mod tests {
         StoredBatch { epoch, base, end: base + 2, first_id, checksum: epoch << 32 | base }
     }
 
-    fn stored(story: &mut Story, batches: &[StoredBatch]) {
+    fn stored(story: &mut HistoryBuilder, batches: &[StoredBatch]) {
         let (place, batches) = (story.place(), batches.to_vec());
         story.push(Kind::Stored { place, batches });
     }
 
     #[test]
     fn replicas_may_lag_and_cut_what_was_never_final() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         stored(&mut story, &[batch(1, 0, 0), batch(1, 2, 0), batch(1, 4, 0)]);
         stored(&mut story, &[batch(1, 0, 0), batch(2, 2, 1)]);
         stored(&mut story, &[batch(1, 0, 0)]);
@@ -152,40 +160,40 @@ mod tests {
 
     #[test]
     fn an_epoch_with_two_writers_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         stored(&mut story, &[batch(1, 0, 0)]);
         stored(&mut story, &[batch(1, 2, 1)]);
-        story.assert_guilty("replicas", "nodes 0 and 1 have both written in epoch 1");
+        story.assert_violation("replicas", "nodes 0 and 1 have both written in epoch 1");
     }
 
     #[test]
     fn a_batch_that_changes_within_its_epoch_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         stored(&mut story, &[batch(1, 0, 0)]);
         stored(&mut story, &[StoredBatch { checksum: 9, ..batch(1, 0, 0) }]);
-        story.assert_guilty("replicas", "two batches of epoch 1 are at 0");
+        story.assert_violation("replicas", "two batches of epoch 1 are at 0");
     }
 
     #[test]
     fn replicas_that_differ_in_the_end_are_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.push(Kind::Settled);
         stored(&mut story, &[batch(1, 0, 0), batch(1, 2, 0)]);
         stored(&mut story, &[]);
         story.assert_clean();
         stored(&mut story, &[batch(1, 0, 0)]);
-        story.assert_guilty("replicas", "differ although nothing is broken");
+        story.assert_violation("replicas", "differ although nothing is broken");
     }
 
     #[test]
     fn with_an_object_store_replicas_are_compared_where_both_have_files() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.push(Kind::Settled);
         stored(&mut story, &[batch(1, 0, 0), batch(1, 2, 0), batch(1, 4, 0)]);
         stored(&mut story, &[batch(1, 0, 0), batch(1, 4, 0)]);
         story.push(Kind::StoreCompared { missing: Vec::new(), orphans: Vec::new() });
         story.assert_clean();
         stored(&mut story, &[batch(2, 2, 0)]);
-        story.assert_guilty("replicas", "differ although nothing is broken");
+        story.assert_violation("replicas", "differ although nothing is broken");
     }
 }

@@ -3,25 +3,25 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use super::check_history;
 use super::ids::id;
-use super::judge;
 use crate::history::{
-    CatalogAnswer, CatalogAsk, Content, CounterAnswer, CounterAsk, CounterMode, CounterState, End,
-    FinalRead, History, IdRun, IdsDealt, Key, Kind, Level, Life, LogChanges, LogSettings, Mark,
-    Outcome, Place, Read, ReadRefused, RecordId, Refusal, Seen, SessionUse, Storage, Watermarks,
-    Who,
+    CatalogRequest, CatalogResponse, Content, CounterMode, CounterRequest, CounterResponse,
+    CounterState, FinalRead, History, IdRun, IssuedIds, Key, Kind, Level, Lifecycle, LogChanges,
+    LogPartition, LogSettings, Mark, Outcome, Participant, ProcessExit, Read, ReadRefused,
+    RecordId, Refusal, SeenRecord, SessionUse, Storage, Watermarks,
 };
 
 /// The time between two events, in nanoseconds.
 const STEP: u64 = 1_000;
 
-/// A test history under construction. Partition events refer to [`Story::place`], whose log exists from the start.
+/// A test history under construction. Partition events refer to [`HistoryBuilder::place`], whose log exists from the start.
 #[derive(Clone, Debug)]
-pub(super) struct Story {
+pub(super) struct HistoryBuilder {
     history: History,
     now: u64,
     settings: LogSettings,
-    place: Place,
+    place: LogPartition,
     records: BTreeMap<u64, Vec<RecordId>>,
     attempts: BTreeMap<u64, u32>,
     next: u64,
@@ -30,7 +30,7 @@ pub(super) struct Story {
 /// Returns the settings of a durable log.
 pub(super) fn durable(level: Level) -> LogSettings {
     let storage = Storage::Durable;
-    let life = Life::default();
+    let life = Lifecycle::default();
     LogSettings { partitions: 1, level, storage, memory_bytes_max: 0, ttl_ms: 0, life }
 }
 
@@ -40,7 +40,7 @@ pub(super) fn in_memory(memory_bytes_max: u64) -> LogSettings {
     LogSettings { level, storage, memory_bytes_max, ..durable(level) }
 }
 
-impl Story {
+impl HistoryBuilder {
     /// Creates a history with a log of `synced` durability.
     pub(super) fn new() -> Self {
         Self::of(Level::Synced)
@@ -61,7 +61,7 @@ impl Story {
             history: History::new(),
             now: 0,
             settings,
-            place: Place { log: 7, partition: 0 },
+            place: LogPartition { log: 7, partition: 0 },
             records: BTreeMap::new(),
             attempts: BTreeMap::new(),
             next: 0,
@@ -74,7 +74,7 @@ impl Story {
         &self.history
     }
 
-    pub(super) const fn place(&self) -> Place {
+    pub(super) const fn place(&self) -> LogPartition {
         self.place
     }
 
@@ -89,7 +89,7 @@ impl Story {
 
     fn world(&mut self, kind: Kind) {
         self.now += STEP;
-        self.history.push(self.now, Who::Server(0), kind);
+        self.history.push(self.now, Participant::Server(0), kind);
     }
 
     /// Advances the time by `ns` nanoseconds.
@@ -98,7 +98,7 @@ impl Story {
     }
 
     /// Runs `tell` with `place` as the current partition.
-    pub(super) fn at<T>(&mut self, place: Place, tell: impl FnOnce(&mut Self) -> T) -> T {
+    pub(super) fn at<T>(&mut self, place: LogPartition, tell: impl FnOnce(&mut Self) -> T) -> T {
         let before = std::mem::replace(&mut self.place, place);
         let told = tell(self);
         self.place = before;
@@ -107,7 +107,7 @@ impl Story {
 
     // Catalog events.
 
-    pub(super) fn ask(&mut self, ask: CatalogAsk, answer: CatalogAnswer) {
+    pub(super) fn catalog_request(&mut self, ask: CatalogRequest, answer: CatalogResponse) {
         let request = self.history.next_request();
         self.push(Kind::CatalogAsked { request, ask });
         self.push(Kind::CatalogAnswered { request, answer });
@@ -119,18 +119,18 @@ impl Story {
     }
 
     pub(super) fn create_as(&mut self, name: &str, log: u64) {
-        let ask = CatalogAsk::Create { name: name.to_owned(), settings: self.settings };
-        self.ask(ask, CatalogAnswer::Done { log });
+        let ask = CatalogRequest::Create { name: name.to_owned(), settings: self.settings };
+        self.catalog_request(ask, CatalogResponse::Done { log });
     }
 
     pub(super) fn alter(&mut self, changes: LogChanges) {
-        let ask = CatalogAsk::Alter { name: "log".to_owned(), changes };
-        self.ask(ask, CatalogAnswer::Done { log: self.place.log });
+        let ask = CatalogRequest::Alter { name: "log".to_owned(), changes };
+        self.catalog_request(ask, CatalogResponse::Done { log: self.place.log });
     }
 
     pub(super) fn alter_without_answer(&mut self, changes: LogChanges) {
-        let ask = CatalogAsk::Alter { name: "log".to_owned(), changes };
-        self.ask(ask, CatalogAnswer::Unknown);
+        let ask = CatalogRequest::Alter { name: "log".to_owned(), changes };
+        self.catalog_request(ask, CatalogResponse::Unknown);
     }
 
     pub(super) fn seen_logs(&mut self, names: Option<&[&str]>, present: &[(&str, u64)]) {
@@ -198,10 +198,10 @@ impl Story {
         self.push(Kind::Read(Read { begun, place, from: 0, records, ids, next, low: 0, high }));
     }
 
-    fn dense(&self, appends: &[u64], offsets: &[u64]) -> Vec<Seen> {
+    fn dense(&self, appends: &[u64], offsets: &[u64]) -> Vec<SeenRecord> {
         let all = appends.iter().flat_map(|append| self.records(*append));
         let all = (0..).zip(all).filter(|(offset, _)| offsets.contains(offset));
-        all.map(|(offset, id)| Seen { offset, content: Ok(*id) }).collect()
+        all.map(|(offset, id)| SeenRecord { offset, content: Ok(*id) }).collect()
     }
 
     pub(super) fn truncate(&mut self, before: u64) {
@@ -310,14 +310,19 @@ impl Story {
     }
 
     /// Returns a range of an append's records as a reader sees them if the append is stored at `base`.
-    pub(super) fn final_seen(&self, append: u64, records: Range<usize>, base: u64) -> Vec<Seen> {
+    pub(super) fn final_seen(
+        &self,
+        append: u64,
+        records: Range<usize>,
+        base: u64,
+    ) -> Vec<SeenRecord> {
         let first = base + records.start as u64;
         let contents = self.seen(append, records);
-        (first..).zip(contents).map(|(offset, content)| Seen { offset, content }).collect()
+        (first..).zip(contents).map(|(offset, content)| SeenRecord { offset, content }).collect()
     }
 
     /// Returns all records of `appends`, given as pairs of append and base offset, as a reader sees them.
-    fn whole(&self, appends: &[(u64, u64)]) -> Vec<Seen> {
+    fn whole(&self, appends: &[(u64, u64)]) -> Vec<SeenRecord> {
         let seen = appends.iter();
         seen.flat_map(|(append, base)| {
             self.final_seen(*append, 0..self.records(*append).len(), *base)
@@ -350,7 +355,8 @@ impl Story {
     /// Records a read that returns `contents`, starting at offset `from`.
     pub(super) fn read_seen(&mut self, begun: Mark, from: u64, contents: Vec<Content>) {
         let (next, place) = (from + contents.len() as u64, self.place);
-        let records = (from..).zip(contents).map(|(offset, content)| Seen { offset, content });
+        let records =
+            (from..).zip(contents).map(|(offset, content)| SeenRecord { offset, content });
         let records = records.collect();
         self.push(Kind::Read(Read {
             begun,
@@ -396,9 +402,9 @@ impl Story {
     // Sequencer events.
 
     /// Records a run of ids that a client received.
-    pub(super) fn dealt(&mut self, slot: u16, first: u64, count: u64) {
+    pub(super) fn issued_ids(&mut self, slot: u16, first: u64, count: u64) {
         let begun = self.mark();
-        self.push(Kind::IdsDealt(IdsDealt { begun, slot, first, count }));
+        self.push(Kind::IdsDealt(IssuedIds { begun, slot, first, count }));
     }
 
     /// Records a read of a whole append whose ids start at the slot and tick `first`. `(0, 0)` means no id.
@@ -430,10 +436,10 @@ impl Story {
     /// Records the creation of the default counter.
     pub(super) fn counter(&mut self, mode: CounterMode) {
         let state = CounterState { mode, last: 0, durable: 0 };
-        self.counter_asked(CounterAsk::Create { mode }, CounterAnswer::State(state));
+        self.counter_asked(CounterRequest::Create { mode }, CounterResponse::State(state));
     }
 
-    pub(super) fn counter_asked(&mut self, ask: CounterAsk, answer: CounterAnswer) {
+    pub(super) fn counter_asked(&mut self, ask: CounterRequest, answer: CounterResponse) {
         let request = self.history.next_request();
         self.push(Kind::CounterAsked { request, name: "counter".to_owned(), ask });
         self.push(Kind::CounterAnswered { request, answer });
@@ -441,13 +447,13 @@ impl Story {
 
     /// Records that the counter issued `count` numbers, starting at `first`.
     pub(super) fn took(&mut self, first: u64, count: u64) {
-        self.counter_asked(CounterAsk::Take { count }, CounterAnswer::Taken { first, count });
+        self.counter_asked(CounterRequest::Take { count }, CounterResponse::Taken { first, count });
     }
 
     /// Records a description of the counter's state.
     pub(super) fn counter_state(&mut self, mode: CounterMode, last: u64, durable: u64) {
         let state = CounterState { mode, last, durable };
-        self.counter_asked(CounterAsk::Describe, CounterAnswer::State(state));
+        self.counter_asked(CounterRequest::Describe, CounterResponse::State(state));
     }
 
     pub(super) fn strike_counters(&mut self) {
@@ -457,12 +463,12 @@ impl Story {
 
     // Process and fault events.
 
-    pub(super) fn end(&mut self, end: End) {
+    pub(super) fn end(&mut self, end: ProcessExit) {
         self.world(Kind::Ended { end, wiped: false });
     }
 
     pub(super) fn wipe(&mut self) {
-        self.world(Kind::Ended { end: End::Power, wiped: true });
+        self.world(Kind::Ended { end: ProcessExit::Power, wiped: true });
     }
 
     pub(super) fn strike(&mut self, fault: &'static str) {
@@ -482,28 +488,31 @@ impl Story {
     // Checks and assertions.
 
     /// Returns the violation messages of the oracle `name`.
-    pub(super) fn judge(&self, name: &str) -> Vec<String> {
-        let violations = judge(&self.history).into_iter();
+    pub(super) fn violation_messages(&self, name: &str) -> Vec<String> {
+        let violations = check_history(&self.history).into_iter();
         violations.filter(|found| found.oracle == name).map(|violation| violation.what).collect()
     }
 
     /// Asserts that no oracle reports a violation.
     pub(super) fn assert_clean(&self) {
-        let violations: Vec<_> = judge(&self.history).iter().map(ToString::to_string).collect();
+        let violations: Vec<_> =
+            check_history(&self.history).iter().map(ToString::to_string).collect();
         assert!(violations.is_empty(), "{violations:#?}\nof {:#?}", self.history.events());
     }
 
     /// Asserts that the oracle `name` reports a violation whose message contains `what`.
-    pub(super) fn assert_guilty(&self, name: &str, what: &str) {
-        let violations = self.judge(name);
+    pub(super) fn assert_violation(&self, name: &str, what: &str) {
+        let violations = self.violation_messages(name);
         let found = violations.iter().any(|violation| violation.contains(what));
         assert!(found, "{what:?} is not in {violations:#?} of {:#?}", self.history.events());
     }
 
     /// Asserts that no oracle other than `name` reports a violation.
-    pub(super) fn assert_guilty_only(&self, name: &str) {
-        let others: Vec<_> =
-            judge(&self.history).into_iter().filter(|violation| violation.oracle != name).collect();
+    pub(super) fn assert_no_other_violations(&self, name: &str) {
+        let others: Vec<_> = check_history(&self.history)
+            .into_iter()
+            .filter(|violation| violation.oracle != name)
+            .collect();
         assert_eq!(others, []);
     }
 }

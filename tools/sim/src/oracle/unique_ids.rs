@@ -13,7 +13,7 @@ use super::evidence::Evidence;
 use super::ids::{Owner, Run, id, runs};
 use super::{Violation, violation};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut runs = runs(evidence);
     runs.sort_by_key(|run| (run.era, run.slot, run.tick, run.event()));
     let mut violations = Vec::new();
@@ -70,81 +70,81 @@ fn name(evidence: &Evidence<'_>, run: &Run) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::history::{End, Kind};
-    use crate::oracle::story::Story;
+    use crate::history::{Kind, ProcessExit};
+    use crate::oracle::story::HistoryBuilder;
 
     #[test]
     fn ids_that_are_dealt_once_are_clean_however_often_they_are_read() {
-        let mut story = Story::new();
-        story.dealt(0, 100, 50);
+        let mut story = HistoryBuilder::new();
+        story.issued_ids(0, 100, 50);
         let append = story.wrote(4, 0);
         story.read_ids(append, 0, (0, 150));
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.read_ids(append, 0, (0, 150));
-        story.dealt(0, 154, 1);
-        story.dealt(1, 100, 50);
+        story.issued_ids(0, 154, 1);
+        story.issued_ids(1, 100, 50);
         story.assert_clean();
     }
 
     #[test]
     fn an_id_dealt_twice_to_clients_is_a_violation() {
         for (first, count) in [(149, 10), (90, 11), (90, 1_000), (120, 3)] {
-            let mut story = Story::new();
-            story.dealt(3, 100, 50);
-            story.end(End::Process);
-            story.dealt(3, first, count);
-            story.assert_guilty("unique_ids", "to a client and to a client");
+            let mut story = HistoryBuilder::new();
+            story.issued_ids(3, 100, 50);
+            story.end(ProcessExit::Process);
+            story.issued_ids(3, first, count);
+            story.assert_violation("unique_ids", "to a client and to a client");
         }
     }
 
     #[test]
     fn an_id_of_a_record_that_a_client_has_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let append = story.wrote(4, 0);
         story.read_ids(append, 0, (3, 97));
-        story.dealt(3, 100, 50);
-        story.assert_guilty("unique_ids", "the record at 0 of 7/0");
+        story.issued_ids(3, 100, 50);
+        story.assert_violation("unique_ids", "the record at 0 of 7/0");
     }
 
     #[test]
     fn an_id_of_two_records_is_a_violation() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let (one, other) = (story.wrote(4, 0), story.wrote(4, 4));
         story.read_ids(one, 0, (0, 100));
         story.read_ids(other, 4, (0, 103));
-        story.assert_guilty("unique_ids", "was dealt twice");
+        story.assert_violation("unique_ids", "was dealt twice");
         // The repeat is also a violation if the two records have the same offset at different times.
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         let lost = story.append(4);
         story.read_ids(lost, 0, (0, 100));
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         let other = story.append(4);
         story.read_ids(other, 0, (0, 100));
-        story.assert_guilty("unique_ids", "was dealt twice");
+        story.assert_violation("unique_ids", "was dealt twice");
     }
 
     #[test]
     fn a_long_run_hides_no_overlap_behind_a_short_one() {
-        let mut story = Story::new();
-        story.dealt(0, 100, 1_000);
-        story.dealt(0, 1_200, 1);
+        let mut story = HistoryBuilder::new();
+        story.issued_ids(0, 100, 1_000);
+        story.issued_ids(0, 1_200, 1);
         story.assert_clean();
-        story.dealt(0, 1_099, 1);
-        story.assert_guilty("unique_ids", "was dealt twice");
+        story.issued_ids(0, 1_099, 1);
+        story.assert_violation("unique_ids", "was dealt twice");
     }
 
     #[test]
     fn another_cluster_may_deal_them_again_and_one_that_takes_over_the_slots_may_not() {
         for taken_over in [false, true] {
-            let mut story = Story::new();
-            story.dealt(0, 100, 50);
+            let mut story = HistoryBuilder::new();
+            story.issued_ids(0, 100, 50);
             story.wipe();
             if taken_over {
                 story.push(Kind::SlotsTakenOver);
             }
             story.create();
-            story.dealt(0, 149, 1);
-            assert_eq!(story.judge("unique_ids").len(), usize::from(taken_over));
+            story.issued_ids(0, 149, 1);
+            assert_eq!(story.violation_messages("unique_ids").len(), usize::from(taken_over));
         }
     }
 }

@@ -9,16 +9,16 @@
 //! The check is exact for strict counters. For `unsafe-interval`, any crash between two responses allows a repeat,
 //! unless the number had been reported as durable.
 
-use super::counters::{Counter, Taken, counters};
+use super::counters::{Counter, IssuedRange, counters};
 use super::evidence::Evidence;
 use super::{Violation, violation};
 
-pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
+pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for counter in counters(evidence) {
         let mut taken = counter.taken.clone();
         taken.sort_by_key(|taken| (taken.first, taken.event()));
-        let mut before: Vec<Taken> = Vec::new();
+        let mut before: Vec<IssuedRange> = Vec::new();
         for taken in taken {
             before.retain(|other| other.end() > taken.first);
             for other in &before {
@@ -38,7 +38,7 @@ pub(super) fn judge(evidence: &Evidence<'_>) -> Vec<Violation> {
 }
 
 /// Returns whether a number in both ranges was reported as durable between the first response and the second request.
-fn was_durable(counter: &Counter<'_>, one: &Taken, other: &Taken) -> bool {
+fn was_durable(counter: &Counter<'_>, one: &IssuedRange, other: &IssuedRange) -> bool {
     let (first, second) = if one.event() < other.event() { (one, other) } else { (other, one) };
     let shared = one.first.max(other.first);
     counter.mode.is_some_and(|mode| mode != crate::history::CounterMode::Memory)
@@ -52,25 +52,25 @@ fn was_durable(counter: &Counter<'_>, one: &Taken, other: &Taken) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::history::CounterMode::{self, Always, Group, Memory, Reserve, UnsafeInterval};
-    use crate::history::{End, Kind, Target};
-    use crate::oracle::story::Story;
+    use crate::history::{Kind, ProcessExit, Target};
+    use crate::oracle::story::HistoryBuilder;
 
     /// Returns whether issuing the same numbers before and after the events of `between` is a violation.
-    fn repeats(mode: CounterMode, between: impl Fn(&mut Story)) -> bool {
-        let mut story = Story::new();
+    fn repeats(mode: CounterMode, between: impl Fn(&mut HistoryBuilder)) -> bool {
+        let mut story = HistoryBuilder::new();
         story.counter(mode);
         story.took(1, 10);
         between(&mut story);
         story.took(10, 1);
-        !story.judge("unique_numbers").is_empty()
+        !story.violation_messages("unique_numbers").is_empty()
     }
 
     #[test]
     fn numbers_that_come_once_are_clean() {
-        let mut story = Story::new();
+        let mut story = HistoryBuilder::new();
         story.counter(Always);
         story.took(1, 10);
-        story.end(End::Power);
+        story.end(ProcessExit::Power);
         story.took(11, 5);
         story.assert_clean();
     }
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn a_strict_counter_repeats_nothing_whatever_happens() {
         for mode in [Always, Group, Reserve { block: 10 }] {
-            for end in [End::Stopped, End::Process, End::Power] {
+            for end in [ProcessExit::Stopped, ProcessExit::Process, ProcessExit::Power] {
                 assert!(repeats(mode, |story| story.end(end)), "{mode:?} {end:?}");
             }
             assert!(repeats(mode, |_| ()));
@@ -89,9 +89,9 @@ mod tests {
 
     #[test]
     fn an_unsafe_counter_repeats_after_a_crash_only() {
-        assert!(!repeats(UnsafeInterval, |story| story.end(End::Power)));
-        assert!(!repeats(UnsafeInterval, |story| story.end(End::Process)));
-        assert!(repeats(UnsafeInterval, |story| story.end(End::Stopped)));
+        assert!(!repeats(UnsafeInterval, |story| story.end(ProcessExit::Power)));
+        assert!(!repeats(UnsafeInterval, |story| story.end(ProcessExit::Process)));
+        assert!(repeats(UnsafeInterval, |story| story.end(ProcessExit::Stopped)));
         assert!(repeats(UnsafeInterval, |_| ()));
         let target = Target::Counters;
         let failed = Kind::CallFailed { target, fault: "failed call" };
@@ -103,7 +103,7 @@ mod tests {
         for (durable, wrong) in [(9, false), (10, true)] {
             let repeated = repeats(UnsafeInterval, |story| {
                 story.counter_state(UnsafeInterval, 10, durable);
-                story.end(End::Power);
+                story.end(ProcessExit::Power);
             });
             assert_eq!(repeated, wrong, "{durable}");
         }
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_counter_in_memory_begins_again_with_the_process_and_not_before() {
-        for end in [End::Stopped, End::Process, End::Power] {
+        for end in [ProcessExit::Stopped, ProcessExit::Process, ProcessExit::Power] {
             assert!(!repeats(Memory, |story| story.end(end)));
         }
         assert!(repeats(Memory, |_| ()));

@@ -31,7 +31,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    pub(super) fn complain(&mut self, what: String) {
+    pub(super) fn record_violation(&mut self, what: String) {
         self.violations.push(Violation::now("replicas", what));
     }
 
@@ -39,7 +39,7 @@ impl Model {
     pub(super) fn read(&mut self, replica: usize, batches: BTreeMap<Offset, Vec<u8>>) {
         for (offset, batch) in batches {
             if *self.finals.entry(offset).or_insert_with(|| batch.clone()) != batch {
-                self.complain(format!(
+                self.record_violation(format!(
                     "replica {replica} has a different committed batch at {offset}"
                 ));
             }
@@ -47,41 +47,52 @@ impl Model {
     }
 
     /// Records the commit point that a serving leader exposes, and checks that no earlier epoch exposed a higher one.
-    pub(super) fn shows(&mut self, epoch: Epoch, high: Offset) {
+    pub(super) fn observe_commit_point(&mut self, epoch: Epoch, high: Offset) {
         let before = self.shown.range(..epoch).map(|(_, high)| *high).max();
         if before.is_some_and(|before| high < before) {
-            self.complain(format!("the commit point fell to {high} in epoch {epoch}"));
+            self.record_violation(format!("the commit point fell to {high} in epoch {epoch}"));
         }
         let shown = self.shown.entry(epoch).or_default();
         *shown = high.max(*shown);
     }
 
     /// Records that a replica accepted batches from a leader, and checks that it had not sealed the epoch.
-    pub(super) fn takes(&mut self, replica: usize, epoch: Epoch, batches: Vec<(Offset, Vec<u8>)>) {
+    pub(super) fn observe_accepted(
+        &mut self,
+        replica: usize,
+        epoch: Epoch,
+        batches: Vec<(Offset, Vec<u8>)>,
+    ) {
         for (_, batch) in batches {
             self.cut[replica].remove(&batch);
         }
         if epoch <= self.sealed[replica] {
-            self.complain(format!(
+            self.record_violation(format!(
                 "replica {replica} accepted records of the sealed epoch {epoch}"
             ));
         }
     }
 
     /// Checks that a replica's log, including uncommitted records, contains no batch that the replica had truncated.
-    pub(super) fn has(&mut self, replica: usize, log: &BTreeMap<Offset, Vec<u8>>) {
+    pub(super) fn check_no_truncated_batches(
+        &mut self,
+        replica: usize,
+        log: &BTreeMap<Offset, Vec<u8>>,
+    ) {
         let again = log.iter().find(|(_, batch)| self.cut[replica].contains(*batch));
         if let Some((offset, _)) = again {
-            self.complain(format!("a truncated batch reappeared on replica {replica} at {offset}"));
+            self.record_violation(format!(
+                "a truncated batch reappeared on replica {replica} at {offset}"
+            ));
         }
     }
 
     /// Checks that a replica's log at the end of the run contains all committed and acknowledged records.
-    pub(super) fn ends_with(&mut self, replica: usize, log: &BTreeMap<Offset, Vec<u8>>) {
+    pub(super) fn check_final_log(&mut self, replica: usize, log: &BTreeMap<Offset, Vec<u8>>) {
         let is_there = |(offset, batch): (&Offset, &Vec<u8>)| log.get(offset) == Some(batch);
         if let Some((offset, _)) = self.finals.iter().find(|entry| !is_there(*entry)) {
             let what = format!("replica {replica} has lost the committed batch at {offset}");
-            self.complain(what);
+            self.record_violation(what);
         }
         let holds = |(offset, value): (&Offset, &Vec<u8>)| {
             let batch = log.get(offset).map_or(&[][..], Vec::as_slice);
@@ -89,7 +100,7 @@ impl Model {
         };
         if let Some((offset, _)) = self.acked.iter().find(|entry| !holds(*entry)) {
             let what = format!("replica {replica} has lost the acknowledged record at {offset}");
-            self.complain(what);
+            self.record_violation(what);
         }
     }
 }

@@ -17,19 +17,19 @@ use super::script::batches_of;
 use super::{Cluster, Process};
 
 /// The time after which a call to or from a partitioned node fails.
-const LOSS_NOTICED: Duration = Duration::from_millis(20);
+const UNREACHABLE_DELAY: Duration = Duration::from_millis(20);
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T>>>;
 
 /// A leader's handle to a follower on another node.
-pub(super) struct Remote {
+pub(super) struct RemoteFollower {
     pub(super) cluster: Rc<Cluster>,
     /// The index of the leader's node.
     pub(super) from: usize,
     pub(super) at: usize,
 }
 
-impl Remote {
+impl RemoteFollower {
     fn call<T, F>(&self, call: impl FnOnce(&Rc<Process>) -> F + 'static) -> Boxed<Answer<T>>
     where
         T: 'static,
@@ -38,17 +38,17 @@ impl Remote {
         let (cluster, from, at) = (Rc::clone(&self.cluster), self.from, self.at);
         Box::pin(async move {
             if cluster.cut_off().is_some_and(|node| [from, at].contains(&node)) {
-                time::sleep(LOSS_NOTICED).await;
+                time::sleep(UNREACHABLE_DELAY).await;
                 return Err(FollowError::Unreachable);
             }
-            cluster.mesh.ask(at, call).await.unwrap_or(Err(FollowError::Unreachable))
+            cluster.mesh.call_node(at, call).await.unwrap_or(Err(FollowError::Unreachable))
         })
     }
 }
 
 type Answer<T> = Result<T, FollowError>;
 
-impl Follower for Remote {
+impl Follower for RemoteFollower {
     fn follow(&self, epoch: Epoch, leader: History) -> Boxed<Answer<Position>> {
         let (cluster, at) = (Rc::clone(&self.cluster), self.at);
         self.call(move |process| {
@@ -78,11 +78,11 @@ impl Follower for Remote {
         let (cluster, at) = (Rc::clone(&self.cluster), self.at);
         let deliver = move |process: &Rc<Process>| {
             let partition = process.partition();
-            let taken = follower::take(&partition, epoch, committed, level, &bytes);
+            let taken = follower::append_from_leader(&partition, epoch, committed, level, &bytes);
             if taken.is_ok() && !bytes.is_empty() {
-                cluster.model.borrow_mut().takes(at, epoch, batches_of(&bytes));
+                cluster.model.borrow_mut().observe_accepted(at, epoch, batches_of(&bytes));
             }
-            async move { follower::reach(&partition, taken?, level).await }
+            async move { follower::wait_for_durability(&partition, taken?, level).await }
         };
         if self.cluster.mesh.below(20) == 0 {
             // Deliver the message a second time, after a delay.
@@ -90,7 +90,7 @@ impl Follower for Remote {
             let late = Duration::from_millis(self.cluster.mesh.below(100));
             pyralog_runtime::spawn(async move {
                 time::sleep(late).await;
-                cluster.mesh.ask(at, again).await
+                cluster.mesh.call_node(at, again).await
             })
             .detach();
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pyralog_log::batch::{BuilderConfig, Items, Record, RowsBuilder};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Epoch, Offset};
-use pyralog_log::partition::{History, Read, Ticket};
+use pyralog_log::partition::{History, PartitionReadResult, Ticket};
 use pyralog_log::partition_file::Partition;
 use pyralog_replication::epochs::{Command, Leaders, Leadership};
 use pyralog_replication::follower;
@@ -18,13 +18,13 @@ use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::note;
 use pyralog_runtime::time;
 
-use super::network::Remote;
+use super::network::RemoteFollower;
 use super::{Cluster, PARTITION, Process, REPLICAS, before};
 
 /// The time for which the script waits for a response.
-const ANSWER_WAIT: Duration = Duration::from_millis(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The time for which a leader's calls to a follower must fail before the follower counts as unresponsive.
-const SILENCE: Duration = Duration::from_millis(300);
+const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// The number of bytes to request in one read.
 const READ_BYTES: usize = 64 << 10;
 /// The maximum number of quorum sets in an epoch.
@@ -36,7 +36,7 @@ fn node(at: usize) -> NodeId {
 }
 
 /// Returns the index of a node's replica.
-fn place(node: NodeId) -> usize {
+fn replica_index(node: NodeId) -> usize {
     usize::try_from(node.get()).expect("a handful")
 }
 
@@ -60,20 +60,20 @@ impl Cluster {
         let mut late = None;
         loop {
             let chosen = match late.take() {
-                Some(late) if !self.mesh.is_calm() && self.mesh.below(2) == 0 => Some(late),
+                Some(late) if !self.mesh.is_fault_free() && self.mesh.below(2) == 0 => Some(late),
                 still_late => {
                     late = still_late;
                     self.elect().await
                 }
             };
-            if !self.mesh.is_calm() && self.mesh.below(4) == 0 {
+            if !self.mesh.is_fault_free() && self.mesh.below(4) == 0 {
                 // Delay the result: the Raft group commits it after this coordinator has given up, and another
                 // coordinator may have chosen a leader by then.
                 late = chosen;
             } else if let Some(chosen) = chosen
                 && self.agree(chosen)
-                && self.reign(self.agreed()).await
-                && self.have_all().await
+                && self.run_epoch(self.agreed()).await
+                && self.check_final_logs().await
             {
                 break;
             }
@@ -107,8 +107,8 @@ impl Cluster {
         Quorum { replicas, writes }
     }
 
-    /// Calls [`Mesh::ask`](crate::mesh::Mesh::ask) with a timeout.
-    async fn ask_soon<T, F>(
+    /// Calls [`Mesh::call_node`](crate::mesh::Mesh::call_node) with a timeout.
+    async fn call_with_timeout<T, F>(
         &self,
         at: usize,
         call: impl FnOnce(&Rc<Process>) -> F + 'static,
@@ -117,19 +117,19 @@ impl Cluster {
         T: 'static,
         F: Future<Output = T> + 'static,
     {
-        time::timeout(ANSWER_WAIT, self.mesh.ask(at, call)).await.ok()?
+        time::timeout(RESPONSE_TIMEOUT, self.mesh.call_node(at, call)).await.ok()?
     }
 
     /// Seals the current epoch on the replicas, and chooses the most up-to-date one to lead the next epoch.
     async fn elect(self: &Rc<Self>) -> Option<Leadership> {
         let Leadership { epoch: last, quorums, .. } = self.agreed();
         let mut sealed = BTreeMap::new();
-        for at in members(&quorums).into_iter().map(place) {
+        for at in members(&quorums).into_iter().map(replica_index) {
             if self.cut_off() == Some(at) {
                 continue;
             }
             let cluster = Rc::clone(self);
-            let history = self.ask_soon(at, move |process| {
+            let history = self.call_with_timeout(at, move |process| {
                 let partition = process.partition();
                 async move {
                     let history = follower::seal(&partition, last).await.ok()?;
@@ -147,7 +147,7 @@ impl Cluster {
         let chosen = chosen.map(|(node, _)| *node);
         let leader = chosen.filter(|_| quorums.iter().all(is_sealed))?;
         let changes =
-            !self.mesh.is_calm() && quorums.len() < QUORUMS_MAX && self.mesh.below(4) == 0;
+            !self.mesh.is_fault_free() && quorums.len() < QUORUMS_MAX && self.mesh.below(4) == 0;
         let newest = if changes { self.some_replicas() } else { quorums.last()?.clone() };
         let epoch = last.next()?;
         note(format!(
@@ -161,15 +161,17 @@ impl Cluster {
     async fn begin(self: &Rc<Self>, leadership: Leadership) -> Option<()> {
         let Leadership { epoch, leader: node, quorums, low, .. } = leadership;
         let cluster = Rc::clone(self);
-        self.ask_soon(place(node), move |process| {
+        self.call_with_timeout(replica_index(node), move |process| {
             let follower = |other: NodeId| {
-                let (cluster, from, at) = (Rc::clone(&cluster), place(node), place(other));
-                let remote = Remote { cluster, from, at };
+                let (cluster, from, at) =
+                    (Rc::clone(&cluster), replica_index(node), replica_index(other));
+                let remote = RemoteFollower { cluster, from, at };
                 (other, Rc::new(remote) as Rc<dyn Follower>)
             };
             let others = members(&quorums).into_iter().filter(|member| *member != node);
             let followers = others.map(follower).collect();
-            let leadership = leader::Leadership { epoch, node, quorums, low, silence: SILENCE };
+            let leadership =
+                leader::Leadership { epoch, node, quorums, low, silence: FOLLOWER_TIMEOUT };
             let leading = lead(process.partition(), leadership, followers);
             process.leading.replace(Some((epoch, leading)));
             async {}
@@ -179,8 +181,8 @@ impl Cluster {
 
     /// Runs one epoch. Clients append and read, mostly on the leader and sometimes on another replica. Returns whether
     /// all replicas have all of the leader's records and have marked them as committed.
-    async fn reign(self: &Rc<Self>, leadership: Leadership) -> bool {
-        let (epoch, leader) = (leadership.epoch, place(leadership.leader));
+    async fn run_epoch(self: &Rc<Self>, leadership: Leadership) -> bool {
+        let (epoch, leader) = (leadership.epoch, replica_index(leadership.leader));
         // Some leaders keep serving clients while they are partitioned from the other replicas. This happens either
         // later in the epoch, or from its start, so that no other replica learns of the epoch. The previous leader may
         // stay partitioned.
@@ -195,12 +197,12 @@ impl Cluster {
         self.model.borrow_mut().epochs += 1;
         let cut_off_at = self.mesh.below(60);
         let (mut rounds, mut has_served) = (self.mesh.below(40), false);
-        while rounds > 0 || self.mesh.is_calm() {
+        while rounds > 0 || self.mesh.is_fault_free() {
             rounds = rounds.saturating_sub(1);
             if rounds == cut_off_at {
                 self.cut_off.set(Some(leader));
             }
-            if !self.mesh.is_calm() {
+            if !self.mesh.is_fault_free() {
                 let at = if self.mesh.below(10) == 0 {
                     self.mesh.below(REPLICAS as u64)
                 } else {
@@ -212,7 +214,7 @@ impl Cluster {
             }
             let reader = usize::try_from(self.mesh.below(REPLICAS as u64)).expect("a handful");
             self.read(if self.mesh.below(2) == 0 { leader } else { reader }).await;
-            let state = self.ask_soon(leader, move |process| {
+            let state = self.call_with_timeout(leader, move |process| {
                 let leading = process.leading.borrow();
                 let state =
                     leading.as_ref().filter(|(of, _)| *of == epoch).map(|(_, it)| it.state());
@@ -226,7 +228,7 @@ impl Cluster {
                     has_served = true;
                     if state == EpochState::Established {
                         self.changes(&Command::Establish { epochs: [(PARTITION, epoch)].into() });
-                        if self.mesh.is_calm() && self.is_settled().await {
+                        if self.mesh.is_fault_free() && self.is_settled().await {
                             return true;
                         }
                     }
@@ -241,8 +243,8 @@ impl Cluster {
     async fn is_settled(&self) -> bool {
         let Leadership { leader, quorums, .. } = self.agreed();
         let mut ends = BTreeSet::new();
-        for at in members(&quorums).into_iter().chain([leader]).map(place) {
-            let marks = self.ask_soon(at, |process| {
+        for at in members(&quorums).into_iter().chain([leader]).map(replica_index) {
+            let marks = self.call_with_timeout(at, |process| {
                 let marks = process.partition().watermarks();
                 async move { (marks.high, marks.end) }
             });
@@ -263,7 +265,7 @@ impl Cluster {
             .expect("the record fits in a batch");
         let batch = builder.finish(None).expect("a record");
         let cluster = Rc::clone(self);
-        let taken = self.ask_soon(at, move |process| {
+        let taken = self.call_with_timeout(at, move |process| {
             cluster.model.borrow_mut().pending.insert(number, value);
             // The result is delivered to the completion handler. A replica that is not the leader rejects the append.
             let _now = process.partition().append(&batch, Durability::Synced, Ticket(number, 0));
@@ -275,7 +277,7 @@ impl Cluster {
     /// Reads the newest records from the replica at index `at`, as a client would.
     async fn read(self: &Rc<Self>, at: usize) {
         let cluster = Rc::clone(self);
-        let read = self.ask_soon(at, move |process| {
+        let read = self.call_with_timeout(at, move |process| {
             let process = Rc::clone(process);
             async move {
                 let partition = process.partition();
@@ -283,7 +285,7 @@ impl Cluster {
                 if let Some((epoch, leading)) = &*process.leading.borrow()
                     && leading.is_serving()
                 {
-                    cluster.model.borrow_mut().shows(*epoch, high);
+                    cluster.model.borrow_mut().observe_commit_point(*epoch, high);
                 }
                 let mut next = before(high, cluster.mesh.below(12));
                 while next < high {
@@ -295,7 +297,7 @@ impl Cluster {
                             "replica {at} has committed up to {high}, but returns nothing at \
                              {next}"
                         );
-                        model.complain(what);
+                        model.record_violation(what);
                         return;
                     }
                     next = read.next_offset;
@@ -328,14 +330,14 @@ impl Cluster {
     }
 
     /// Checks the log of every replica at the end of the run. Returns `false` if a replica could not be read.
-    async fn have_all(self: &Rc<Self>) -> bool {
-        for at in members(&self.agreed().quorums).into_iter().map(place) {
+    async fn check_final_logs(self: &Rc<Self>) -> bool {
+        for at in members(&self.agreed().quorums).into_iter().map(replica_index) {
             let cluster = Rc::clone(self);
-            let compared = self.ask_soon(at, move |process| {
+            let compared = self.call_with_timeout(at, move |process| {
                 let partition = process.partition();
                 async move {
                     let log = cluster.log(at, &partition).await?;
-                    cluster.model.borrow_mut().ends_with(at, &log);
+                    cluster.model.borrow_mut().check_final_log(at, &log);
                     Some(())
                 }
             });
@@ -353,18 +355,18 @@ impl Cluster {
             let read = partition.read_appended(next, READ_BYTES).await.ok()?;
             if read.next_offset == next {
                 let what = format!("replica {at} returns nothing at {next}, below its end offset");
-                self.model.borrow_mut().complain(what);
+                self.model.borrow_mut().record_violation(what);
                 return None;
             }
             next = read.next_offset;
             log.extend(batches_read(&read));
         }
-        self.model.borrow_mut().has(at, &log);
+        self.model.borrow_mut().check_no_truncated_batches(at, &log);
         Some(log)
     }
 }
 
-fn batches_read(read: &Read) -> BTreeMap<Offset, Vec<u8>> {
+fn batches_read(read: &PartitionReadResult) -> BTreeMap<Offset, Vec<u8>> {
     read.slices.iter().flat_map(|slice| batches_of(slice)).collect()
 }
 

@@ -50,7 +50,7 @@ impl Subscriber for Notes {
 /// `WARN log::recovery_file: segment header mended path=/data/…`
 fn line(event: &Event<'_>) -> String {
     let metadata = event.metadata();
-    let mut words = Words::default();
+    let mut words = LogLineParts::default();
     event.record(&mut words);
     let target = metadata.target().trim_start_matches("pyralog_");
     format!("{} {target}: {}{}", metadata.level(), words.message, words.fields)
@@ -58,12 +58,12 @@ fn line(event: &Event<'_>) -> String {
 
 /// The message and the fields of a log line.
 #[derive(Default)]
-struct Words {
+struct LogLineParts {
     message: String,
     fields: String,
 }
 
-impl Words {
+impl LogLineParts {
     fn put(&mut self, field: &Field, value: std::fmt::Arguments<'_>) {
         let written = match field.name() {
             "message" => self.message.write_fmt(value),
@@ -73,7 +73,7 @@ impl Words {
     }
 }
 
-impl Visit for Words {
+impl Visit for LogLineParts {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.put(field, format_args!("{value}"));
     }
@@ -94,9 +94,9 @@ mod tests {
     }
 
     /// A subscriber that captures the lines that [`Notes`] would record, because this test has no simulation.
-    struct Ear;
+    struct CapturingSubscriber;
 
-    impl Subscriber for Ear {
+    impl Subscriber for CapturingSubscriber {
         fn enabled(&self, metadata: &Metadata<'_>) -> bool {
             Notes.enabled(metadata)
         }
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_note_has_level_place_message_and_fields() {
-        tracing::subscriber::with_default(Ear, || {
+        tracing::subscriber::with_default(CapturingSubscriber, || {
             let path = std::path::Path::new("/data/a");
             tracing::warn!(path = %path.display(), taken = 3, name = "x", "not {}", "written");
             tracing::debug!("of no interest");

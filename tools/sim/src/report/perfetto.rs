@@ -12,18 +12,18 @@ use pyralog_sim::history::{Event, Kind};
 use pyralog_sim::run::Outcome;
 use serde_json::{Value, json};
 
-use super::{history_line, words};
+use super::{format_event, history_line};
 
 /// The count of thread ids reserved for each process. The viewer requires thread ids to be globally unique.
 const THREADS: usize = 1_000;
 
 /// The messages in flight for each connection and direction: each message's id and its remaining bytes.
-type UnderWay = BTreeMap<(u64, NodeId, NodeId), VecDeque<(u64, usize)>>;
+type InFlightMessages = BTreeMap<(u64, NodeId, NodeId), VecDeque<(u64, usize)>>;
 
 /// Writes a run as a trace file.
 pub(super) fn write(out: &mut impl Write, outcome: &Outcome) -> io::Result<()> {
     out.write_all(b"{\"displayTimeUnit\":\"ns\",\"traceEvents\":[\n")?;
-    let (threads, under_way) = (BTreeSet::new(), UnderWay::new());
+    let (threads, under_way) = (BTreeSet::new(), InFlightMessages::new());
     let mut file = TraceFile { out, threads, numbers: 0, under_way };
     for event in &outcome.trace {
         file.traced(event)?;
@@ -63,7 +63,7 @@ struct TraceFile<'a, W> {
     threads: BTreeSet<usize>,
     /// The count of ids assigned to slices and messages so far.
     numbers: u64,
-    under_way: UnderWay,
+    under_way: InFlightMessages,
 }
 
 impl<W: Write> TraceFile<'_, W> {
@@ -144,7 +144,7 @@ impl<W: Write> TraceFile<'_, W> {
     }
 
     fn recorded(&mut self, thread: usize, server: usize, event: &Event) -> io::Result<()> {
-        let what = words(&event.kind);
+        let what = format_event(&event.kind);
         let args = json!({variant(&what): what});
         let (ph, name, id) = match &event.kind {
             Kind::AppendBegun { append, .. } => ("b", "append", append),

@@ -15,10 +15,10 @@ use pyralog_client::{ClusterJoined, ClusterNode, ReplicaStatus, StartFrom};
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::{Crash, note};
 use pyralog_runtime::{MachineConfig, spawn, time};
-use pyralog_shard::data_dir::membership::{self, Joining};
+use pyralog_shard::data_dir::membership::{self, JoiningNode};
 use pyralog_wire::message::MemberChange;
 
-use super::{BOOT_WAIT, CHECK_WAIT, GRACE_US, Run, SWEEP_GLANCE, SWEEP_WAIT, is_clean};
+use super::{BOOT_WAIT, CHECK_WAIT, GRACE_US, Run, SWEEP_POLL_INTERVAL, SWEEP_WAIT, is_clean};
 use crate::client::SimClient;
 use crate::history::Kind;
 use crate::nemesis::PAUSE_MAX;
@@ -29,11 +29,11 @@ use crate::workload::Shared;
 /// The virtual time that nodes are given to catch up and become voters.
 const SETTLE_WAIT: Duration = Duration::from_secs(2);
 /// The backoff before the administrator retries a failed request.
-const TRY_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// The virtual times after which replicas count as diverged and as permanently corrupt, respectively. A node requests
 /// its corrupt ranges from another node once a minute.
 const EQUAL_WAIT: Duration = Duration::from_secs(30);
-const HEAL_WAIT: Duration = Duration::from_mins(2);
+const REPAIR_WAIT: Duration = Duration::from_mins(2);
 /// The administrator's client number in the history.
 const ADMINISTRATOR: u32 = 2_000;
 
@@ -44,7 +44,7 @@ const VOTERS_MIN: usize = 3;
 #[derive(Default)]
 pub(super) struct Replacement {
     /// The new node's join state, until the cluster has accepted the node.
-    joining: RefCell<Option<Joining>>,
+    joining: RefCell<Option<JoiningNode>>,
     /// The id of the lost node and the description of the new one, until the administrator picks them up.
     wanted: RefCell<Option<(u64, ClusterNode)>>,
     /// The cluster's response to the new node's join request.
@@ -60,8 +60,9 @@ impl Run {
             self.servers[0].boot_with(self.scenario.shards, clients.create_administrator());
         }
         self.serve(0);
-        let is_ready = self
-            .pass(BOOT_WAIT, |run| run.protocols.as_ref().is_none_or(|it| it.has_administrator()));
+        let is_ready = self.advance_until(BOOT_WAIT, |run| {
+            run.protocols.as_ref().is_none_or(|it| it.has_administrator())
+        });
         assert!(is_ready, "the first account must be created before fault injection starts");
         let lag = PAUSE_MAX + 3 * self.scenario.silence;
         let ns = u64::try_from(lag.as_nanos()).expect("a lag of a few seconds fits in a u64");
@@ -78,7 +79,7 @@ impl Run {
                     client.create_log(&log.name, log.config).await.ok();
                 }
             });
-            self.administered("the first node creates logs");
+            self.wait_for_administrator("the first node creates logs");
         }
         for at in 1..self.servers.len() {
             self.join(at, &token);
@@ -87,14 +88,16 @@ impl Run {
         if may_lose {
             self.administer(|client| async move {
                 while voters(&client).await < VOTERS_MIN {
-                    time::sleep(TRY_AGAIN).await;
+                    time::sleep(RETRY_BACKOFF).await;
                 }
             });
-            self.administered("three nodes become voters");
+            self.wait_for_administrator("three nodes become voters");
         }
         if let Some(clients) = self.protocols.clone() {
             self.administer(|client| clients.prepare(client));
-            self.administered("the topics, the key-value space and the accounts are created");
+            self.wait_for_administrator(
+                "the topics, the key-value space and the accounts are created",
+            );
         }
         let moves = self.scenario.has(Fault::Moves).then(|| Rng::with_seed(self.rng.next_u64()));
         let (shared, replacement) = (Rc::clone(&self.shared[0]), Rc::clone(&self.replacement));
@@ -103,13 +106,13 @@ impl Run {
             for log in logs.iter().filter(|_| has_logs) {
                 while let Err(error) = client.set_replicas(&log.name, 3, 0).await {
                     note(format!("cannot set the replicas of {} yet: {error}", log.name));
-                    time::sleep(TRY_AGAIN).await;
+                    time::sleep(RETRY_BACKOFF).await;
                 }
             }
             let replacing = replace(Rc::clone(&shared), client.clone(), token, replacement);
             let replacing = spawn(replacing);
             if let Some(rng) = moves {
-                move_about(&shared, &client, rng).await;
+                move_leaders_and_drain(&shared, &client, rng).await;
             }
             // An error means that the task panicked, which the simulation has recorded.
             replacing.await.ok();
@@ -125,7 +128,7 @@ impl Run {
         };
         let (replacement, node) = (Rc::clone(&self.replacement), self.servers[at].id());
         let Some(joining) = replacement.joining.take() else {
-            let joining = self.sim.on_node(node, || Joining::begin(Path::new(DATA)));
+            let joining = self.sim.on_node(node, || JoiningNode::begin(Path::new(DATA)));
             let joining = joining.expect("a new disk has no faults");
             replacement.wanted.replace(Some((lost, node_info(at, &joining))));
             replacement.joining.replace(Some(joining));
@@ -134,7 +137,7 @@ impl Run {
         if let Some(joined) = replacement.joined.take() {
             let finished = self.sim.on_node(node, || joining.finish(&joined));
             finished.expect("a new disk has no faults");
-            self.servers[at].take_place();
+            self.servers[at].mark_replaced();
         } else {
             replacement.joining.replace(Some(joining));
         }
@@ -142,15 +145,15 @@ impl Run {
 
     fn join(&mut self, at: usize, token: &str) {
         let node = self.servers[at].id();
-        let joining = self.sim.on_node(node, || Joining::begin(Path::new(DATA)));
+        let joining = self.sim.on_node(node, || JoiningNode::begin(Path::new(DATA)));
         let joining = joining.expect("fault injection has not started yet");
         let info = node_info(at, &joining);
         let answer = Rc::new(RefCell::new(None::<ClusterJoined>));
         let (answered, token) = (Rc::clone(&answer), token.to_owned());
         self.administer(|client| async move {
-            answered.replace(Some(take_node(&client, &token, &info).await));
+            answered.replace(Some(join_with_retries(&client, &token, &info).await));
         });
-        self.administered("a node joins the cluster");
+        self.wait_for_administrator("a node joins the cluster");
         let joined =
             answer.take().expect("the cluster accepts the node before fault injection starts");
         let finished = self.sim.on_node(node, || joining.finish(&joined));
@@ -173,8 +176,8 @@ impl Run {
     }
 
     /// Waits until the administrator's task has finished, and records the result as the probe `what`.
-    pub(super) fn administered(&mut self, what: &str) {
-        let is_done = self.pass(CHECK_WAIT, |run| !run.sim.is_running(run.checker));
+    pub(super) fn wait_for_administrator(&mut self, what: &str) {
+        let is_done = self.advance_until(CHECK_WAIT, |run| !run.sim.is_running(run.checker));
         self.probe(0, what, is_done);
         if !is_done {
             self.sim.crash(self.checker, Crash::Process);
@@ -183,7 +186,7 @@ impl Run {
 
     /// Starts all nodes before waiting for them to serve, because a single node may need the others.
     pub(super) fn serve_together(&mut self) {
-        self.pass(BOOT_WAIT, |run| !run.servers.iter().any(Server::is_stopping));
+        self.advance_until(BOOT_WAIT, |run| !run.servers.iter().any(Server::is_stopping));
         for node in &mut self.servers {
             node.boot(self.scenario.shards);
         }
@@ -192,8 +195,8 @@ impl Run {
 
     /// Checks that the cluster's guaranteed data survives one more exit of all nodes, and then the absence of one node
     /// after another. Finally checks that all replicas are equal.
-    pub(super) fn outlast_together(&mut self) {
-        self.administered("the logs get their replicas, and all nodes are undrained");
+    pub(super) fn check_cluster_after_restart(&mut self) {
+        self.wait_for_administrator("the logs get their replicas, and all nodes are undrained");
         let end = self.rng.below(4);
         for at in 0..self.servers.len() {
             match end {
@@ -202,7 +205,7 @@ impl Run {
                 // other crashes.
                 1 if self.scenario.has(Fault::PowerLoss) => self.servers[at].lose_power(),
                 2 if self.scenario.has(Fault::Kill) => self.servers[at].kill(),
-                _ => self.stop_in_order(at),
+                _ => self.shut_down_cleanly(at),
             }
         }
         self.serve_together();
@@ -210,20 +213,20 @@ impl Run {
         let first = below(&mut self.rng, self.servers.len());
         for round in 0..3 {
             let away = (first + round) % self.servers.len();
-            self.pass(SETTLE_WAIT, |_| false);
-            self.stop_in_order(away);
+            self.advance_until(SETTLE_WAIT, |_| false);
+            self.shut_down_cleanly(away);
             self.check((away + 1) % self.servers.len(), 1 + round);
             self.serve(away);
         }
         self.compare();
         // Stopping the nodes records their disk contents, which must now be equal.
-        (0..self.servers.len()).for_each(|at| self.stop_in_order(at));
-        self.look_at_shared_store();
+        (0..self.servers.len()).for_each(|at| self.shut_down_cleanly(at));
+        self.check_shared_object_store();
     }
 
     /// Ages the orphaned objects past the grace period, lets the leaders sweep, and compares the object store with the
     /// disks.
-    fn look_at_shared_store(&mut self) {
+    fn check_shared_object_store(&mut self) {
         let Some(store) = self.servers[0].store().cloned() else { return };
         let grown = store.now();
         for server in &mut self.servers {
@@ -233,34 +236,35 @@ impl Run {
         self.serve_together();
         let end = self.sim.now() + SWEEP_WAIT;
         let compared = loop {
-            self.pass(SWEEP_GLANCE, |_| false);
+            self.advance_until(SWEEP_POLL_INTERVAL, |_| false);
             let of_nodes = self.servers.iter().map(|server| server.compare(Some(grown)));
-            let compared = of_nodes.reduce(of_both).expect("a cluster has at least one node");
+            let compared =
+                of_nodes.reduce(merge_comparisons).expect("a cluster has at least one node");
             if self.sim.now() >= end || is_clean(&compared) {
                 break compared;
             }
         };
         record(&self.shared[0].history, compared);
-        (0..self.servers.len()).for_each(|at| self.stop_in_order(at));
+        (0..self.servers.len()).for_each(|at| self.shut_down_cleanly(at));
     }
 
     /// Checks that all replicas have the same records.
     fn compare(&mut self) {
         let history = Rc::clone(&self.shared[0].history);
-        let patience = if self.scenario.has(Fault::BitRot) { HEAL_WAIT } else { EQUAL_WAIT };
+        let patience = if self.scenario.has(Fault::BitRot) { REPAIR_WAIT } else { EQUAL_WAIT };
         self.administer(move |client| async move {
             let logs = loop {
                 match client.list_logs("").await {
                     Ok(logs) => break logs,
                     Err(error) => note(format!("cannot list the logs yet: {error}")),
                 }
-                time::sleep(TRY_AGAIN).await;
+                time::sleep(RETRY_BACKOFF).await;
             };
             for log in logs {
                 let deadline = time::now() + patience;
                 let mut result = differences(&client, &log.name).await;
                 while result.is_err() && time::now() < deadline {
-                    time::sleep(TRY_AGAIN).await;
+                    time::sleep(RETRY_BACKOFF).await;
                     result = differences(&client, &log.name).await;
                 }
                 let what = format!("all replicas of {} are the same", log.name);
@@ -268,13 +272,13 @@ impl Run {
             }
             record(&history, Kind::Settled);
         });
-        self.administered("replicas are compared");
+        self.wait_for_administrator("replicas are compared");
     }
 }
 
 /// Merges two comparisons of the object store. An object is missing if either node misses it, and orphaned if neither
 /// lists it.
-fn of_both(one: Kind, other: Kind) -> Kind {
+fn merge_comparisons(one: Kind, other: Kind) -> Kind {
     let (
         Kind::StoreCompared { mut missing, mut orphans },
         Kind::StoreCompared { missing: others, orphans: of_other },
@@ -288,7 +292,7 @@ fn of_both(one: Kind, other: Kind) -> Kind {
 }
 
 /// Returns the description that a new node sends when it joins.
-fn node_info(at: usize, joining: &Joining) -> ClusterNode {
+fn node_info(at: usize, joining: &JoiningNode) -> ClusterNode {
     ClusterNode {
         node: joining.node(),
         name: format!("node-{at}"),
@@ -301,13 +305,13 @@ fn node_info(at: usize, joining: &Joining) -> ClusterNode {
 }
 
 /// Requests that the cluster accept a new node, and retries until it does.
-async fn take_node(client: &SimClient, token: &str, info: &ClusterNode) -> ClusterJoined {
+async fn join_with_retries(client: &SimClient, token: &str, info: &ClusterNode) -> ClusterJoined {
     loop {
         match client.join_cluster(token, info.clone()).await {
             Ok(joined) => return joined,
             Err(error) => note(format!("the node cannot join yet: {error}")),
         }
-        time::sleep(TRY_AGAIN).await;
+        time::sleep(RETRY_BACKOFF).await;
     }
 }
 
@@ -330,10 +334,10 @@ async fn replace(
         match wanted {
             Some(wanted) => break wanted,
             None if shared.is_finishing() => return,
-            None => time::sleep(TRY_AGAIN).await,
+            None => time::sleep(RETRY_BACKOFF).await,
         }
     };
-    replacement.joined.replace(Some(take_node(&client, &token, &info).await));
+    replacement.joined.replace(Some(join_with_retries(&client, &token, &info).await));
     change_member(&client, lost, MemberChange::Remove).await;
 }
 
@@ -342,7 +346,7 @@ async fn replace(
 async fn change_member(client: &SimClient, node: u64, change: MemberChange) {
     while let Err(error) = client.change_member(node, change).await {
         note(format!("cannot apply {change:?} to node {node} yet: {error}"));
-        time::sleep(TRY_AGAIN).await;
+        time::sleep(RETRY_BACKOFF).await;
         let members = client.describe_cluster().await.map_or_else(|_| Vec::new(), |it| it.members);
         // A node that has just started may not have learned of any members yet.
         if !members.is_empty() && members.iter().all(|member| member.node.node != node) {
@@ -352,7 +356,7 @@ async fn change_member(client: &SimClient, node: u64, change: MemberChange) {
 }
 
 /// Moves partition leaders, drains nodes and adds replicas until the run finishes. Then undrains all nodes.
-async fn move_about(shared: &Shared, client: &SimClient, mut rng: Rng) {
+async fn move_leaders_and_drain(shared: &Shared, client: &SimClient, mut rng: Rng) {
     let mut drained = BTreeSet::new();
     while !shared.is_finishing() {
         time::sleep(Duration::from_millis(rng.below(400))).await;

@@ -60,7 +60,7 @@ fn costs(trace: &[TraceEvent], servers: Range<usize>) -> Costs {
 fn append(at_once: usize) -> Costs {
     let sim = Rc::new(Simulation::new(1));
     let scenario = Scenario {
-        world: World::Cluster,
+        world: Topology::Cluster,
         shards: 1,
         memory_only: false,
         store: false,
@@ -76,8 +76,8 @@ fn append(at_once: usize) -> Costs {
     let mut run = Run::new(&sim, &scenario);
     run.form();
     run.shared[0].finishing.set(true);
-    run.administered("three nodes form a cluster");
-    run.pass(BOOT_WAIT, |_| false);
+    run.wait_for_administrator("three nodes form a cluster");
+    run.advance_until(BOOT_WAIT, |_| false);
     sim.keep_trace();
     run.administer(move |client| async move {
         client.create_log("a", LogConfig::default()).await.expect("no faults are injected");
@@ -98,7 +98,7 @@ fn append(at_once: usize) -> Costs {
         time::sleep(SETTLED).await;
         note("end");
     });
-    run.administered("records");
+    run.wait_for_administrator("records");
     costs(&sim.take_trace(), 0..3)
 }
 

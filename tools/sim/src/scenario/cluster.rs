@@ -11,7 +11,7 @@ use pyralog_shard::limits::SILENCE;
 use pyralog_wire::message::CounterMode;
 use pyralog_wire::{LogConfig, Retention};
 
-use super::{CounterPlan, Fault, LogPlan, Scenario, World, below, draw_counter};
+use super::{CounterPlan, Fault, LogPlan, Scenario, Topology, below, draw_counter};
 use crate::protocols::{ProtocolPlan, Workload};
 use crate::record::{Lengths, Recipe};
 
@@ -75,7 +75,7 @@ impl Scenario {
             faults.extend(of_stores.into_iter().filter(|_| rare.below(3) == 0));
         }
         Self {
-            world: World::Cluster,
+            world: Topology::Cluster,
             memory_only: false,
             store,
             truncation: false,
@@ -154,7 +154,8 @@ fn draw_log(rng: &mut Rng, number: u64, least: Durability, has_store: bool) -> L
         _ => Durability::Synced,
     };
     let partitions = u32::try_from(1 + rng.below(3)).expect("at most 3");
-    let life = if has_store { super::draw_tiered_life(rng) } else { super::draw_life(rng) };
+    let life =
+        if has_store { super::draw_tiered_lifecycle(rng) } else { super::draw_lifecycle(rng) };
     let config = LogConfig {
         partitions,
         durability: durability.max(least),

@@ -9,7 +9,7 @@ use pyralog_runtime::time;
 use pyralog_wire::{ErrorCode, Integrity};
 
 use super::{Shared, sequences};
-use crate::client::{Believed, RawAppend, SimClient};
+use crate::client::{RawAppend, SimClient, TrustedCheckpoints};
 use crate::history::{Kind, Outcome};
 use crate::record::Recipe;
 use crate::server::record;
@@ -20,7 +20,7 @@ const TRIES: usize = 5;
 /// Requests ids and counter numbers, reads every partition of every log, and then appends to each partition.
 pub(super) async fn check(shared: &Shared, client: SimClient) {
     check_sequences(shared, &client).await;
-    let listed = tried(|| client.list_logs("")).await;
+    let listed = with_retries(|| client.list_logs("")).await;
     let logs = match listed {
         Ok(logs) => logs,
         Err(problem) => {
@@ -31,13 +31,13 @@ pub(super) async fn check(shared: &Shared, client: SimClient) {
     for plan in &shared.logs {
         // A log whose creation was never acknowledged may not exist. In that case, creating it must succeed now.
         if !logs.iter().any(|log| log.name == plan.name) {
-            let created = tried(|| client.create_log(&plan.name, plan.config)).await;
+            let created = with_retries(|| client.create_log(&plan.name, plan.config)).await;
             note(shared, format!("create {}", plan.name), created.map(drop));
         }
     }
     for log in &logs {
         for partition in (0..log.config.partitions).map(PartitionId::new) {
-            let read = tried(|| client.read_all(&log.name, partition)).await;
+            let read = with_retries(|| client.read_all(&log.name, partition)).await;
             note(
                 shared,
                 format!("read {}/{partition} of log {}", log.name, log.id),
@@ -47,7 +47,7 @@ pub(super) async fn check(shared: &Shared, client: SimClient) {
     }
     for log in logs.iter().filter(|log| log.config.integrity != Integrity::None) {
         for partition in (0..log.config.partitions).map(PartitionId::new) {
-            let mut believed = Believed::default();
+            let mut believed = TrustedCheckpoints::default();
             let seen = client.follow_checkpoints(&log.name, partition, &mut believed).await;
             seen.ok(); // Errors are allowed, because the Merkle tree may be corrupt and being rebuilt.
         }
@@ -76,7 +76,7 @@ pub(super) async fn check(shared: &Shared, client: SimClient) {
 /// needed. This function repairs counters itself, and accepts `ClockAstray` for a clock that cannot be trusted.
 async fn check_sequences(shared: &Shared, client: &SimClient) {
     for shard in 0..4 {
-        let dealt = tried(|| async {
+        let dealt = with_retries(|| async {
             match client.deal_ids(Some(shard), 3).await {
                 Err(code) if code != Some(ErrorCode::ClockAstray) => Err(format!("{code:?}")),
                 _ => Ok(()),
@@ -86,11 +86,11 @@ async fn check_sequences(shared: &Shared, client: &SimClient) {
         note(shared, "ids".to_owned(), dealt);
     }
     for plan in &shared.counters {
-        let taken = tried(|| async {
+        let taken = with_retries(|| async {
             let created = client.create_counter(&plan.name, plan.config).await;
             let created = match created {
                 Err(error) if error.code() == Some(ErrorCode::CounterBehind) => {
-                    sequences::answer_for(shared, client, plan).await
+                    sequences::repair_counter(shared, client, plan).await
                 }
                 // The counter was raised while its mode was unknown. `counter_states` checks whether that is allowed.
                 Err(error) if error.code() == Some(ErrorCode::CounterExists) => Ok(()),
@@ -105,7 +105,7 @@ async fn check_sequences(shared: &Shared, client: &SimClient) {
 }
 
 /// Retries an operation up to `TRIES` times, and returns the last error if all attempts fail.
-async fn tried<T, E: Display, F: Future<Output = Result<T, E>>>(
+async fn with_retries<T, E: Display, F: Future<Output = Result<T, E>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T, String> {
     let mut last = String::new();

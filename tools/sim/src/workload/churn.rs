@@ -13,7 +13,7 @@ use pyralog_wire::{Compaction, Integrity, LogConfig, LogStorage};
 use super::Shared;
 use crate::client::{RawAppend, SimClient};
 use crate::record::Recipe;
-use crate::scenario::{LogPlan, below, draw_life, draw_tiered_life};
+use crate::scenario::{LogPlan, below, draw_lifecycle, draw_tiered_lifecycle};
 
 /// Inspects and changes logs until the run finishes.
 pub(super) async fn run(shared: Rc<Shared>, client: SimClient, number: u32, mut rng: Rng) {
@@ -39,7 +39,7 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, number: u32, mut 
                 created += 1;
                 // Reuse names, so that the run also tests creating a new log with an old name.
                 let name = format!("churn-{number}-{}", created % 3);
-                passing_log(&shared, &client, &name, &mut rng).await;
+                use_temporary_log(&shared, &client, &name, &mut rng).await;
             }
         }
     }
@@ -71,7 +71,7 @@ fn changes(shared: &Shared, plan: &LogPlan, rng: &mut Rng) -> LogChanges {
             ..LogChanges::default()
         };
     }
-    let drawn = life(shared, rng);
+    let drawn = random_lifecycle(shared, rng);
     let tier = Some(drawn.retention).filter(|_| shared.store);
     LogChanges {
         is_tiered: tier.map(|_| drawn.is_tiered),
@@ -89,8 +89,8 @@ fn changes(shared: &Shared, plan: &LogPlan, rng: &mut Rng) -> LogChanges {
 }
 
 /// Returns random lifecycle settings that suit the server's configuration.
-fn life(shared: &Shared, rng: &mut Rng) -> LogConfig {
-    let life = if shared.store { draw_tiered_life(rng) } else { draw_life(rng) };
+fn random_lifecycle(shared: &Shared, rng: &mut Rng) -> LogConfig {
+    let life = if shared.store { draw_tiered_lifecycle(rng) } else { draw_lifecycle(rng) };
     let is_cluster = shared.addresses.len() > 1;
     if is_cluster && life.is_tiered {
         // With compaction or proofs, a tiered log would have only one replica, and be unavailable whenever that replica
@@ -105,11 +105,11 @@ fn plan_in_memory(plan: &LogPlan) -> bool {
 }
 
 /// Creates a temporary log, appends to it, and usually deletes it. Otherwise the log remains until its name is reused.
-async fn passing_log(shared: &Shared, client: &SimClient, name: &str, rng: &mut Rng) {
+async fn use_temporary_log(shared: &Shared, client: &SimClient, name: &str, rng: &mut Rng) {
     let config = LogConfig {
         partitions: u32::try_from(1 + rng.below(3)).expect("at most 3"),
         segment_bytes: pyralog_log::limits::SEGMENT_BYTES_MIN,
-        ..life(shared, rng)
+        ..random_lifecycle(shared, rng)
     };
     if let Ok(log) = client.create_log(name, config).await {
         for _ in 0..rng.below(4) {

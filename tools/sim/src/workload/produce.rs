@@ -9,7 +9,7 @@ use pyralog_log::ids::PartitionId;
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::time;
 
-use super::{GLANCE, Shared, create_log};
+use super::{POLL_INTERVAL, Shared, create_log};
 use crate::client::{Producer, RawAppend, SimClient};
 use crate::scenario::below;
 
@@ -24,7 +24,7 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut r
         // Some producers simulate a client crash: dropping them abandons all requests in flight.
         let is_mortal = rng.below(4) == 0;
         let producer = if is_mortal {
-            Producer::open_mortal(&client, name, config).await
+            Producer::open_killable(&client, name, config).await
         } else {
             Producer::open(&client, name, config).await
         };
@@ -35,7 +35,7 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut r
                 producer.flush().await.ok();
             }
         } else {
-            time::sleep(GLANCE).await;
+            time::sleep(POLL_INTERVAL).await;
             // The log no longer exists if the server's disk was wiped.
             create_log(&shared, &client, log).await;
         }
@@ -81,7 +81,9 @@ async fn produce(
         if rng.below(10) == 0 && producer.flush().await.is_err() {
             return;
         }
-        if rng.below(16) == 0 && !is_there(client, &shared.logs[log].name, producer.log()).await {
+        if rng.below(16) == 0
+            && !log_still_exists(client, &shared.logs[log].name, producer.log()).await
+        {
             return;
         }
         rest(rng).await;
@@ -89,7 +91,7 @@ async fn produce(
 }
 
 /// Returns whether `name` still refers to the log with this id, as far as the client can determine.
-async fn is_there(client: &SimClient, name: &str, log: LogId) -> bool {
+async fn log_still_exists(client: &SimClient, name: &str, log: LogId) -> bool {
     match client.metadata(name).await {
         Ok(route) => route.id == log,
         Err(error) => !matches!(error, ClientError::UnknownLog { .. }),
@@ -107,7 +109,7 @@ pub(super) async fn run_raw(shared: Rc<Shared>, client: SimClient, log: usize, m
     let plan = &shared.logs[log];
     while !shared.is_finishing() {
         let Ok(route) = client.metadata(&plan.name).await else {
-            time::sleep(GLANCE).await;
+            time::sleep(POLL_INTERVAL).await;
             create_log(&shared, &client, log).await;
             continue;
         };

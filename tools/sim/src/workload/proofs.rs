@@ -9,11 +9,11 @@ use pyralog_runtime::rng::Rng;
 use pyralog_runtime::time;
 
 use super::Shared;
-use crate::client::{Believed, SimClient};
+use crate::client::{SimClient, TrustedCheckpoints};
 
 /// Requests checkpoints and proofs for the partitions of a log, until the task is dropped.
 pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut rng: Rng) {
-    let (plan, mut believed) = (&shared.logs[log], Believed::default());
+    let (plan, mut believed) = (&shared.logs[log], TrustedCheckpoints::default());
     loop {
         time::sleep(Duration::from_millis(rng.below(300))).await;
         let partition = u32::try_from(rng.below(plan.config.partitions.into()));

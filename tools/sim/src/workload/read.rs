@@ -8,7 +8,7 @@ use pyralog_log::ids::{PartitionId, Timestamp};
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::time;
 
-use super::{GLANCE, Shared};
+use super::{POLL_INTERVAL, Shared};
 use crate::client::{ReadStep, Reader, SimClient};
 use crate::scenario::below;
 
@@ -27,10 +27,10 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut r
         };
         match Reader::open(&client, &plan.name, partition, config).await {
             Ok(reader) if shared.keeps_everything(log) => {
-                follow(reader.whole(&client), &mut rng).await;
+                follow(reader.expect_contiguous(&client), &mut rng).await;
             }
             Ok(reader) => follow(reader, &mut rng).await,
-            Err(_) => time::sleep(GLANCE).await,
+            Err(_) => time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -60,7 +60,7 @@ async fn follow(mut reader: Reader, rng: &mut Rng) {
             }
             ReadStep::Batch(_) | ReadStep::Skipped(_) => {}
             ReadStep::End(_) => {
-                time::sleep(GLANCE).await;
+                time::sleep(POLL_INTERVAL).await;
                 return;
             }
         }

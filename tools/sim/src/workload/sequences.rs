@@ -10,7 +10,7 @@ use pyralog_wire::ErrorCode;
 use pyralog_wire::limits::{IDS_PER_REQUEST_MAX, NUMBERS_PER_REQUEST_MAX};
 use pyralog_wire::message::CounterConfig;
 
-use super::{GLANCE, Shared};
+use super::{POLL_INTERVAL, Shared};
 use crate::client::SimClient;
 use crate::scenario::{CounterPlan, below};
 
@@ -47,7 +47,7 @@ pub(super) async fn counters(shared: Rc<Shared>, client: SimClient, mut rng: Rng
             Some(ErrorCode::CounterBehind) => {
                 // Simulate the time that an operator needs to notice the problem.
                 time::sleep(Duration::from_millis(rng.below(500))).await;
-                drop(answer_for(&shared, &client, plan).await);
+                drop(repair_counter(&shared, &client, plan).await);
             }
             _ => {}
         }
@@ -67,13 +67,13 @@ async fn create(shared: &Shared, client: &SimClient, plan: &CounterPlan) {
             Ok(_) => return,
             // The next client that requests numbers from the counter will raise it.
             Err(error) if error.code() == Some(ErrorCode::CounterBehind) => return,
-            Err(_) => time::sleep(GLANCE).await,
+            Err(_) => time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// Repairs a rolled-back counter as an operator would, by raising it above every number that any client may have seen.
-pub(super) async fn answer_for(
+pub(super) async fn repair_counter(
     shared: &Shared,
     client: &SimClient,
     plan: &CounterPlan,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use pyralog_client::{ClientConfig, ClientError, ClusterNode, PartitionReplicas, Security};
 use pyralog_runtime::sim::{Crash, NodeId, Simulation};
 use pyralog_runtime::{MachineConfig, spawn, time};
-use pyralog_shard::data_dir::membership::{self, Joining};
+use pyralog_shard::data_dir::membership::{self, JoiningNode};
 use pyralog_shard::{ClusterConfig, DataConfig, Node, ServerConfig};
 use pyralog_sim::client::{Identity, SimClient};
 
@@ -51,7 +51,8 @@ impl Cluster {
     pub(crate) fn grow_to(&mut self, count: usize) {
         for at in self.machines.len()..count {
             let machine = self.sim.add_node(&format!("n{at}"));
-            let joining = self.sim.on_node(machine, || Joining::begin(Path::new(DATA))).unwrap();
+            let joining =
+                self.sim.on_node(machine, || JoiningNode::begin(Path::new(DATA))).unwrap();
             let info = ClusterNode {
                 node: joining.node(),
                 name: format!("n{at}"),
@@ -63,7 +64,8 @@ impl Cluster {
             };
             self.ids.push(joining.node());
             let token = self.token.clone();
-            let joined = self.ask(0, async move |client| client.join_cluster(&token, info).await);
+            let joined =
+                self.run_client(0, async move |client| client.join_cluster(&token, info).await);
             self.sim.on_node(machine, || joining.finish(&joined.unwrap())).unwrap();
             self.machines.push(machine);
             self.nodes.push(None);
@@ -124,7 +126,7 @@ impl Cluster {
 
     /// Runs a client on a node's own host, where it may create the first account. The client can reach the same nodes
     /// as that host.
-    pub(crate) fn ask_locally<T: 'static>(
+    pub(crate) fn run_local_client<T: 'static>(
         &self,
         at: usize,
         work: impl AsyncFnOnce(SimClient) -> Result<T, ClientError> + 'static,
@@ -134,7 +136,7 @@ impl Cluster {
     }
 
     /// Runs a client that bootstraps from the address of node `at`.
-    pub(crate) fn ask<T: 'static>(
+    pub(crate) fn run_client<T: 'static>(
         &self,
         at: usize,
         work: impl AsyncFnOnce(SimClient) -> Result<T, ClientError> + 'static,
@@ -143,7 +145,7 @@ impl Cluster {
     }
 
     /// Runs a client that can reach only node `at`.
-    pub(crate) fn ask_only<T: 'static>(
+    pub(crate) fn run_isolated_client<T: 'static>(
         &self,
         at: usize,
         work: impl AsyncFnOnce(SimClient) -> Result<T, ClientError> + 'static,
@@ -191,12 +193,12 @@ impl Cluster {
 
     /// Returns the partitions of a log as a node lists them.
     pub(crate) fn partitions(&self, at: usize, log: &'static str) -> Vec<PartitionReplicas> {
-        self.ask(at, async move |client| client.list_replicas(log).await).unwrap().partitions
+        self.run_client(at, async move |client| client.list_replicas(log).await).unwrap().partitions
     }
 
     /// Returns the problems that `pyralog status` shows for a node.
     pub(crate) fn problems(&self, at: usize) -> String {
-        let problems = self.ask(at, async |client| client.health().await).unwrap().problems;
+        let problems = self.run_client(at, async |client| client.health().await).unwrap().problems;
         // The simulated addresses are not loopback addresses.
         let is_exposure = |problem: &String| problem.contains("TLS") || problem.contains("account");
         problems.into_iter().filter(|it| !is_exposure(it)).collect::<Vec<_>>().join("\n")
@@ -204,7 +206,7 @@ impl Cluster {
 
     /// Returns the leader of each Raft group, as node `at` reports it.
     pub(crate) fn group_leaders(&self, at: usize) -> Vec<Option<u64>> {
-        let cluster = self.ask(at, async |client| client.describe_cluster().await).unwrap();
+        let cluster = self.run_client(at, async |client| client.describe_cluster().await).unwrap();
         cluster.groups.iter().map(|group| group.leader).collect()
     }
 }

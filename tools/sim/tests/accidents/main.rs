@@ -14,7 +14,7 @@ use pyralog_runtime::sim::{Crash, DiskFaults};
 use pyralog_runtime::time;
 use pyralog_sim::client::SimClient;
 use pyralog_sim::history::RecordId;
-use pyralog_sim::record::{self, Lengths, Made, Recipe};
+use pyralog_sim::record::{self, GeneratedRecord, Lengths, Recipe};
 
 use cluster::{Cluster, TIMEOUT};
 
@@ -35,7 +35,7 @@ fn counter() -> CounterConfig {
 /// some partitions.
 fn serving(seed: u64) -> Cluster {
     let cluster = Cluster::start(seed, 3);
-    let created = cluster.ask(0, async |client| {
+    let created = cluster.run_client(0, async |client| {
         client.create_log("a", log(3)).await?;
         client.create_space(space("s")).await?;
         client.create_counter("c", counter()).await?;
@@ -90,7 +90,7 @@ fn leaders(cluster: &Cluster, at: usize) -> Vec<(Option<u64>, u64)> {
 fn internal_logs_follow_the_size_of_the_cluster() {
     let mut cluster = Cluster::start(1, 1);
     for name in ["a", "_positions", "_schemas"] {
-        cluster.ask(0, async move |client| client.create_log(name, log(1)).await).unwrap();
+        cluster.run_client(0, async move |client| client.create_log(name, log(1)).await).unwrap();
     }
     let replicas = |cluster: &Cluster| {
         ["_positions", "_schemas"].map(|log| cluster.partitions(1, log)[0].replicas.len())
@@ -99,7 +99,7 @@ fn internal_logs_follow_the_size_of_the_cluster() {
     assert_eq!(replicas(&cluster), [1, 1], "the loss of the second node must not stop them");
     cluster.grow_to(3);
     assert_eq!(replicas(&cluster), [3, 3]);
-    cluster.ask(0, async |client| client.set_replicas("a", 3, 0).await).unwrap();
+    cluster.run_client(0, async |client| client.set_replicas("a", 3, 0).await).unwrap();
     cluster.grow_to(5);
     cluster.wait(5);
     assert_eq!(replicas(&cluster), [5, 5]);
@@ -109,13 +109,13 @@ fn internal_logs_follow_the_size_of_the_cluster() {
     let first = cluster.ids[0];
     for _ in 0..2 {
         cluster
-            .ask(1, async move |it| it.change_member(first, MemberChange::Remove).await)
+            .run_client(1, async move |it| it.change_member(first, MemberChange::Remove).await)
             .unwrap();
     }
     cluster.wait(3);
     assert_eq!(replicas(&cluster), [3, 3]);
     assert_eq!(
-        cluster.ask(1, async |client| client.groups().await).unwrap().len(),
+        cluster.run_client(1, async |client| client.groups().await).unwrap().len(),
         0,
         "it is read"
     );
@@ -131,7 +131,7 @@ fn a_consumer_joins_its_group_on_a_full_disk() {
             consumer.next().await.map(drop)
         }
     };
-    let prepared = cluster.ask(0, async |client| {
+    let prepared = cluster.run_client(0, async |client| {
         client.create_log("a", log(1)).await?;
         let mut producer = client.producer("a", ProducerConfig::default()).await?;
         let value = record::encode_to(RecordId { client: 0, sequence: 0 }, 0);
@@ -139,11 +139,11 @@ fn a_consumer_joins_its_group_on_a_full_disk() {
         producer.flush().await
     });
     prepared.unwrap();
-    cluster.ask(0, join("first".into())).unwrap();
+    cluster.run_client(0, join("first".into())).unwrap();
     let disk = cluster.machines[0];
     cluster.sim.set_disk_capacity(disk, Some(cluster.sim.used_space(disk)));
     // Use up the disk space that the log of committed offsets has preallocated.
-    let filling = cluster.ask(0, async |client| {
+    let filling = cluster.run_client(0, async |client| {
         let config = ProducerConfig { delivery_timeout: TIMEOUT / 8, ..ProducerConfig::default() };
         let mut producer = client.producer("_positions", config).await?;
         let (mut rng, mut sequences) = (fastrand::Rng::with_seed(0), 1..);
@@ -151,7 +151,7 @@ fn a_consumer_joins_its_group_on_a_full_disk() {
             let mut failures = 0;
             while failures < 5 {
                 let id = RecordId { client: 0, sequence: sequences.next().unwrap() };
-                let filler = Made::draw(id, Recipe { lengths, keys: 1 }, &mut rng);
+                let filler = GeneratedRecord::draw(id, Recipe { lengths, keys: 1 }, &mut rng);
                 if let (Some(key), Some(value)) = (filler.name(), filler.value()) {
                     let record = Record { key: Some(key), ..Record::new(value) };
                     failures += u32::from(producer.send(record).await?.await.is_err());
@@ -161,21 +161,23 @@ fn a_consumer_joins_its_group_on_a_full_disk() {
         Ok(())
     });
     filling.unwrap();
-    cluster.ask(0, join("second".into())).unwrap();
+    cluster.run_client(0, join("second".into())).unwrap();
 }
 
 #[test]
 fn administration_works_while_a_node_is_drained_or_dead() {
     let drained = serving(2);
     let node = drained.ids[2];
-    drained.ask(0, async move |it| it.change_member(node, MemberChange::Drain).await).unwrap();
-    drained.ask(0, administer).unwrap();
+    drained
+        .run_client(0, async move |it| it.change_member(node, MemberChange::Drain).await)
+        .unwrap();
+    drained.run_client(0, administer).unwrap();
     drop(drained);
 
     let mut dead = serving(3);
     dead.crash(0, Crash::Process);
-    dead.ask(1, administer).unwrap();
-    dead.ask_locally(1, add_role).unwrap();
+    dead.run_client(1, administer).unwrap();
+    dead.run_local_client(1, add_role).unwrap();
 }
 
 #[test]
@@ -184,11 +186,12 @@ fn a_change_without_a_quorum_fails_and_is_not_made_later() {
     for at in [1, 2] {
         cluster.crash(at, Crash::Power);
     }
-    let error = cluster.ask(0, async |client| client.create_log("b", log(1)).await).unwrap_err();
+    let error =
+        cluster.run_client(0, async |client| client.create_log("b", log(1)).await).unwrap_err();
     assert!(!error.is_outcome_unknown() && error.to_string().contains("quorum"), "{error}");
     cluster.boot(1);
     cluster.wait(5);
-    assert_eq!(cluster.ask(0, async |client| client.list_logs("b").await).unwrap(), []);
+    assert_eq!(cluster.run_client(0, async |client| client.list_logs("b").await).unwrap(), []);
 }
 
 #[test]
@@ -213,9 +216,9 @@ fn a_node_with_a_bad_disk_hands_over_everything_and_still_serves_its_clients() {
         assert!(leaders(&cluster, 1).iter().all(|it| it.0.is_some() && it.0 != first), "{problem}");
         assert!(cluster.problems(0).contains(&format!("the disk is {problem}")), "{problem}");
         assert_eq!(cluster.problems(1), format!("node n0 reports: disk {problem}"));
-        cluster.ask(1, write).unwrap();
-        cluster.ask_only(0, write).unwrap();
-        cluster.ask(0, administer).unwrap();
+        cluster.run_client(1, write).unwrap();
+        cluster.run_isolated_client(0, write).unwrap();
+        cluster.run_client(0, administer).unwrap();
     }
 }
 
@@ -224,13 +227,13 @@ fn a_write_that_waits_for_a_stalled_disk_is_repeated_elsewhere_and_the_node_retu
     let cluster = serving(20);
     cluster.sim.set_disk_delay(cluster.machines[0], Duration::from_secs(20));
     let began = cluster.sim.now();
-    cluster.ask(1, write).unwrap();
+    cluster.run_client(1, write).unwrap();
     assert!(cluster.sim.now() < began + TIMEOUT, "no request waits for the client's timeout");
     cluster.sim.set_disk_delay(cluster.machines[0], Duration::ZERO);
     cluster.wait(45);
     assert_eq!(cluster.problems(0), "");
     assert!(leaders(&cluster, 1).iter().any(|it| it.0 == Some(cluster.ids[0])));
-    cluster.ask_only(0, write).unwrap();
+    cluster.run_isolated_client(0, write).unwrap();
 }
 
 #[test]
@@ -238,9 +241,11 @@ fn a_node_on_standby_stops_serving_by_outdated_accounts() {
     let cluster = serving(21);
     cluster.sim.set_disk_delay(cluster.machines[0], Duration::from_mins(10));
     cluster.wait(8);
-    cluster.ask_locally(1, add_role).unwrap();
+    cluster.run_local_client(1, add_role).unwrap();
     cluster.wait(1);
-    let error = cluster.ask_only(0, async |client| client.counter_take("c", 1).await).unwrap_err();
+    let error = cluster
+        .run_isolated_client(0, async |client| client.counter_take("c", 1).await)
+        .unwrap_err();
     assert!(error.to_string().contains("on standby"), "{error}");
 }
 
@@ -271,8 +276,8 @@ fn a_broken_link_blocks_no_write_and_moves_no_leader() {
             cluster.sever(from, to);
         }
         cluster.wait(3);
-        (0..3).for_each(|at| cluster.ask_only(at, write).unwrap());
-        cluster.ask_only(1, administer).unwrap();
+        (0..3).for_each(|at| cluster.run_isolated_client(at, write).unwrap());
+        cluster.run_isolated_client(1, administer).unwrap();
         assert!(cluster.problems(from).contains(&format!("the link to node n{to} is broken")));
         cluster.sim.heal(cluster.machines[from], cluster.machines[to]);
         cluster.sim.heal(cluster.machines[to], cluster.machines[from]);
@@ -291,8 +296,8 @@ fn a_client_leaves_a_node_that_is_cut_off() {
     }
     cluster.wait(3);
     assert!(cluster.problems(0).contains("cut off from the quorum"));
-    cluster.ask(0, write).unwrap();
-    cluster.ask(0, administer).unwrap();
+    cluster.run_client(0, write).unwrap();
+    cluster.run_client(0, administer).unwrap();
 }
 
 #[test]
@@ -304,7 +309,7 @@ fn the_last_node_names_no_leader_and_a_bounded_read_ends_in_time() {
     cluster.wait(2);
     assert!(leaders(&cluster, 2).iter().all(|it| it.0.is_none()));
     assert_eq!(cluster.group_leaders(2)[0], None);
-    let read = cluster.ask(2, async |client| {
+    let read = cluster.run_client(2, async |client| {
         let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
         let mut consumer = client.with_bounded_reads().consumer("a", config).await?;
         Ok(time::timeout(TIMEOUT + Duration::from_secs(1), consumer.next()).await)
@@ -315,13 +320,13 @@ fn the_last_node_names_no_leader_and_a_bounded_read_ends_in_time() {
 #[test]
 fn a_log_with_an_unavailable_partition_is_listed_altered_and_deleted() {
     let mut cluster = serving(42);
-    cluster.ask(0, async |client| client.set_replicas("a", 1, 0).await).unwrap();
+    cluster.run_client(0, async |client| client.set_replicas("a", 1, 0).await).unwrap();
     cluster.wait(5);
     cluster.crash(2, Crash::Power);
     cluster.wait(2);
     assert_eq!(cluster.partitions(0, "a").iter().filter(|it| it.leader.is_none()).count(), 1);
     assert!(cluster.problems(0).contains("log a has no leader for 1 of 3 partitions"));
-    let changed = cluster.ask(0, async |client| {
+    let changed = cluster.run_client(0, async |client| {
         assert_eq!(client.measure_logs(&["a", "s"]).await?.len(), 5);
         let changes = LogChanges { retention_ms: Some(1 << 30), ..LogChanges::default() };
         client.alter_log("a", changes).await?;
@@ -333,14 +338,14 @@ fn a_log_with_an_unavailable_partition_is_listed_altered_and_deleted() {
 #[test]
 fn a_restarted_node_has_the_accounts_that_it_had_applied() {
     let mut cluster = serving(50);
-    cluster.ask_locally(0, add_role).unwrap();
+    cluster.run_local_client(0, add_role).unwrap();
     let remove = ChangeAccount::Remove("r".into());
-    cluster.ask_locally(0, async |client| client.change_account(remove).await).unwrap();
+    cluster.run_local_client(0, async |client| client.change_account(remove).await).unwrap();
     cluster.wait(1);
     (0..3).for_each(|at| cluster.crash(at, Crash::Power));
     for at in 0..3 {
         cluster.boot(at);
-        assert_eq!(cluster.ask(at, async |client| client.accounts().await).unwrap(), []);
+        assert_eq!(cluster.run_client(at, async |client| client.accounts().await).unwrap(), []);
         cluster.crash(at, Crash::Power);
     }
 }

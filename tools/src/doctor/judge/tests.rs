@@ -23,8 +23,8 @@ fn kafka_at(listen: &str, advertised: &str) -> KafkaConfig {
     }
 }
 
-fn good() -> Facts {
-    Facts {
+fn good() -> SystemFacts {
+    SystemFacts {
         kernel: Kernel { release: "6.18.44-generic".to_owned(), machine: "x86_64".to_owned() },
         uring: Ok(UringFeatures {
             operations_missing: vec![],
@@ -61,25 +61,26 @@ fn good() -> Facts {
 }
 
 /// Applies `change` to healthy facts, and returns the only verdict that is not ok as `level check`.
-fn trouble(change: impl FnOnce(&mut Facts)) -> String {
+fn trouble(change: impl FnOnce(&mut SystemFacts)) -> String {
     let mut facts = good();
     change(&mut facts);
-    let all = all(&facts);
+    let all = run_all_checks(&facts);
     let bad = all.iter().filter(|verdict| verdict.level != Level::Ok);
     // Checks that need io_uring are skipped without it.
-    let bad: Vec<&Verdict> = bad.filter(|verdict| verdict.found != "needs io_uring").collect();
+    let bad: Vec<&DoctorCheckResult> =
+        bad.filter(|verdict| verdict.found != "needs io_uring").collect();
     assert_eq!(bad.len(), 1, "{bad:?}");
     assert!(bad[0].advice.is_some() || bad[0].level == Level::Skip, "{bad:?}");
     format!("{} {}", bad[0].level.word(), bad[0].check)
 }
 
-fn storage(facts: &mut Facts) -> &mut Storage {
+fn storage(facts: &mut SystemFacts) -> &mut Storage {
     facts.storage.as_mut().unwrap()
 }
 
 #[test]
 fn a_good_machine_is_ok_throughout() {
-    assert!(all(&good()).iter().all(|verdict| verdict.level == Level::Ok));
+    assert!(run_all_checks(&good()).iter().all(|verdict| verdict.level == Level::Ok));
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn old_kernels_and_missing_operations_fail() {
 fn limits_that_are_too_low_say_which_to_raise() {
     assert_eq!(trouble(|facts| facts.memlock = limit(511 << 10)), "fail memlock");
     assert_eq!(trouble(|facts| facts.memlock = limit((192 << 20) - 1)), "warn memlock");
-    let fits = all(&Facts { memlock: limit(192 << 20), ..good() });
+    let fits = run_all_checks(&SystemFacts { memlock: limit(192 << 20), ..good() });
     assert!(fits.iter().all(|verdict| verdict.level == Level::Ok), "{fits:?}");
     assert_eq!(trouble(|facts| facts.file_size = limit(1 << 20)), "fail file size");
     assert_eq!(trouble(|facts| facts.file_size = limit(2 << 30)), "fail file size");
@@ -150,9 +151,9 @@ fn syncs_too_slow_or_too_fast_are_noticed() {
 
 #[test]
 fn the_clock_must_go_on_where_the_ids_ended() {
-    let mark = |unix_ms| Mark { name: "shard-0".to_owned(), unix_ms };
+    let mark = |unix_ms| IdHighWaterMark { name: "shard-0".to_owned(), unix_ms };
     let at = |seconds: u64| mark(Ok(seconds * 1000));
-    let of = |marks: Vec<Mark>| ids(&Ok(marks), NOW_SECONDS).level;
+    let of = |marks: Vec<IdHighWaterMark>| ids(&Ok(marks), NOW_SECONDS).level;
     assert_eq!(of(vec![at(NOW_SECONDS + 4), at(7)]), Level::Ok);
     assert_eq!(of(vec![at(NOW_SECONDS - 86_400 * 29)]), Level::Ok);
     assert_eq!(of(vec![at(7), at(NOW_SECONDS + 6)]), Level::Warn, "the clock went back");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Client, Engine};
+use super::{BackgroundRuntime, Client};
 use crate::{
     ClientError, CreateSpace, KeyChange, KeyPage, Reply, SpaceConfig, SpaceInfo, SpaceStats,
     Versioned,

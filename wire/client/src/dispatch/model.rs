@@ -1,6 +1,6 @@
 //! Tests the dispatcher against a model with faults. The server can be busy, forget sessions, move partitions, and
 //! crash and lose unacknowledged batches. Connections can break and still deliver their bytes later. Producers can hand
-//! over batches out of order. [`World::check`] asserts the properties that users rely on.
+//! over batches out of order. [`DispatchSimulation::check`] asserts the properties that users rely on.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -99,13 +99,13 @@ fn at(base: u64, duplicate: bool) -> Appended {
 
 /// The producer's view of a batch.
 #[derive(Debug)]
-struct Made {
+struct ProducedBatch {
     sealed: Sealed,
     stamp: Option<Session>,
     outcome: Option<Outcome>,
 }
 
-struct World {
+struct DispatchSimulation {
     rng: Rng,
     now: Duration,
     machine: Dispatcher,
@@ -113,14 +113,14 @@ struct World {
     /// Frames from broken connections that may still reach the server.
     zombies: Vec<Frame>,
     partitions: Vec<Partition>,
-    made: Vec<Vec<Made>>,
+    made: Vec<Vec<ProducedBatch>>,
     /// Sealed batches that have not yet reached the dispatcher.
     handed: Vec<(u32, Sealed)>,
     refreshing: bool,
     faults: bool,
 }
 
-impl World {
+impl DispatchSimulation {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         let machine = Dispatcher::new(policy(&mut rng), &[0, 1], rng.fork());
@@ -143,7 +143,7 @@ impl World {
         let mut commands = Vec::new();
         self.machine.handle(self.now, event, &mut commands);
         for command in commands {
-            self.obey(command);
+            self.execute_command(command);
         }
         assert!(
             self.machine.due().is_none_or(|due| due > self.now),
@@ -151,7 +151,7 @@ impl World {
         );
     }
 
-    fn obey(&mut self, command: Command) {
+    fn execute_command(&mut self, command: Command) {
         match command {
             // The model seals its batches without a `Collect` command.
             Command::Collect { .. } => {}
@@ -190,7 +190,7 @@ impl World {
         let made = &mut self.made[partition as usize];
         let ordinal = Ordinal(made.len() as u64);
         let sealed = Sealed { ordinal, records: self.rng.u32(1..5), opened: self.now };
-        made.push(Made { sealed, stamp: None, outcome: None });
+        made.push(ProducedBatch { sealed, stamp: None, outcome: None });
         self.handed.push((partition, sealed));
     }
 
@@ -241,10 +241,10 @@ impl World {
             let place = partition.log.iter().position(|stored| stored.base == base).unwrap();
             partition.promised = partition.promised.max(place + 1);
         }
-        self.tell(frame, answer);
+        self.report_result(frame, answer);
     }
 
-    fn tell(&mut self, frame: Frame, answer: Answer) {
+    fn report_result(&mut self, frame: Frame, answer: Answer) {
         let (partition, ordinal) = (PartitionId::new(frame.partition), Ordinal(frame.ordinal));
         let attempt = Attempt(frame.attempt);
         self.feed(Event::Answered { partition, ordinal, attempt, answer });
@@ -258,7 +258,7 @@ impl World {
         let mut lost: Vec<Frame> = wire.back.into_iter().map(|(frame, _)| frame).collect();
         for (place, frame) in wire.there.into_iter().enumerate() {
             if place >= left {
-                self.tell(frame, Answer::Unsent);
+                self.report_result(frame, Answer::Unsent);
                 continue;
             }
             if self.faults && self.rng.bool() {
@@ -267,12 +267,12 @@ impl World {
             lost.push(frame);
         }
         for frame in lost {
-            self.tell(frame, Answer::Lost);
+            self.report_result(frame, Answer::Lost);
         }
     }
 
     /// Delivers a frame from a broken connection to the server, and discards the response.
-    fn rise(&mut self) {
+    fn deliver_delayed_frame(&mut self) {
         if !self.zombies.is_empty() {
             let pick = self.rng.usize(..self.zombies.len());
             let frame = self.zombies.remove(pick);
@@ -298,7 +298,7 @@ impl World {
     }
 
     /// Delivers all sealed batches, then advances time, at most to the dispatcher's next timer.
-    fn pass(&mut self) {
+    fn advance_time(&mut self) {
         while !self.handed.is_empty() {
             self.hand_over();
         }
@@ -314,7 +314,7 @@ impl World {
                 let shard = self.rng.u16(..SHARDS);
                 self.break_wire(shard);
             }
-            2 | 3 => self.rise(),
+            2 | 3 => self.deliver_delayed_frame(),
             4 => self.crash(),
             5 => self.partitions[partition].owner = self.rng.u16(..SHARDS),
             6 if self.rng.u32(..4) == 0 => {
@@ -322,7 +322,7 @@ impl World {
                 let sessions: BTreeSet<u64> = sessions.collect();
                 self.partitions[partition].forgotten.extend(sessions);
             }
-            _ => self.pass(),
+            _ => self.advance_time(),
         }
     }
 
@@ -333,9 +333,9 @@ impl World {
             9..17 => self.serve(),
             17..25 => self.answer(),
             25..27 => self.refreshed(),
-            27..30 => self.pass(),
+            27..30 => self.advance_time(),
             _ if self.faults => self.fault(),
-            _ => self.pass(),
+            _ => self.advance_time(),
         }
     }
 
@@ -388,9 +388,9 @@ impl Partition {
 }
 
 /// A guard that prints the seed if its simulation run panics.
-struct Named(u64);
+struct SeedReporter(u64);
 
-impl Drop for Named {
+impl Drop for SeedReporter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("seed {}", self.0);
@@ -399,9 +399,9 @@ impl Drop for Named {
 }
 
 /// Runs a simulation, first with faults and then without. Returns its final state for further checks.
-fn run(seed: u64, steps: usize) -> World {
-    let _named = Named(seed);
-    let mut world = World::new(seed);
+fn run(seed: u64, steps: usize) -> DispatchSimulation {
+    let _named = SeedReporter(seed);
+    let mut world = DispatchSimulation::new(seed);
     for _ in 0..steps {
         world.step();
         world.check();
@@ -415,7 +415,7 @@ fn run(seed: u64, steps: usize) -> World {
         world.step();
     }
     while !world.zombies.is_empty() {
-        world.rise();
+        world.deliver_delayed_frame();
     }
     world.check();
     let open = world.made.iter().flatten().filter(|made| made.outcome.is_none()).count();

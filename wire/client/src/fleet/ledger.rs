@@ -50,7 +50,7 @@ pub enum Conflict {
 
 /// The node that most recently issued ids from a slot.
 #[derive(Clone, Copy, Debug)]
-struct Dealer {
+struct SlotOwner {
     claim: Claim,
     /// The first tick that this node may use. Earlier ticks belong to another node.
     begin: u64,
@@ -60,15 +60,15 @@ struct Dealer {
 
 /// The known owners of slots and addresses. It is bounded by the 1024 slots and the number of configured addresses.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(super) struct SlotLedger {
     /// The node at each address, while it is connected.
     members: Vec<Option<Identity>>,
     /// The first node that completed a handshake.
     began: Option<Claim>,
-    slots: BTreeMap<Slot, Dealer>,
+    slots: BTreeMap<Slot, SlotOwner>,
 }
 
-impl Ledger {
+impl SlotLedger {
     pub(super) fn new(members: usize) -> Self {
         Self { members: vec![None; members], began: None, slots: BTreeMap::new() }
     }
@@ -77,7 +77,11 @@ impl Ledger {
     ///
     /// # Errors
     /// Fails if the node belongs to a different cluster than the earlier nodes. Ids are unique only within one cluster.
-    pub(super) fn greeted(&mut self, member: Member, identity: Identity) -> Result<(), Conflict> {
+    pub(super) fn record_handshake(
+        &mut self,
+        member: Member,
+        identity: Identity,
+    ) -> Result<(), Conflict> {
         let second = Claim { member, identity };
         let first = *self.began.get_or_insert(second);
         if first.identity.cluster != identity.cluster {
@@ -100,18 +104,22 @@ impl Ledger {
     ///
     /// # Errors
     /// Fails if the slot belongs to another node.
-    pub(super) fn dealt(&mut self, member: Member, block: &Block) -> Result<(), Conflict> {
+    pub(super) fn record_issued_block(
+        &mut self,
+        member: Member,
+        block: &Block,
+    ) -> Result<(), Conflict> {
         let identity = self.members[member.0].expect("requests are sent only after the handshake");
         let (claim, slot) = (Claim { member, identity }, block.slot());
         let (first, end) = (block.first().get(), block.first().get() + u64::from(block.count()));
-        let dealer = self.slots.entry(slot).or_insert(Dealer { claim, begin: 0, end });
+        let dealer = self.slots.entry(slot).or_insert(SlotOwner { claim, begin: 0, end });
         let is_heir = dealer.claim.identity.node != identity.node;
         let is_there = |node| self.members.iter().flatten().any(|at| at.node == node);
         let begin = if is_heir { dealer.end } else { dealer.begin };
         if first < begin || is_heir && is_there(dealer.claim.identity.node) {
             return Err(Conflict::Slot { slot, first: dealer.claim, second: claim });
         }
-        *dealer = Dealer { claim, begin, end: end.max(dealer.end) };
+        *dealer = SlotOwner { claim, begin, end: end.max(dealer.end) };
         Ok(())
     }
 }

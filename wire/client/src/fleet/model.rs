@@ -11,7 +11,7 @@ const MS: Duration = Duration::from_millis(1);
 
 /// The behavior of a model node toward requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Mood {
+enum NodeBehavior {
     Well,
     /// The node leaves requests unprocessed.
     Hung,
@@ -25,14 +25,14 @@ struct Server {
     /// The next tick of each slot. It survives crashes and may jump ahead.
     slots: Vec<(u16, u64)>,
     up: bool,
-    mood: Mood,
+    mood: NodeBehavior,
     /// The open connection. `there` and `back` hold its queued requests and responses.
     connection: Option<u64>,
     there: VecDeque<(Attempt, u32)>,
     back: VecDeque<(Attempt, Answer)>,
 }
 
-struct World {
+struct FleetSimulation {
     rng: Rng,
     now: Duration,
     fleet: Fleet,
@@ -54,7 +54,7 @@ struct World {
     seen: BTreeMap<&'static str, u32>,
 }
 
-impl World {
+impl FleetSimulation {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         let members = rng.usize(1..=4);
@@ -67,7 +67,15 @@ impl World {
             let own = u16::try_from(index).unwrap() * 2;
             let slots = if theft { vec![(own, 0), (1, 0)] } else { vec![(own, 0), (own + 1, 0)] };
             let (there, back) = (VecDeque::new(), VecDeque::new());
-            Server { node, slots, up: true, mood: Mood::Well, connection: None, there, back }
+            Server {
+                node,
+                slots,
+                up: true,
+                mood: NodeBehavior::Well,
+                connection: None,
+                there,
+                back,
+            }
         };
         let policy = Policy {
             block: rng.u32(1..=200),
@@ -105,7 +113,7 @@ impl World {
         let mut commands = Vec::new();
         self.fleet.handle(self.now, event, &mut commands);
         for command in commands {
-            self.obey(command);
+            self.execute_command(command);
         }
         assert!(
             self.fleet.due().is_none_or(|due| due > self.now),
@@ -123,7 +131,7 @@ impl World {
         }
     }
 
-    fn obey(&mut self, command: Command) {
+    fn execute_command(&mut self, command: Command) {
         assert!(!self.conflict, "command after a conflict: {command:?}");
         match command {
             Command::Connect { member, connection } => self.dialling.push((member, connection)),
@@ -144,14 +152,14 @@ impl World {
                 self.break_line(member.0);
             }
             Command::Store(block) => {
-                self.hand_out(&block);
+                self.check_returned_block(&block);
                 self.stock.push_back(block);
             }
             Command::Deliver(ticket, block) => {
                 self.note("fresh");
                 let until = self.waiting.remove(&ticket).expect("the caller is waiting");
                 assert!(self.now < until, "late");
-                self.hand_out(&block);
+                self.check_returned_block(&block);
             }
             Command::Expire(ticket) => {
                 self.note("expired");
@@ -166,7 +174,7 @@ impl World {
     }
 
     /// Checks that no id is returned twice, and that every returned id was issued by a node.
-    fn hand_out(&mut self, block: &Block) {
+    fn check_returned_block(&mut self, block: &Block) {
         let (slot, from) = (block.slot().get(), block.first().get());
         let to = from + u64::from(block.count());
         assert!(self.dealt.contains(&(slot, from, block.count())), "no node issued {block:?}");
@@ -201,11 +209,11 @@ impl World {
     fn serve(&mut self) {
         let index = self.rng.usize(..self.servers.len());
         let server = &mut self.servers[index];
-        if server.mood == Mood::Hung {
+        if server.mood == NodeBehavior::Hung {
             return;
         }
         let Some((attempt, count)) = server.there.pop_front() else { return };
-        let answer = if let Mood::Refusing(code) = &server.mood {
+        let answer = if let NodeBehavior::Refusing(code) = &server.mood {
             Answer::Refused(ErrorReply::from(*code))
         } else {
             let pick = self.rng.usize(..server.slots.len());
@@ -278,7 +286,7 @@ impl World {
         self.stock.iter().map(|block| u64::from(block.count())).sum()
     }
 
-    fn ask(&mut self) {
+    fn request_fresh_ids(&mut self) {
         if self.fleet.fresh() == FRESH_LEASES_MAX || self.conflict {
             return;
         }
@@ -289,7 +297,7 @@ impl World {
         self.feed(Event::Fresh { ticket, count, until });
     }
 
-    fn pass(&mut self) {
+    fn advance_time(&mut self) {
         let step = self.rng.u32(1..60) * MS;
         self.now = self.fleet.due().map_or(self.now + step, |due| due.min(self.now + step));
         self.feed(Event::Tick);
@@ -306,11 +314,11 @@ impl World {
                 // A restart skips the ticks that were reserved but not issued.
                 server.slots.iter_mut().for_each(|(_, tick)| *tick += 1000);
             }
-            2 => self.servers[index].mood = Mood::Hung,
+            2 => self.servers[index].mood = NodeBehavior::Hung,
             3 => {
                 let codes = [ErrorCode::Busy, ErrorCode::ClockAstray, ErrorCode::WrongRole];
                 let code = codes[self.rng.usize(..codes.len())];
-                self.servers[index].mood = Mood::Refusing(code);
+                self.servers[index].mood = NodeBehavior::Refusing(code);
             }
             4 if self.rng.u32(..4) == 0 => {
                 (0..self.servers.len()).for_each(|index| self.break_line(index));
@@ -318,7 +326,7 @@ impl World {
             }
             _ => {
                 let server = &mut self.servers[index];
-                (server.up, server.mood) = (true, Mood::Well);
+                (server.up, server.mood) = (true, NodeBehavior::Well);
             }
         }
     }
@@ -333,16 +341,18 @@ impl World {
                 let most = self.rng.u64(1..300);
                 self.take(most);
             }
-            24..26 if self.faults => self.ask(),
+            24..26 if self.faults => self.request_fresh_ids(),
             26..28 if self.faults => self.fault(),
-            _ => self.pass(),
+            _ => self.advance_time(),
         }
     }
 
     /// Restores all nodes to health, and checks that waiting callers get their ids soon.
     fn recover(&mut self) {
         self.faults = false;
-        self.servers.iter_mut().for_each(|server| (server.up, server.mood) = (true, Mood::Well));
+        self.servers
+            .iter_mut()
+            .for_each(|server| (server.up, server.mood) = (true, NodeBehavior::Well));
         let already = self.ready();
         self.take(already + 5000);
         // A node that rejected a request because of its role is avoided for `MISFIT_REST`. A hung request times out
@@ -359,15 +369,15 @@ impl World {
             self.fleet
         );
         while !self.waiting.is_empty() && !self.conflict {
-            self.pass();
+            self.advance_time();
         }
     }
 }
 
 /// A guard that prints the seed if its simulation run panics.
-struct Named(u64);
+struct SeedReporter(u64);
 
-impl Drop for Named {
+impl Drop for SeedReporter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("seed {}", self.0);
@@ -375,9 +385,9 @@ impl Drop for Named {
     }
 }
 
-fn run(seed: u64, steps: usize) -> World {
-    let _named = Named(seed);
-    let mut world = World::new(seed);
+fn run(seed: u64, steps: usize) -> FleetSimulation {
+    let _named = SeedReporter(seed);
+    let mut world = FleetSimulation::new(seed);
     for _ in 0..steps {
         world.step();
     }

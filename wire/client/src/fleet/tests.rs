@@ -409,14 +409,14 @@ fn a_successor_at_another_address_goes_on_until_the_first_is_back() {
 
 #[test]
 fn an_answer_that_was_overtaken_is_not_believed_where_another_node_was() {
-    let mut ledger = Ledger::new(1);
+    let mut ledger = SlotLedger::new(1);
     let block = |tick| Block::new(Slot::new(7).unwrap(), Tick::new(tick).unwrap(), 100).unwrap();
     for (node, tick) in [(1, 0), (2, 100), (1, 300)] {
-        ledger.greeted(Member(0), Identity { node, cluster: CLUSTER }).unwrap();
-        ledger.dealt(Member(0), &block(tick)).unwrap();
+        ledger.record_handshake(Member(0), Identity { node, cluster: CLUSTER }).unwrap();
+        ledger.record_issued_block(Member(0), &block(tick)).unwrap();
     }
-    ledger.dealt(Member(0), &block(200)).unwrap();
-    assert!(ledger.dealt(Member(0), &block(199)).is_err());
+    ledger.record_issued_block(Member(0), &block(200)).unwrap();
+    assert!(ledger.record_issued_block(Member(0), &block(199)).is_err());
 }
 
 #[test]

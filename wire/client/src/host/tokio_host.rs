@@ -64,7 +64,7 @@ impl Host for Tokio {
         let (host, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
             let found = tokio::net::lookup_host(&address).await?;
-            let stream = dial_any(&host, alternating(found.collect())).await?;
+            let stream = dial_any(&host, interleave_address_families(found.collect())).await?;
             match &host.security.tls {
                 Some(tls) => tls.secure(&address, stream).await,
                 None => Ok(Box::new(stream) as Box<dyn Stream>),
@@ -117,7 +117,7 @@ async fn dial_any(host: &dyn Host, addresses: Vec<SocketAddr>) -> io::Result<Tcp
 
 /// Interleaves IPv4 and IPv6 addresses, and otherwise keeps the system's preferred order. If one family does not work,
 /// the second attempt uses the other (RFC 8305, section 4).
-fn alternating(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+fn interleave_address_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let Some(preferred) = addresses.first().map(SocketAddr::is_ipv4) else { return addresses };
     let (ours, others): (Vec<_>, Vec<_>) =
         addresses.into_iter().partition(|address| address.is_ipv4() == preferred);
@@ -150,8 +150,8 @@ mod tests {
         let parse = |text: &str| text.parse::<SocketAddr>().unwrap();
         let given = ["[::1]:1", "[::2]:1", "[::3]:1", "1.0.0.1:1", "1.0.0.2:1"].map(parse);
         let ordered = ["[::1]:1", "1.0.0.1:1", "[::2]:1", "1.0.0.2:1", "[::3]:1"].map(parse);
-        assert_eq!(alternating(given.to_vec()), ordered);
-        assert!(alternating(Vec::new()).is_empty());
+        assert_eq!(interleave_address_families(given.to_vec()), ordered);
+        assert!(interleave_address_families(Vec::new()).is_empty());
     }
 
     #[test]

@@ -11,19 +11,19 @@ use pyralog_formats::pharaoh::Block;
 use pyralog_wire::message::{DealIds, Reply, Response, Welcome};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{Ask, IdConfig, Shared, Trouble};
+use super::{FreshIdsRequest, IdConfig, IdSourceErrors, Shared};
 use crate::directory::ClusterId;
 use crate::error::ClientError;
 use crate::fleet::{
     Answer, Attempt, Claim, Command, Conflict, Event, Fleet, Identity, Member, Ticket,
 };
 use crate::host::{Host, Job};
-use crate::hub::too_late;
+use crate::hub::connect_timeout_error;
 use crate::limits::{ADDRESSES_MAX, FRESH_LEASES_MAX};
-use crate::link::{self, Ending, Link, Outgoing, ReplyTo, Token, Undone};
+use crate::link::{self, AttemptToken, Link, Outgoing, ReplyTo, RequestFailure, RequestResult};
 
 /// The result of a connection attempt.
-struct Dialled {
+struct ConnectResult {
     member: Member,
     connection: u64,
     result: Result<(Link, Welcome), ClientError>,
@@ -33,7 +33,7 @@ struct Dialled {
 type Waiting = oneshot::Sender<Result<Block, ClientError>>;
 
 /// An open connection, with a future that resolves when it closes.
-struct Line {
+struct NodeConnection {
     connection: u64,
     link: Link,
     /// The task polls this future itself, because a separate waiting task would keep the connection open.
@@ -41,9 +41,9 @@ struct Line {
 }
 
 /// The channels from the handles to the task.
-pub(super) struct Wishes {
+pub(super) struct HandleChannels {
     pub(super) nudges: mpsc::Receiver<()>,
-    pub(super) asked: mpsc::Receiver<Ask>,
+    pub(super) asked: mpsc::Receiver<FreshIdsRequest>,
 }
 
 /// Starts the task. It exits when the last handle is dropped, or after a conflict.
@@ -51,15 +51,15 @@ pub(super) fn start(
     addresses: Vec<String>,
     config: IdConfig,
     shared: Arc<Shared>,
-    trouble: watch::Sender<Trouble>,
-    wishes: Wishes,
+    trouble: watch::Sender<IdSourceErrors>,
+    wishes: HandleChannels,
 ) {
     let (dialling, dialled) = mpsc::channel(ADDRESSES_MAX);
     let (answer, answers) = mpsc::unbounded_channel();
     let host = Arc::clone(&shared.host);
     // The generator supplies jitter and breaks ties. Programs that start together should not make the same choices.
     let fleet = Fleet::new(config.policy(), addresses.len(), Rng::with_seed(host.entropy()));
-    let keeper = Keeper {
+    let keeper = IdLeaseTask {
         lines: addresses.iter().map(|_| None).collect(),
         addresses,
         config,
@@ -78,18 +78,18 @@ pub(super) fn start(
 
 /// The channels and the timer that the task waits on. Closed connections are polled separately.
 struct Inbox {
-    wishes: Wishes,
-    dialled: mpsc::Receiver<Dialled>,
+    wishes: HandleChannels,
+    dialled: mpsc::Receiver<ConnectResult>,
     /// The channel is unbounded, but the state machine limits the requests of each connection.
-    answers: mpsc::UnboundedReceiver<(Token, Ending)>,
+    answers: mpsc::UnboundedReceiver<(AttemptToken, RequestResult)>,
     alarm: Option<(Duration, Job)>,
 }
 
 enum Wake {
-    Answer(Token, Ending),
-    Dialled(Dialled),
+    Answer(AttemptToken, RequestResult),
+    Dialled(ConnectResult),
     Ended(Member, u64),
-    Ask(Ask),
+    Ask(FreshIdsRequest),
     /// A handle has taken blocks or is waiting for them.
     Nudge,
     /// All handles were dropped.
@@ -129,23 +129,23 @@ impl Inbox {
 }
 
 /// The state of the task. Invariant: `waiting` holds the callers whose tickets are pending in the state machine.
-struct Keeper {
+struct IdLeaseTask {
     addresses: Vec<String>,
     config: IdConfig,
     fleet: Fleet,
-    lines: Vec<Option<Line>>,
+    lines: Vec<Option<NodeConnection>>,
     shared: Arc<Shared>,
-    trouble: watch::Sender<Trouble>,
+    trouble: watch::Sender<IdSourceErrors>,
     /// The start time of the task, by the host's clock.
     began: Duration,
     waiting: BTreeMap<Ticket, Waiting>,
     tickets: u64,
-    dialling: mpsc::Sender<Dialled>,
-    answer: mpsc::UnboundedSender<(Token, Ending)>,
+    dialling: mpsc::Sender<ConnectResult>,
+    answer: mpsc::UnboundedSender<(AttemptToken, RequestResult)>,
     commands: Vec<Command>,
 }
 
-impl Keeper {
+impl IdLeaseTask {
     async fn run(mut self, mut inbox: Inbox) {
         self.handle(Event::Tick);
         while !self.shared.failed() {
@@ -162,7 +162,7 @@ impl Keeper {
                 Wake::Ended(member, connection) => {
                     self.handle(Event::Disconnected { member, connection });
                 }
-                Wake::Ask(ask) => self.asked(ask),
+                Wake::Ask(ask) => self.handle_fresh_request(ask),
                 Wake::Nudge => {}
                 Wake::Alarm => self.handle(Event::Tick),
                 Wake::Unwanted => return,
@@ -203,12 +203,12 @@ impl Keeper {
         let mut commands = std::mem::take(&mut self.commands);
         self.fleet.handle(self.now(), event, &mut commands);
         for command in commands.drain(..) {
-            self.carry_out(command);
+            self.execute_command(command);
         }
         self.commands = commands;
     }
 
-    fn carry_out(&mut self, command: Command) {
+    fn execute_command(&mut self, command: Command) {
         match command {
             Command::Connect { member, connection } => self.dial(member, connection),
             Command::Send { member, connection, attempt, count } => {
@@ -218,7 +218,7 @@ impl Keeper {
                     Some(line) if line.connection == connection => {
                         line.link.send(Outgoing { request, payload: None, reply_to });
                     }
-                    _ => reply_to.tell(Err(Undone::Unsent(ClientError::Closed))),
+                    _ => reply_to.send_result(Err(RequestFailure::Unsent(ClientError::Closed))),
                 }
             }
             Command::Reset { member, .. } => {
@@ -257,19 +257,19 @@ impl Keeper {
         let host = Arc::clone(&self.shared.host);
         self.shared.host.spawn(Box::pin(async move {
             let dialled = host.within(limit, link::connect(&host, &address, &name)).await;
-            let result = dialled.unwrap_or_else(|| Err(too_late(&address)));
+            let result = dialled.unwrap_or_else(|| Err(connect_timeout_error(&address)));
             // If the task has exited, the result is not needed.
-            dialling.send(Dialled { member, connection, result }).await.ok();
+            dialling.send(ConnectResult { member, connection, result }).await.ok();
         }));
     }
 
-    fn dialled(&mut self, dialled: Dialled) {
-        let Dialled { member, connection, result } = dialled;
+    fn dialled(&mut self, dialled: ConnectResult) {
+        let ConnectResult { member, connection, result } = dialled;
         match result {
             Ok((link, welcome)) => {
                 let watched = link.clone();
                 let end = Box::pin(async move { watched.closed().await });
-                self.lines[member.0] = Some(Line { connection, link, end });
+                self.lines[member.0] = Some(NodeConnection { connection, link, end });
                 let cluster = ClusterId(welcome.cluster);
                 let identity = Identity { node: welcome.node, cluster };
                 self.handle(Event::Connected { member, connection, identity });
@@ -282,7 +282,7 @@ impl Keeper {
         }
     }
 
-    fn asked(&mut self, ask: Ask) {
+    fn handle_fresh_request(&mut self, ask: FreshIdsRequest) {
         if ask.reply.is_closed() {
             return;
         }
@@ -293,7 +293,7 @@ impl Keeper {
         self.handle(Event::Fresh { ticket, count, until });
     }
 
-    fn answer_of(&self, ending: Ending) -> Answer {
+    fn answer_of(&self, ending: RequestResult) -> Answer {
         let error = match ending {
             Ok(answered) => match answered.reply {
                 Reply::Done(Response::DealIds(dealt)) => return Answer::Dealt(dealt),
@@ -351,7 +351,7 @@ impl Drop for Inbox {
     }
 }
 
-impl Drop for Keeper {
+impl Drop for IdLeaseTask {
     /// Wakes all waiting handles. The inbox is dropped first, so they see that the task has exited.
     fn drop(&mut self) {
         self.shared.arrived.notify_waiters();

@@ -28,24 +28,25 @@ fn at(offset: u64) -> KeyFetched {
     KeyFetched { found: true, offset: Offset::new(offset), low, high }
 }
 
-fn sought() -> Sought<'static> {
-    Sought { partition: PartitionId::ZERO, key: b"a" }
+fn sought() -> KeyLookup<'static> {
+    KeyLookup { partition: PartitionId::ZERO, key: b"a" }
 }
 
 /// Validates a response to a lookup of the key `a`.
-fn judged(fetched: KeyFetched, payload: Vec<u8>) -> Judged {
+fn lookup_outcome(fetched: KeyFetched, payload: Vec<u8>) -> LookupOutcome {
     let payload = (!payload.is_empty()).then(|| Buffer::from(payload));
     let reply = Reply::Done(Response::FetchKey(fetched));
-    sought().judge(Answered { reply, payload }, &mut Decoder::new())
+    sought().validate_response(Answered { reply, payload }, &mut Decoder::new())
 }
 
-fn is_wrong(judged: &Judged) -> bool {
-    matches!(judged, Judged::Failed(ClientError::Unexpected { .. }))
+fn is_wrong(judged: &LookupOutcome) -> bool {
+    matches!(judged, LookupOutcome::Failed(ClientError::Unexpected { .. }))
 }
 
 #[test]
 fn the_record_is_handed_out_alone_with_where_it_lies() {
-    let Judged::Found(Some(found)) = judged(at(11), batch(&[b"b", b"a", b"b"])) else {
+    let LookupOutcome::Found(Some(found)) = lookup_outcome(at(11), batch(&[b"b", b"a", b"b"]))
+    else {
         panic!("not found");
     };
     let record = found.record();
@@ -60,27 +61,27 @@ fn the_record_is_handed_out_alone_with_where_it_lies() {
 #[test]
 fn nothing_is_nothing_only_without_a_batch() {
     let none = KeyFetched { found: false, ..at(0) };
-    assert!(matches!(judged(none, Vec::new()), Judged::Found(None)));
-    assert!(is_wrong(&judged(none, batch(&[b"a"]))));
+    assert!(matches!(lookup_outcome(none, Vec::new()), LookupOutcome::Found(None)));
+    assert!(is_wrong(&lookup_outcome(none, batch(&[b"a"]))));
 }
 
 #[test]
 fn a_record_that_is_not_the_newest_with_the_key_is_not_believed() {
     let whole = [batch(&[b"a"]), batch(&[b"a"])].concat();
     let wrong = [
-        ("an older one of the batch", judged(at(10), batch(&[b"a", b"b", b"a"]))),
-        ("another key", judged(at(10), batch(&[b"b"]))),
-        ("an offset that the batch has not", judged(at(11), batch(&[b"a"]))),
+        ("an older one of the batch", lookup_outcome(at(10), batch(&[b"a", b"b", b"a"]))),
+        ("another key", lookup_outcome(at(10), batch(&[b"b"]))),
+        ("an offset that the batch has not", lookup_outcome(at(11), batch(&[b"a"]))),
         (
             "an offset that is not committed",
-            judged(KeyFetched { high: Offset::new(10), ..at(10) }, batch(&[b"a"])),
+            lookup_outcome(KeyFetched { high: Offset::new(10), ..at(10) }, batch(&[b"a"])),
         ),
         (
             "an offset that is gone",
-            judged(KeyFetched { low: Offset::new(11), ..at(10) }, batch(&[b"a"])),
+            lookup_outcome(KeyFetched { low: Offset::new(11), ..at(10) }, batch(&[b"a"])),
         ),
-        ("no batch", judged(at(10), Vec::new())),
-        ("two batches", judged(at(10), whole)),
+        ("no batch", lookup_outcome(at(10), Vec::new())),
+        ("two batches", lookup_outcome(at(10), whole)),
     ];
     for (what, judged) in wrong {
         assert!(is_wrong(&judged), "{what}: {judged:?}");
@@ -92,29 +93,29 @@ fn a_batch_that_is_damaged_is_told_apart_from_a_wrong_one() {
     let mut damaged = batch(&[b"a"]);
     damaged[150] ^= 1;
     assert!(
-        matches!(judged(at(10), damaged), Judged::Corrupt { offset, .. } if offset.get() == 10)
+        matches!(lookup_outcome(at(10), damaged), LookupOutcome::Corrupt { offset, .. } if offset.get() == 10)
     );
     let mut short = batch(&[b"a"]);
     short.truncate(128);
-    assert!(matches!(judged(at(10), short), Judged::Corrupt { .. }));
+    assert!(matches!(lookup_outcome(at(10), short), LookupOutcome::Corrupt { .. }));
 }
 
 #[test]
 fn refusals_are_sorted_by_what_helps() {
     let refuse = |code: ErrorCode| sought().refused(ErrorReply::from(code));
-    assert!(matches!(refuse(ErrorCode::NotOwner), Judged::Reroute));
-    assert!(matches!(refuse(ErrorCode::UnknownLog), Judged::Reroute));
-    assert!(matches!(refuse(ErrorCode::Busy), Judged::Later(_)));
+    assert!(matches!(refuse(ErrorCode::NotOwner), LookupOutcome::Reroute));
+    assert!(matches!(refuse(ErrorCode::UnknownLog), LookupOutcome::Reroute));
+    assert!(matches!(refuse(ErrorCode::Busy), LookupOutcome::Later(_)));
     for code in [ErrorCode::KeysNotIndexed, ErrorCode::WrongRole, ErrorCode::Internal] {
-        assert!(matches!(refuse(code), Judged::Failed(ClientError::Server(_))), "{code}");
+        assert!(matches!(refuse(code), LookupOutcome::Failed(ClientError::Server(_))), "{code}");
     }
     let long = ErrorDetail::RetryAfter { ms: u64::MAX };
     let busy = ErrorReply::from(ErrorCode::Busy).with_detail(long);
-    assert!(matches!(sought().refused(busy), Judged::Later(RETRY_AFTER_MAX)));
+    assert!(matches!(sought().refused(busy), LookupOutcome::Later(RETRY_AFTER_MAX)));
     let (first, next) = (Offset::new(3), Offset::new(9));
     let damage = ErrorDetail::DataDamaged { first, next };
     let damaged = ErrorReply::from(ErrorCode::DataDamaged).with_detail(damage);
     let judged = sought().refused(damaged);
-    let told = matches!(&judged, Judged::Failed(ClientError::Damaged { offsets, .. }) if *offsets == (first..next));
+    let told = matches!(&judged, LookupOutcome::Failed(ClientError::Damaged { offsets, .. }) if *offsets == (first..next));
     assert!(told, "{judged:?}");
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 
-use super::{KeyChange, KeyWatcher, ODD_REPLY, Space, number, value};
-use crate::ask::Repeat;
+use super::{KeyChange, KeyWatcher, Space, UNEXPECTED_REPLY, number, value};
+use crate::ask::RetrySafety;
 use crate::error::ClientError;
 
 /// The memory overhead of an entry in addition to its key and value, in bytes.
@@ -39,13 +39,13 @@ struct Entries {
 }
 
 #[derive(Debug)]
-pub(super) struct Near {
+pub(super) struct NearCache {
     entries: Mutex<Entries>,
     age_max: Duration,
 }
 
 /// A guard that invalidates keys when it is dropped.
-pub(super) struct Changing<'c>(&'c Near, Vec<&'c [u8]>);
+pub(super) struct InvalidationGuard<'c>(&'c NearCache, Vec<&'c [u8]>);
 
 impl Entries {
     fn take(&mut self, key: &[u8]) -> Option<Entry> {
@@ -96,7 +96,7 @@ impl Entries {
     }
 }
 
-impl Near {
+impl NearCache {
     fn entries(&self) -> MutexGuard<'_, Entries> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -111,8 +111,9 @@ impl Near {
             Ok(value) => return Ok(value),
             Err(read) => read,
         };
-        let replies = space.all(&[[&b"get"[..], key], [b"pttl", key]], Repeat::Harmless).await?;
-        let [found, left] = replies.try_into().or(Err(ODD_REPLY))?;
+        let replies =
+            space.execute_all(&[[&b"get"[..], key], [b"pttl", key]], RetrySafety::Harmless).await?;
+        let [found, left] = replies.try_into().or(Err(UNEXPECTED_REPLY))?;
         let left = u64::try_from(number(left)?).map_or(Duration::MAX, Duration::from_millis);
         let (found, until) = (value(found)?, now.saturating_add(left.min(self.age_max)));
         self.entries().fill(key, read, Entry::Known(found.clone(), until));
@@ -120,12 +121,12 @@ impl Near {
     }
 
     /// Returns a guard that invalidates the keys that this program is writing, so that it reads its own writes.
-    pub(super) fn changing<'c>(&'c self, keys: Vec<&'c [u8]>) -> Changing<'c> {
-        Changing(self, keys)
+    pub(super) fn invalidate_on_drop<'c>(&'c self, keys: Vec<&'c [u8]>) -> InvalidationGuard<'c> {
+        InvalidationGuard(self, keys)
     }
 }
 
-impl Drop for Changing<'_> {
+impl Drop for InvalidationGuard<'_> {
     fn drop(&mut self) {
         let mut entries = self.0.entries();
         for key in &self.1 {
@@ -151,14 +152,14 @@ impl Space {
         let plain = Self { near: None, ..self.clone() };
         let watcher = plain.watch().await?;
         let entries = Mutex::new(Entries { half_bytes: bytes / 2, ..Entries::default() });
-        let near = Arc::new(Near { entries, age_max });
+        let near = Arc::new(NearCache { entries, age_max });
         self.client.host().spawn(Box::pin(follow(plain, watcher, Arc::downgrade(&near))));
         Ok(Self { near: Some(near), ..self.clone() })
     }
 }
 
 /// Invalidates cached keys as they change, until the cache is dropped.
-async fn follow(space: Space, first: KeyWatcher, near: Weak<Near>) {
+async fn follow(space: Space, first: KeyWatcher, near: Weak<NearCache>) {
     let (host, mut watcher) = (space.client.host(), Some(first));
     while let Some(near) = near.upgrade() {
         let Some(watching) = &mut watcher else {

@@ -346,7 +346,7 @@ fn what_a_server_says_of_the_end_does_not_hide_what_it_left_out() {
 }
 
 /// Returns a verifier that has read a whole honest log.
-fn acquainted(server: &mut Server) -> Verifier {
+fn verifier_after_full_read(server: &mut Server) -> Verifier {
     let mut verifier = every();
     read(&mut verifier, server, (None, 4)).1.unwrap();
     verifier.moved();
@@ -356,7 +356,7 @@ fn acquainted(server: &mut Server) -> Verifier {
 #[test]
 fn a_log_that_was_rolled_back_or_forked_since_is_refused_before_anything_is_read() {
     let mut server = Server::of(&LOG);
-    let verifier = acquainted(&mut server);
+    let verifier = verifier_after_full_read(&mut server);
     let rolled_back = &mut Server::of(&LOG[..5]);
     assert_eq!(refused(&mut verifier.clone(), rolled_back), ("rolled back".to_owned(), 14..36));
     let nothing = &mut Server::of(&[]);
@@ -380,7 +380,7 @@ fn a_log_that_was_rolled_back_or_forked_since_is_refused_before_anything_is_read
 #[test]
 fn a_server_that_has_lost_its_checkpoint_is_refused_with_what_it_says() {
     let mut server = Server::of(&LOG);
-    let mut verifier = acquainted(&mut server);
+    let mut verifier = verifier_after_full_read(&mut server);
     (server.stated, server.fault) = (None, Some("the newest checkpoint is damaged".to_owned()));
     assert_eq!(refused(&mut verifier, &mut server), ("not shown".to_owned(), 0..36));
 }

@@ -6,7 +6,7 @@ use pyralog_client::{ClientError, ErrorCode, Offset, PartitionId, StartFrom, Tim
 #[test]
 fn logs_are_created_described_listed_and_deleted() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 3).await;
+        let (_fake, client) = start(FakeConfig::default(), 3).await;
         let described = client.describe_log("events").await.unwrap();
         assert_eq!((described.name.as_str(), described.partitions.len()), ("events", 3));
         client.create_log("others", LogConfig::default()).await.unwrap();
@@ -24,7 +24,7 @@ fn logs_are_created_described_listed_and_deleted() {
 #[test]
 fn refusals_keep_the_words_of_the_server() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         let again = client.create_log("events", LogConfig::default()).await.unwrap_err();
         assert!(again.reply().is_some_and(|reply| reply.is(ErrorCode::LogExists)), "{again}");
         assert!(!again.is_retryable() && !again.is_unavailable());
@@ -38,7 +38,7 @@ fn refusals_keep_the_words_of_the_server() {
 #[test]
 fn pings_stats_and_offsets_come_back() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 2).await;
+        let (_fake, client) = start(FakeConfig::default(), 2).await;
         assert!(client.ping().await.unwrap() > Duration::ZERO);
         assert_eq!(client.stats().await.unwrap().logs, 1);
         assert_eq!(client.server().cluster, 9);
@@ -61,7 +61,7 @@ fn pings_stats_and_offsets_come_back() {
 #[test]
 fn a_connection_that_does_not_answer_in_time_is_given_up() {
     run(async {
-        let fake = Fake::start(Manners { deaf_after: 1, ..Manners::default() }).await;
+        let fake = FakeServer::start(FakeConfig { deaf_after: 1, ..FakeConfig::default() }).await;
         let config = ClientConfig { request_timeout: Duration::from_millis(100), ..config() };
         let client = Client::connect([&fake.address], config).await.unwrap();
         client.create_log("events", LogConfig::default()).await.unwrap();
@@ -74,7 +74,7 @@ fn a_connection_that_does_not_answer_in_time_is_given_up() {
 #[test]
 fn answers_that_come_a_byte_at_a_time_are_answers() {
     run(async {
-        let (_fake, client) = start(Manners { dribble: true, ..Manners::default() }, 1).await;
+        let (_fake, client) = start(FakeConfig { dribble: true, ..FakeConfig::default() }, 1).await;
         produce(&client, eager(10), 100).await;
         assert_eq!(consume(&client, to_the_end()).await, numbers(0..100));
     });

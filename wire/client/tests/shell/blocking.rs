@@ -7,7 +7,7 @@ use pyralog_client::{ClientError, CounterConfig, CounterLease, IdConfig, blockin
 fn server() -> (tokio::runtime::Runtime, String) {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_all().build().unwrap();
-    let address = runtime.block_on(async { start(Manners::default(), 2).await.0.address });
+    let address = runtime.block_on(async { start(FakeConfig::default(), 2).await.0.address });
     (runtime, address)
 }
 

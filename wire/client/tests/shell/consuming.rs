@@ -9,7 +9,7 @@ use pyralog_client::{
 const P0: PartitionId = PartitionId::ZERO;
 
 /// Creates a log of 100 records in batches of 10. The create time of each record is its number.
-async fn filled(manners: Manners) -> (Fake, Client) {
+async fn filled(manners: FakeConfig) -> (FakeServer, Client) {
     let (fake, client) = start(manners, 1).await;
     let mut producer = client.producer("events", eager(10)).await.unwrap();
     for number in 0..100 {
@@ -30,7 +30,7 @@ fn from(from: StartFrom) -> ConsumerConfig {
 #[test]
 fn reading_begins_anywhere_to_the_record() {
     run(async {
-        let (_fake, client) = filled(Manners::default()).await;
+        let (_fake, client) = filled(FakeConfig::default()).await;
         assert_eq!(consume(&client, from(StartFrom::Earliest)).await, numbers(0..100));
         assert_eq!(consume(&client, from(StartFrom::Latest)).await, numbers(0..0));
         let offset = StartFrom::Offset(Offset::new(37));
@@ -46,7 +46,7 @@ fn reading_begins_anywhere_to_the_record() {
 #[test]
 fn small_fetches_return_at_least_a_batch_each() {
     run(async {
-        let (_fake, client) = filled(Manners::default()).await;
+        let (_fake, client) = filled(FakeConfig::default()).await;
         let config = ConsumerConfig { bytes_max: 1, ..to_the_end() };
         assert_eq!(consume(&client, config).await, numbers(0..100));
     });
@@ -55,7 +55,7 @@ fn small_fetches_return_at_least_a_batch_each() {
 #[test]
 fn several_partitions_are_read_or_only_some() {
     run(async {
-        let (fake, client) = start(Manners::default(), 3).await;
+        let (fake, client) = start(FakeConfig::default(), 3).await;
         produce(&client, eager(10), 300).await;
         let mut all = consume(&client, to_the_end()).await;
         all.sort_unstable_by_key(|value| value.parse::<u32>().unwrap());
@@ -73,7 +73,7 @@ fn several_partitions_are_read_or_only_some() {
 #[test]
 fn partitions_begin_where_each_is_told_to() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 3).await;
+        let (_fake, client) = start(FakeConfig::default(), 3).await;
         let mut producer = client.producer("events", eager(10)).await.unwrap();
         for partition in 0..3 {
             for number in 0..5 {
@@ -103,7 +103,7 @@ fn partitions_begin_where_each_is_told_to() {
 #[test]
 fn the_tail_is_waited_for() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         let config = ConsumerConfig { from: StartFrom::Latest, ..ConsumerConfig::default() };
         let mut consumer = client.consumer("events", config).await.unwrap();
         let mut producer = client.producer("events", eager(1)).await.unwrap();
@@ -123,7 +123,7 @@ fn the_tail_is_waited_for() {
 #[test]
 fn records_are_views_of_aligned_receive_buffers() {
     run(async {
-        let (_fake, client) = filled(Manners::default()).await;
+        let (_fake, client) = filled(FakeConfig::default()).await;
         let mut consumer = client.consumer("events", to_the_end()).await.unwrap();
         let batch = consumer.next().await.unwrap().unwrap();
         let column = batch.arrow().to_record_batch().unwrap();
@@ -142,7 +142,7 @@ fn broken_connections_and_refusals_are_bridged() {
             Fault::Refuse(ErrorCode::NotOwner),
             Fault::Refuse(ErrorCode::ReadFailed),
         ];
-        let (_fake, client) = filled(Manners { fetch_faults, ..Manners::default() }).await;
+        let (_fake, client) = filled(FakeConfig { fetch_faults, ..FakeConfig::default() }).await;
         assert_eq!(consume(&client, to_the_end()).await, numbers(0..100));
     });
 }
@@ -151,7 +151,7 @@ fn broken_connections_and_refusals_are_bridged() {
 fn a_batch_that_arrives_damaged_is_fetched_again() {
     run(async {
         let fetch_faults = &[Fault::Corrupt];
-        let (_fake, client) = filled(Manners { fetch_faults, ..Manners::default() }).await;
+        let (_fake, client) = filled(FakeConfig { fetch_faults, ..FakeConfig::default() }).await;
         assert_eq!(consume(&client, to_the_end()).await, numbers(0..100));
     });
 }
@@ -160,7 +160,7 @@ fn a_batch_that_arrives_damaged_is_fetched_again() {
 fn a_batch_that_is_damaged_twice_is_an_error_and_can_be_skipped() {
     run(async {
         let fetch_faults = &[Fault::Corrupt; 2];
-        let (_fake, client) = filled(Manners { fetch_faults, ..Manners::default() }).await;
+        let (_fake, client) = filled(FakeConfig { fetch_faults, ..FakeConfig::default() }).await;
         let mut consumer = client.consumer("events", to_the_end()).await.unwrap();
         let mut read = Vec::new();
         let error = loop {
@@ -187,7 +187,7 @@ fn a_batch_that_is_damaged_twice_is_an_error_and_can_be_skipped() {
 #[test]
 fn one_unsound_batch_costs_that_batch_and_not_its_neighbours() {
     run(async {
-        let (fake, client) = filled(Manners::default()).await;
+        let (fake, client) = filled(FakeConfig::default()).await;
         fake.spoil(30).await;
         let mut consumer = client.consumer("events", to_the_end()).await.unwrap();
         let (mut read, mut errors) = (Vec::new(), Vec::new());
@@ -211,7 +211,7 @@ fn one_unsound_batch_costs_that_batch_and_not_its_neighbours() {
 fn damage_on_the_servers_disk_is_named_and_can_be_skipped() {
     run(async {
         let fetch_faults = &[Fault::Damaged(0, 45)];
-        let (_fake, client) = filled(Manners { fetch_faults, ..Manners::default() }).await;
+        let (_fake, client) = filled(FakeConfig { fetch_faults, ..FakeConfig::default() }).await;
         let mut consumer = client.consumer("events", to_the_end()).await.unwrap();
         let error = consumer.next().await.unwrap_err();
         assert!(error.to_string().contains("0 to 45"), "{error}");
@@ -229,7 +229,7 @@ fn damage_on_the_servers_disk_is_named_and_can_be_skipped() {
 #[test]
 fn a_position_outside_the_log_follows_the_policy() {
     run(async {
-        let (fake, client) = filled(Manners::default()).await;
+        let (fake, client) = filled(FakeConfig::default()).await;
         fake.trim(0, 40).await;
         let early = from(StartFrom::Offset(Offset::new(7)));
         let mut consumer = client.consumer("events", early.clone()).await.unwrap();
@@ -251,7 +251,7 @@ fn a_position_outside_the_log_follows_the_policy() {
 #[test]
 fn what_was_fetched_before_a_seek_is_not_handed_out_after_it() {
     run(async {
-        let (_fake, client) = filled(Manners::default()).await;
+        let (_fake, client) = filled(FakeConfig::default()).await;
         let small = ConsumerConfig { bytes_max: 1, ..to_the_end() };
         let mut consumer = client.consumer("events", small).await.unwrap();
         assert_eq!(values(&consumer.next().await.unwrap().unwrap()), numbers(0..10));
@@ -272,7 +272,7 @@ fn the_next_fetch_goes_out_while_records_arrive() {
     run(async {
         // The server completes each response only when the next fetch arrives, except for the last one.
         let fetch_faults = &[Fault::HoldBack; 9];
-        let (fake, client) = filled(Manners { fetch_faults, ..Manners::default() }).await;
+        let (fake, client) = filled(FakeConfig { fetch_faults, ..FakeConfig::default() }).await;
         let small = ConsumerConfig { bytes_max: 1, ..to_the_end() };
         assert_eq!(consume(&client, small).await, numbers(0..100));
         assert_eq!(fake.fetches().await, 10, "no fetch is sent past the end");
@@ -282,7 +282,7 @@ fn the_next_fetch_goes_out_while_records_arrive() {
 #[test]
 fn a_consumer_that_takes_nothing_stops_the_fetching() {
     run(async {
-        let (fake, client) = filled(Manners::default()).await;
+        let (fake, client) = filled(FakeConfig::default()).await;
         let small = ConsumerConfig { bytes_max: 1, ..to_the_end() };
         let mut consumer = client.consumer("events", small).await.unwrap();
         for taken in 1..=6 {
@@ -304,7 +304,7 @@ fn a_consumer_that_takes_nothing_stops_the_fetching() {
 fn a_fetch_ahead_of_damage_is_forgotten() {
     run(async {
         let fetch_faults = &[Fault::Corrupt];
-        let (fake, client) = filled(Manners { fetch_faults, ..Manners::default() }).await;
+        let (fake, client) = filled(FakeConfig { fetch_faults, ..FakeConfig::default() }).await;
         let small = ConsumerConfig { bytes_max: 1, ..to_the_end() };
         assert_eq!(consume(&client, small).await, numbers(0..100));
         assert_eq!(
@@ -318,7 +318,7 @@ fn a_fetch_ahead_of_damage_is_forgotten() {
 #[test]
 fn a_deleted_log_is_an_error() {
     run(async {
-        let (_fake, client) = filled(Manners::default()).await;
+        let (_fake, client) = filled(FakeConfig::default()).await;
         let config = ConsumerConfig { wait: Duration::ZERO, ..ConsumerConfig::default() };
         let mut consumer = client.consumer("events", config).await.unwrap();
         client.delete_log("events").await.unwrap();
@@ -334,7 +334,7 @@ fn a_deleted_log_is_an_error() {
 #[test]
 fn a_slow_consumer_holds_up_nobody_else() {
     run(async {
-        let (_fake, client) = filled(Manners::default()).await;
+        let (_fake, client) = filled(FakeConfig::default()).await;
         let small = ConsumerConfig { bytes_max: 1, ..to_the_end() };
         let mut slow = client.consumer("events", small.clone()).await.unwrap();
         slow.next().await.unwrap().unwrap();
@@ -350,11 +350,11 @@ fn a_slow_consumer_holds_up_nobody_else() {
 #[test]
 fn a_consumer_never_reads_another_clusters_log_that_has_its_id() {
     run(async {
-        let (fake, client) = start(Manners::default(), 1).await;
+        let (fake, client) = start(FakeConfig::default(), 1).await;
         produce(&client, eager(10), 5).await;
         let mut consumer = client.consumer("events", ConsumerConfig::default()).await.unwrap();
         assert_eq!(values(&consumer.next().await.unwrap().unwrap()), numbers(0..5));
-        fake.reborn(&["events"]).await;
+        fake.restart_as_new_cluster(&["events"]).await;
         // The new log has the same id and name, and six records more than the consumer has read.
         let stranger = Client::connect([&fake.address], config()).await.unwrap();
         produce(&stranger, eager(20), 11).await;

@@ -5,8 +5,8 @@ use fake::Fault;
 use pyralog_client::{ClientError, CounterConfig, CounterLease, CounterMode, ErrorCode, Gaps};
 
 /// Starts a server with a counter `orders` in this mode, and connects a client.
-async fn start(mode: CounterMode, take_faults: &'static [Fault]) -> (Fake, Client) {
-    let fake = Fake::start(Manners { take_faults, ..Manners::default() }).await;
+async fn start(mode: CounterMode, take_faults: &'static [Fault]) -> (FakeServer, Client) {
+    let fake = FakeServer::start(FakeConfig { take_faults, ..FakeConfig::default() }).await;
     let client = Client::connect([&fake.address], config()).await.unwrap();
     let config = CounterConfig { mode, ..CounterConfig::default() };
     client.create_counter("orders", config).await.unwrap();

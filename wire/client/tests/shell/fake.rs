@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use brain::Brain;
+use brain::FakeServerState;
 pub(crate) use brain::scarab;
 
 /// The behavior of the server in the handshake.
@@ -63,7 +63,7 @@ pub(crate) enum Fault {
 
 /// The configuration of the fake server.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Manners {
+pub(crate) struct FakeConfig {
     pub(crate) greeting: Greeting,
     pub(crate) credit_requests: u32,
     /// Whether responses are sent one byte at a time.
@@ -85,7 +85,7 @@ pub(crate) struct Manners {
     pub(crate) is_old: bool,
 }
 
-impl Default for Manners {
+impl Default for FakeConfig {
     fn default() -> Self {
         Self {
             greeting: Greeting::Proper,
@@ -108,16 +108,16 @@ impl Default for Manners {
 
 /// A running fake server. It stops when the runtime shuts down.
 #[derive(Clone, Debug)]
-pub(crate) struct Fake {
+pub(crate) struct FakeServer {
     pub(crate) address: String,
-    brain: mpsc::Sender<Ask>,
+    brain: mpsc::Sender<StateCommand>,
     down: watch::Sender<bool>,
     silent: watch::Sender<bool>,
 }
 
 /// A message from a test or a connection to the task that owns the server's state.
-enum Ask {
-    Carry(Box<Request>, Vec<u8>, oneshot::Sender<Deed>),
+enum StateCommand {
+    Carry(Box<Request>, Vec<u8>, oneshot::Sender<ConnectionAction>),
     /// Return the values stored in a partition of the first log, in order, as text.
     Values(u32, oneshot::Sender<Vec<String>>),
     AppendFault(Fault),
@@ -142,7 +142,7 @@ enum Ask {
 }
 
 /// The action that a connection takes in response to a request.
-enum Deed {
+enum ConnectionAction {
     Answer(Response, Vec<u8>),
     Refuse(ErrorReply),
     Close,
@@ -153,8 +153,8 @@ enum Deed {
     Nothing,
 }
 
-impl Fake {
-    pub(crate) async fn start(manners: Manners) -> Self {
+impl FakeServer {
+    pub(crate) async fn start(manners: FakeConfig) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (brain, asks) = mpsc::channel(64);
@@ -162,7 +162,7 @@ impl Fake {
         let (cluster, clusters) = watch::channel(manners.cluster);
         let (down, is_down) = watch::channel(false);
         let (silent, is_silent) = watch::channel(false);
-        tokio::spawn(Brain::new(manners, address.port(), (signal, cluster)).run(asks));
+        tokio::spawn(FakeServerState::new(manners, address.port(), (signal, cluster)).run(asks));
         let asking = brain.clone();
         tokio::spawn(async move {
             let mut number = 0;
@@ -205,39 +205,39 @@ impl Fake {
 
     pub(crate) async fn values(&self, partition: u32) -> Vec<String> {
         let (reply, answer) = oneshot::channel();
-        self.ask(Ask::Values(partition, reply)).await;
+        self.send_command(StateCommand::Values(partition, reply)).await;
         answer.await.unwrap()
     }
 
     pub(crate) async fn fetches(&self) -> u64 {
         let (reply, answer) = oneshot::channel();
-        self.ask(Ask::Fetches(reply)).await;
+        self.send_command(StateCommand::Fetches(reply)).await;
         answer.await.unwrap()
     }
 
     pub(crate) async fn append_fault(&self, fault: Fault) {
-        self.ask(Ask::AppendFault(fault)).await;
+        self.send_command(StateCommand::AppendFault(fault)).await;
     }
 
     /// Injects a fault into the next request for ids.
     pub(crate) async fn deal_fault(&self, fault: Fault) {
-        self.ask(Ask::DealFault(fault)).await;
+        self.send_command(StateCommand::DealFault(fault)).await;
     }
 
     pub(crate) async fn deals(&self) -> u64 {
         let (reply, answer) = oneshot::channel();
-        self.ask(Ask::Deals(reply)).await;
+        self.send_command(StateCommand::Deals(reply)).await;
         answer.await.unwrap()
     }
 
     pub(crate) async fn forget_counters(&self) {
-        self.ask(Ask::ForgetCounters).await;
+        self.send_command(StateCommand::ForgetCounters).await;
     }
 
     /// Closes all connections, and closes new ones immediately.
     pub(crate) async fn down(&self) {
         self.down.send_replace(true);
-        self.ask(Ask::Hangup).await;
+        self.send_command(StateCommand::Hangup).await;
     }
 
     /// Accepts connections again, with all state intact.
@@ -251,28 +251,28 @@ impl Fake {
     }
 
     pub(crate) async fn trim(&self, partition: u32, low: u64) {
-        self.ask(Ask::Trim(partition, low)).await;
+        self.send_command(StateCommand::Trim(partition, low)).await;
     }
 
     pub(crate) async fn lose(&self, log: &'static str, from: u64) {
-        self.ask(Ask::Lose(log, from)).await;
+        self.send_command(StateCommand::Lose(log, from)).await;
     }
 
     pub(crate) async fn spoil(&self, base: u64) {
-        self.ask(Ask::Spoil(base)).await;
+        self.send_command(StateCommand::Spoil(base)).await;
     }
 
     /// Closes all connections and restarts without data, as a different cluster that issues the same log ids to `logs`.
-    pub(crate) async fn reborn(&self, logs: &[&'static str]) {
-        self.ask(Ask::Reborn(logs.to_vec())).await;
+    pub(crate) async fn restart_as_new_cluster(&self, logs: &[&'static str]) {
+        self.send_command(StateCommand::Reborn(logs.to_vec())).await;
     }
 
-    async fn ask(&self, ask: Ask) {
+    async fn send_command(&self, ask: StateCommand) {
         assert!(self.brain.send(ask).await.is_ok(), "the fake server is gone");
     }
 }
 
-fn limits(manners: Manners) -> ConnectionLimits {
+fn limits(manners: FakeConfig) -> ConnectionLimits {
     ConnectionLimits {
         body_bytes_max: 1 << 20,
         payload_bytes_max: 16 << 20,
@@ -286,7 +286,7 @@ fn limits(manners: Manners) -> ConnectionLimits {
 }
 
 struct Connection {
-    manners: Manners,
+    manners: FakeConfig,
     /// The number of connections so far, including this one.
     number: u32,
     /// The current cluster id. The connection closes when it changes.
@@ -296,7 +296,7 @@ struct Connection {
     stream: OwnedReadHalf,
     /// The channel to the writer task. `None` closes the connection.
     out: mpsc::Sender<Option<Vec<u8>>>,
-    brain: mpsc::Sender<Ask>,
+    brain: mpsc::Sender<StateCommand>,
     changes: watch::Receiver<()>,
     /// Signals every fetch that arrives.
     fetches: watch::Sender<()>,
@@ -361,13 +361,13 @@ impl Connection {
                 Request::Fetch(fetch) => {
                     self.fetches.send_replace(());
                     drop(tokio::spawn(async move {
-                        let deed = fetch_patiently(&brain, changes, fetch).await;
-                        obey(&out, deed, named).await;
+                        let deed = fetch_with_wait(&brain, changes, fetch).await;
+                        execute_action(&out, deed, named).await;
                     }));
                 }
                 request => {
                     answered += 1;
-                    obey(&out, carry(&brain, request, payload).await, named).await;
+                    execute_action(&out, carry(&brain, request, payload).await, named).await;
                 }
             }
         }
@@ -381,7 +381,8 @@ impl Connection {
             Greeting::Proper | Greeting::SilentOnce => 1,
             Greeting::Version(version) => version,
             Greeting::Refuse(code) => {
-                return obey(&self.out, Deed::Refuse(code.into()), named).await;
+                return execute_action(&self.out, ConnectionAction::Refuse(code.into()), named)
+                    .await;
             }
             Greeting::Http => {
                 let text = b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec();
@@ -400,29 +401,39 @@ impl Connection {
             server_version: "fake".to_owned(),
             shards: shards(self.port, self.manners.second_port),
         };
-        obey(&self.out, Deed::Answer(Response::Hello(welcome), Vec::new()), named).await;
+        execute_action(
+            &self.out,
+            ConnectionAction::Answer(Response::Hello(welcome), Vec::new()),
+            named,
+        )
+        .await;
     }
 }
 
-async fn carry(brain: &mpsc::Sender<Ask>, request: Request, payload: Vec<u8>) -> Deed {
+async fn carry(
+    brain: &mpsc::Sender<StateCommand>,
+    request: Request,
+    payload: Vec<u8>,
+) -> ConnectionAction {
     let (reply, deed) = oneshot::channel();
-    assert!(brain.send(Ask::Carry(Box::new(request), payload, reply)).await.is_ok());
+    assert!(brain.send(StateCommand::Carry(Box::new(request), payload, reply)).await.is_ok());
     deed.await.unwrap()
 }
 
 /// Executes a fetch. At the tail, retries it whenever the log changes.
-async fn fetch_patiently(
-    brain: &mpsc::Sender<Ask>,
+async fn fetch_with_wait(
+    brain: &mpsc::Sender<StateCommand>,
     mut changes: watch::Receiver<()>,
     mut fetch: Fetch,
-) -> Deed {
+) -> ConnectionAction {
     let wait = Duration::from_millis(fetch.wait_ms.into());
     let until = tokio::time::Instant::now() + wait;
     loop {
         changes.borrow_and_update();
         let deed = carry(brain, fetch.into(), Vec::new()).await;
-        let empty = matches!(&deed, Deed::Answer(Response::Fetch(_), bytes) if bytes.is_empty());
-        if let (FetchFrom::Latest, Deed::Answer(Response::Fetch(fetched), _)) = (fetch.from, &deed)
+        let empty = matches!(&deed, ConnectionAction::Answer(Response::Fetch(_), bytes) if bytes.is_empty());
+        if let (FetchFrom::Latest, ConnectionAction::Answer(Response::Fetch(fetched), _)) =
+            (fetch.from, &deed)
         {
             fetch.from = FetchFrom::Offset(fetched.next_offset);
         }
@@ -432,28 +443,28 @@ async fn fetch_patiently(
     }
 }
 
-async fn obey(
+async fn execute_action(
     out: &mpsc::Sender<Option<Vec<u8>>>,
-    deed: Deed,
+    deed: ConnectionAction,
     (kind, correlation): (Kind, Correlation),
 ) {
     let mut bytes = Vec::new();
     let mut close = false;
     match deed {
-        Deed::Answer(response, payload) => {
+        ConnectionAction::Answer(response, payload) => {
             let len = u32::try_from(payload.len()).unwrap();
             encode_response(&mut bytes, correlation, &response, len).unwrap();
             bytes.extend_from_slice(&payload);
         }
-        Deed::Refuse(reply) => {
+        ConnectionAction::Refuse(reply) => {
             encode_error(&mut bytes, kind.number(), correlation, &reply).unwrap();
         }
-        Deed::Break(response) => {
+        ConnectionAction::Break(response) => {
             encode_response(&mut bytes, correlation, &response, 0).unwrap();
             bytes.truncate(bytes.len() / 2);
             close = true;
         }
-        Deed::HoldBack(response, payload) => {
+        ConnectionAction::HoldBack(response, payload) => {
             let len = u32::try_from(payload.len()).unwrap();
             encode_response(&mut bytes, correlation, &response, len).unwrap();
             let rest = payload.len() / 2;
@@ -464,8 +475,8 @@ async fn obey(
             }
             return;
         }
-        Deed::Close => close = true,
-        Deed::Nothing => return,
+        ConnectionAction::Close => close = true,
+        ConnectionAction::Nothing => return,
     }
     // Ignore errors if the client has disconnected.
     if !bytes.is_empty() {

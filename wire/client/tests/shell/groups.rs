@@ -28,7 +28,7 @@ fn small() -> ConsumerConfig {
 #[test]
 fn a_group_goes_on_behind_what_it_has_committed_and_repeats_the_rest() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         produce(&client, eager(10), 30).await;
         assert_eq!(read_on(&client, small(), 1).await, numbers(0..30));
         assert_eq!(read_on(&client, small(), 9).await, numbers(10..30));
@@ -45,7 +45,7 @@ fn a_group_goes_on_behind_what_it_has_committed_and_repeats_the_rest() {
 #[test]
 fn a_group_that_begins_at_the_end_misses_nothing_between_its_runs() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 2).await;
+        let (_fake, client) = start(FakeConfig::default(), 2).await;
         produce(&client, eager(10), 10).await;
         let latest = ConsumerConfig { from: StartFrom::Latest, ..small() };
         assert_eq!(read_on(&client, latest.clone(), 0).await, numbers(0..0));
@@ -61,7 +61,7 @@ fn a_group_that_begins_at_the_end_misses_nothing_between_its_runs() {
 #[test]
 fn of_two_consumers_the_former_ends_and_hears_of_the_other() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         produce(&client, eager(10), 10).await;
         let mut first = client.join_group("g", "events").await.unwrap();
         assert_eq!(first.previous(), None);
@@ -86,7 +86,7 @@ fn of_two_consumers_the_former_ends_and_hears_of_the_other() {
 #[test]
 fn a_log_that_was_created_again_is_read_from_its_beginning() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         produce(&client, eager(10), 10).await;
         assert_eq!(read_on(&client, small(), 9).await, numbers(0..10));
         client.delete_log("events").await.unwrap();
@@ -102,7 +102,7 @@ fn a_log_that_was_created_again_is_read_from_its_beginning() {
 #[test]
 fn what_replaces_records_that_a_crash_took_is_read() {
     run(async {
-        let (fake, client) = start(Manners::default(), 1).await;
+        let (fake, client) = start(FakeConfig::default(), 1).await;
         client.delete_log("events").await.unwrap();
         let config = LogConfig { durability: Durability::Memory, ..LogConfig::default() };
         client.create_log("events", config).await.unwrap();
@@ -130,7 +130,7 @@ fn what_replaces_records_that_a_crash_took_is_read() {
 #[test]
 fn groups_are_listed_and_deleted() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 2).await;
+        let (_fake, client) = start(FakeConfig::default(), 2).await;
         assert_eq!(client.groups().await.unwrap(), [], "also before there is any");
         assert!(!client.delete_group("g").await.unwrap());
         let mut group = client.join_group("g", "events").await.unwrap();
@@ -154,7 +154,7 @@ fn groups_are_listed_and_deleted() {
 #[test]
 fn positions_of_kafkas_clients_make_a_group_as_well() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         client.join_group("g", "events").await.unwrap().leave().await.unwrap();
         let id = client.describe_log("events").await.unwrap().id;
         let mut producer = client.producer("_positions", eager(10)).await.unwrap();
@@ -174,7 +174,7 @@ fn positions_of_kafkas_clients_make_a_group_as_well() {
 #[test]
 fn an_old_server_and_a_wrong_name_are_named() {
     run(async {
-        let (_fake, client) = start(Manners { is_old: true, ..Manners::default() }, 1).await;
+        let (_fake, client) = start(FakeConfig { is_old: true, ..FakeConfig::default() }, 1).await;
         let error = client.join_group("g", "events").await.unwrap_err();
         assert!(error.to_string().contains("version fake) keeps no positions"), "{error}");
         assert_eq!(client.groups().await.unwrap(), []);
@@ -188,7 +188,7 @@ fn an_old_server_and_a_wrong_name_are_named() {
 #[test]
 fn a_log_is_created_or_opened() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 3).await;
+        let (_fake, client) = start(FakeConfig::default(), 3).await;
         let log = client.create_or_open_log("events", LogConfig::default()).await.unwrap();
         assert_eq!(log.config.partitions, 3, "it is as it was");
         let log = client.create_or_open_log("other", LogConfig::default()).await.unwrap();

@@ -5,7 +5,7 @@ use fake::Greeting;
 use pyralog_client::{ClientError, ErrorCode};
 
 async fn refused(greeting: Greeting) -> ClientError {
-    let fake = Fake::start(Manners { greeting, ..Manners::default() }).await;
+    let fake = FakeServer::start(FakeConfig { greeting, ..FakeConfig::default() }).await;
     let config = ClientConfig { connect_timeout: Duration::from_millis(200), ..config() };
     Client::connect([&fake.address], config).await.unwrap_err()
 }
@@ -56,8 +56,10 @@ fn nobody_there_is_an_error_with_the_address() {
 #[test]
 fn the_next_address_is_tried() {
     run(async {
-        let silent = Fake::start(Manners { greeting: Greeting::Http, ..Manners::default() }).await;
-        let fake = Fake::start(Manners::default()).await;
+        let silent =
+            FakeServer::start(FakeConfig { greeting: Greeting::Http, ..FakeConfig::default() })
+                .await;
+        let fake = FakeServer::start(FakeConfig::default()).await;
         let client = Client::connect([&silent.address, &fake.address], config()).await.unwrap();
         assert_eq!(client.server().address, fake.address);
     });
@@ -69,7 +71,7 @@ fn settings_are_checked_before_anything_is_sent() {
         let none: [String; 0] = [];
         let error = Client::connect(none, config()).await.unwrap_err();
         assert!(matches!(error, ClientError::Config { setting: "addresses", .. }), "{error}");
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         let error = client.producer("events", eager(0)).await.unwrap_err();
         assert!(matches!(error, ClientError::Config { setting: "records_max", .. }), "{error}");
     });
@@ -93,7 +95,9 @@ fn patient() -> ClientConfig {
 fn a_shard_behind_a_firewall_is_reached_through_the_shared_port() {
     run(async {
         let (_listener, _queued, port) = dropping().await;
-        let fake = Fake::start(Manners { second_port: Some(port), ..Manners::default() }).await;
+        let fake =
+            FakeServer::start(FakeConfig { second_port: Some(port), ..FakeConfig::default() })
+                .await;
         let client = Client::connect([&fake.address], patient()).await.unwrap();
         let log = LogConfig { partitions: 2, ..LogConfig::default() };
         client.create_log("events", log).await.unwrap();
@@ -107,7 +111,7 @@ fn a_silent_server_does_not_hold_up_the_next_one() {
     run(async {
         let (listener, _queued, _) = dropping().await;
         let silent = listener.local_addr().unwrap().to_string();
-        let fake = Fake::start(Manners::default()).await;
+        let fake = FakeServer::start(FakeConfig::default()).await;
         let client = Client::connect([&silent, &fake.address], patient()).await.unwrap();
         assert_eq!(client.server().address, fake.address);
     });

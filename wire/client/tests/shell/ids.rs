@@ -19,19 +19,19 @@ fn config() -> IdConfig {
 }
 
 /// Returns the configuration of node `number`, which issues ids from the slot with the same number.
-fn manners(number: u16) -> Manners {
-    Manners { node: 100 + u64::from(number), slot: number, ..Manners::default() }
+fn manners(number: u16) -> FakeConfig {
+    FakeConfig { node: 100 + u64::from(number), slot: number, ..FakeConfig::default() }
 }
 
-async fn fleet(nodes: impl IntoIterator<Item = Manners>) -> Vec<Fake> {
+async fn fleet(nodes: impl IntoIterator<Item = FakeConfig>) -> Vec<FakeServer> {
     let mut fleet = Vec::new();
     for manners in nodes {
-        fleet.push(Fake::start(manners).await);
+        fleet.push(FakeServer::start(manners).await);
     }
     fleet
 }
 
-fn addresses(fleet: &[Fake]) -> Vec<String> {
+fn addresses(fleet: &[FakeServer]) -> Vec<String> {
     fleet.iter().map(|fake| fake.address.clone()).collect()
 }
 
@@ -133,7 +133,7 @@ fn nodes_that_refuse_are_passed_over() {
     run(async {
         for code in [ErrorCode::WrongRole, ErrorCode::ClockAstray, ErrorCode::ShuttingDown] {
             let refusing: &'static [Fault] = Box::leak(vec![Fault::Refuse(code); 100].into());
-            let bad = Manners { deal_faults: refusing, ..manners(1) };
+            let bad = FakeConfig { deal_faults: refusing, ..manners(1) };
             let fleet = fleet([bad, manners(2)]).await;
             let mut ids = IdSource::connect(addresses(&fleet), config()).await.unwrap();
             let many: Vec<_> = ids.next_many(1000).await.unwrap().collect();
@@ -146,7 +146,7 @@ fn nodes_that_refuse_are_passed_over() {
 fn a_fleet_of_the_wrong_role_says_so() {
     run(async {
         let wrong = &[Fault::Refuse(ErrorCode::WrongRole); 9];
-        let fleet = fleet([Manners { deal_faults: wrong, ..manners(1) }]).await;
+        let fleet = fleet([FakeConfig { deal_faults: wrong, ..manners(1) }]).await;
         let config = IdConfig { wait: Duration::from_millis(100), ..config() };
         let error = IdSource::connect(addresses(&fleet), config).await.unwrap_err();
         assert!(error.reply().is_some_and(|reply| reply.is(ErrorCode::WrongRole)), "{error}");
@@ -157,7 +157,7 @@ fn a_fleet_of_the_wrong_role_says_so() {
 fn a_lost_answer_costs_ids_and_makes_no_duplicate() {
     run(async {
         let faults = &[Fault::CloseAfter, Fault::Busy(5), Fault::CloseBefore, Fault::CloseAfter];
-        let fleet = fleet([Manners { deal_faults: faults, ..manners(1) }]).await;
+        let fleet = fleet([FakeConfig { deal_faults: faults, ..manners(1) }]).await;
         let mut ids = IdSource::connect(addresses(&fleet), config()).await.unwrap();
         let all: Vec<_> = ids.next_many(500).await.unwrap().collect();
         all_differ(&all);
@@ -184,7 +184,7 @@ fn a_node_that_hangs_is_hedged() {
 #[test]
 fn a_node_that_hangs_alone_is_connected_to_again() {
     run(async {
-        let hung = Manners { deal_faults: &[Fault::Swallow], ..manners(1) };
+        let hung = FakeConfig { deal_faults: &[Fault::Swallow], ..manners(1) };
         let fleet = fleet([hung]).await;
         let config = IdConfig { lease_timeout: Duration::from_millis(50), ..config() };
         let mut ids = IdSource::connect(addresses(&fleet), config).await.unwrap();
@@ -233,7 +233,7 @@ fn timestamps_are_fresh_and_rise_within_a_slot() {
 #[test]
 fn two_nodes_with_one_slot_are_refused_by_name() {
     run(async {
-        let fleet = fleet([manners(3), Manners { node: 200, ..manners(3) }]).await;
+        let fleet = fleet([manners(3), FakeConfig { node: 200, ..manners(3) }]).await;
         let config = IdConfig { wait: Duration::from_secs(20), ..config() };
         let mut ids = match IdSource::connect(addresses(&fleet), config).await {
             Ok(ids) => ids,
@@ -254,7 +254,7 @@ fn two_nodes_with_one_slot_are_refused_by_name() {
 #[test]
 fn nodes_of_two_clusters_are_refused_by_name() {
     run(async {
-        let fleet = fleet([manners(1), Manners { cluster: 8, ..manners(2) }]).await;
+        let fleet = fleet([manners(1), FakeConfig { cluster: 8, ..manners(2) }]).await;
         let error = match IdSource::connect(addresses(&fleet), config()).await {
             Err(error) => error,
             Ok(mut ids) => loop {

@@ -5,8 +5,8 @@ use fake::{Fault, scarab};
 use pyralog_client::{ClientError, ErrorCode, PartitionId};
 
 /// Starts a server with a log of three partitions that holds `a` = 1, 2, 3 and `b` = 4, and connects a client.
-async fn keyed(key_faults: &'static [Fault]) -> (Fake, Client) {
-    let (fake, client) = start(Manners { key_faults, ..Manners::default() }, 3).await;
+async fn keyed(key_faults: &'static [Fault]) -> (FakeServer, Client) {
+    let (fake, client) = start(FakeConfig { key_faults, ..FakeConfig::default() }, 3).await;
     let mut producer = client.producer("events", eager(2)).await.unwrap();
     for (key, value) in [("a", "1"), ("a", "2"), ("a", "3"), ("b", "4")] {
         let record = Record::keyed(key.as_bytes(), value.as_bytes());
@@ -75,7 +75,7 @@ fn a_reader_by_key_does_not_go_on_with_another_log() {
     run(async {
         let (fake, client) = keyed(&[]).await;
         let mut keys = client.keys("events").await.unwrap();
-        fake.reborn(&["events"]).await;
+        fake.restart_as_new_cluster(&["events"]).await;
         let error = keys.latest(b"a").await.unwrap_err();
         assert!(matches!(error, ClientError::LogReplaced { .. }), "{error}");
     });
@@ -84,7 +84,7 @@ fn a_reader_by_key_does_not_go_on_with_another_log() {
 #[test]
 fn records_carry_their_ids_one_tick_after_the_other() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         produce(&client, eager(20), 50).await;
         let from = pyralog_client::StartFrom::Offset(pyralog_client::Offset::new(3));
         let config = ConsumerConfig { from, ..to_the_end() };

@@ -20,7 +20,7 @@ use pyralog_client::{
     Client, ClientConfig, ConsumerConfig, FetchedBatch, LogConfig, ProducerConfig, Record, Stop,
 };
 
-use fake::{Fake, Manners};
+use fake::{FakeConfig, FakeServer};
 
 /// Runs a test on a single-threaded runtime, and fails it if it hangs.
 fn run<T>(test: impl Future<Output = T>) -> T {
@@ -40,8 +40,8 @@ fn config() -> ClientConfig {
 }
 
 /// Starts a server with a log `events`, and connects a client.
-async fn start(manners: Manners, partitions: u32) -> (Fake, Client) {
-    let fake = Fake::start(manners).await;
+async fn start(manners: FakeConfig, partitions: u32) -> (FakeServer, Client) {
+    let fake = FakeServer::start(manners).await;
     let client = Client::connect([&fake.address], config()).await.unwrap();
     client.create_log("events", LogConfig { partitions, ..LogConfig::default() }).await.unwrap();
     (fake, client)

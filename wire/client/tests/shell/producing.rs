@@ -7,7 +7,7 @@ use pyralog_client::{ClientError, ErrorCode, Offset, PartitionId, Partitioner, R
 /// Sends 100 records in batches of 10 with these faults injected. Returns the values on the server and the producer's
 /// statistics.
 async fn through(append_faults: &'static [Fault]) -> (Vec<String>, pyralog_client::ProducerStats) {
-    let (fake, client) = start(Manners { append_faults, ..Manners::default() }, 1).await;
+    let (fake, client) = start(FakeConfig { append_faults, ..FakeConfig::default() }, 1).await;
     let mut producer = client.producer("events", eager(10)).await.unwrap();
     for number in 0..100 {
         producer.send_detached(Record::new(number.to_string().as_bytes())).await.unwrap();
@@ -22,7 +22,7 @@ async fn through(append_faults: &'static [Fault]) -> (Vec<String>, pyralog_clien
 #[test]
 fn a_cancelled_send_delivers_nothing() {
     run(async {
-        let (fake, client) = start(Manners::default(), 1).await;
+        let (fake, client) = start(FakeConfig::default(), 1).await;
         let mut producer = client.producer("events", eager(1)).await.unwrap();
         let mut accepted = Vec::new();
         for value in (0..10).map(|number| number.to_string()) {
@@ -43,7 +43,7 @@ fn a_cancelled_send_delivers_nothing() {
 #[test]
 fn every_record_learns_its_offset() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         let mut producer = client.producer("events", eager(7)).await.unwrap();
         let mut deliveries = Vec::new();
         for number in 0..50_u32 {
@@ -62,7 +62,7 @@ fn every_record_learns_its_offset() {
 #[test]
 fn a_record_alone_is_sent_without_a_flush() {
     run(async {
-        let (fake, client) = start(Manners::default(), 1).await;
+        let (fake, client) = start(FakeConfig::default(), 1).await;
         let mut producer = client.producer("events", ProducerConfig::default()).await.unwrap();
         let delivery = producer.send(Record::new(b"alone")).await.unwrap();
         assert_eq!(delivery.await.unwrap().offset, Offset::ZERO);
@@ -73,7 +73,7 @@ fn a_record_alone_is_sent_without_a_flush() {
 #[test]
 fn equal_keys_stay_in_one_partition_and_in_order() {
     run(async {
-        let (fake, client) = start(Manners::default(), 4).await;
+        let (fake, client) = start(FakeConfig::default(), 4).await;
         let mut producer = client.producer("events", eager(3)).await.unwrap();
         for number in 0..200 {
             let (key, value) = (format!("key-{}", number % 10), number.to_string());
@@ -97,7 +97,7 @@ fn equal_keys_stay_in_one_partition_and_in_order() {
 #[test]
 fn records_without_keys_use_every_partition() {
     run(async {
-        let (fake, client) = start(Manners::default(), 3).await;
+        let (fake, client) = start(FakeConfig::default(), 3).await;
         produce(&client, eager(10), 300).await;
         for partition in 0..3 {
             assert!(!fake.values(partition).await.is_empty(), "nothing in {partition}");
@@ -141,7 +141,7 @@ fn a_forgotten_session_is_replaced() {
     let (values, _) = run(through(&[Fault::Busy(0), Fault::Busy(0)]));
     assert_eq!(values, numbers(0..100));
     run(async {
-        let (fake, client) = start(Manners::default(), 1).await;
+        let (fake, client) = start(FakeConfig::default(), 1).await;
         let mut producer = client.producer("events", eager(10)).await.unwrap();
         producer.send(Record::new(b"0")).await.unwrap().await.unwrap();
         fake.append_fault(Fault::ForgetSessions).await;
@@ -154,7 +154,7 @@ fn a_forgotten_session_is_replaced() {
 #[test]
 fn an_unknown_outcome_is_said_to_be_one_and_later_records_go_on() {
     run(async {
-        let (fake, client) = start(Manners::default(), 1).await;
+        let (fake, client) = start(FakeConfig::default(), 1).await;
         let mut producer = client.producer("events", eager(1)).await.unwrap();
         producer.send(Record::new(b"0")).await.unwrap().await.unwrap();
         fake.append_fault(Fault::CloseAfter).await;
@@ -175,7 +175,7 @@ fn an_unknown_outcome_is_said_to_be_one_and_later_records_go_on() {
 fn what_the_server_never_takes_fails_alone() {
     run(async {
         let append_faults = &[Fault::Refuse(ErrorCode::InvalidBatch)];
-        let (fake, client) = start(Manners { append_faults, ..Manners::default() }, 1).await;
+        let (fake, client) = start(FakeConfig { append_faults, ..FakeConfig::default() }, 1).await;
         let mut producer = client.producer("events", eager(10)).await.unwrap();
         let mut outcomes = Vec::new();
         let mut deliveries = Vec::new();
@@ -199,7 +199,7 @@ fn what_the_server_never_takes_fails_alone() {
 fn a_server_that_does_not_answer_costs_the_deadline_and_no_more() {
     run(async {
         let append_faults = &[Fault::Swallow; 64];
-        let (_fake, client) = start(Manners { append_faults, ..Manners::default() }, 1).await;
+        let (_fake, client) = start(FakeConfig { append_faults, ..FakeConfig::default() }, 1).await;
         let delivery_timeout = Duration::from_millis(200);
         let config = ProducerConfig { delivery_timeout, ..eager(10) };
         let mut producer = client.producer("events", config).await.unwrap();
@@ -217,7 +217,7 @@ fn a_server_that_does_not_answer_costs_the_deadline_and_no_more() {
 #[test]
 fn what_is_given_up_before_there_is_a_connection_is_not_sent_later() {
     run(async {
-        let (fake, client) = start(Manners::default(), 2).await;
+        let (fake, client) = start(FakeConfig::default(), 2).await;
         // Shard 1 has no connection yet.
         fake.be_silent(true);
         let config = ProducerConfig {
@@ -239,7 +239,7 @@ fn what_is_given_up_before_there_is_a_connection_is_not_sent_later() {
 fn a_failure_is_known_at_once_and_told_by_the_next_flush_that_is_awaited() {
     run(async {
         let append_faults = &[Fault::Swallow; 64];
-        let (_fake, client) = start(Manners { append_faults, ..Manners::default() }, 1).await;
+        let (_fake, client) = start(FakeConfig { append_faults, ..FakeConfig::default() }, 1).await;
         let delivery_timeout = Duration::from_millis(100);
         let config = ProducerConfig { delivery_timeout, ..eager(10) };
         let mut producer = client.producer("events", config).await.unwrap();
@@ -260,8 +260,8 @@ fn a_failure_is_known_at_once_and_told_by_the_next_flush_that_is_awaited() {
 fn an_attempt_without_an_answer_is_repeated_over_another_connection() {
     run(async {
         let append_faults = &[Fault::Swallow];
-        let manners = Manners { append_faults, ..Manners::default() };
-        let fake = Fake::start(manners).await;
+        let manners = FakeConfig { append_faults, ..FakeConfig::default() };
+        let fake = FakeServer::start(manners).await;
         let request_timeout = Duration::from_millis(200);
         let config = ClientConfig { request_timeout, ..config() };
         let client = Client::connect([&fake.address], config).await.unwrap();
@@ -277,7 +277,7 @@ fn an_attempt_without_an_answer_is_repeated_over_another_connection() {
 fn a_full_buffer_makes_senders_wait_and_says_so_to_those_who_do_not() {
     run(async {
         let append_faults = &[Fault::Swallow; 64];
-        let (_fake, client) = start(Manners { append_faults, ..Manners::default() }, 1).await;
+        let (_fake, client) = start(FakeConfig { append_faults, ..FakeConfig::default() }, 1).await;
         let config = ProducerConfig {
             batch_bytes: 4096,
             buffer_bytes: 8192,
@@ -305,7 +305,7 @@ fn a_full_buffer_makes_senders_wait_and_says_so_to_those_who_do_not() {
 #[test]
 fn a_record_that_fits_no_batch_is_refused_and_the_others_are_not_harmed() {
     run(async {
-        let (fake, client) = start(Manners::default(), 1).await;
+        let (fake, client) = start(FakeConfig::default(), 1).await;
         let mut producer = client.producer("events", ProducerConfig::default()).await.unwrap();
         producer.send_detached(Record::new(b"0")).await.unwrap();
         let large = vec![0; (4 << 20) + 1];
@@ -323,7 +323,7 @@ fn a_record_that_fits_no_batch_is_refused_and_the_others_are_not_harmed() {
 #[test]
 fn a_deleted_log_fails_its_records() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         let mut producer = client.producer("events", eager(10)).await.unwrap();
         client.delete_log("events").await.unwrap();
         client.create_log("events", LogConfig::default()).await.unwrap();
@@ -347,13 +347,13 @@ async fn producer_of_a_log_that_goes(client: &Client) -> pyralog_client::Produce
 fn a_producer_never_sends_to_another_clusters_log_that_has_its_id() {
     run(async {
         for there_now in [&["another"][..], &["another", "events"], &["events"]] {
-            let (fake, client) = start(Manners::default(), 1).await;
+            let (fake, client) = start(FakeConfig::default(), 1).await;
             let mut producer = client.producer("events", eager(10)).await.unwrap();
             producer.send(Record::new(b"0")).await.unwrap().await.unwrap();
             fake.append_fault(Fault::Swallow).await;
             let flying = producer.send(Record::new(b"1")).await.unwrap();
             while fake.values(0).await.len() < 2 {}
-            fake.reborn(there_now).await;
+            fake.restart_as_new_cluster(there_now).await;
             let error = flying.await.unwrap_err();
             assert!(error.is_outcome_unknown(), "the former cluster may have it: {error}");
             let error = producer.send(Record::new(b"2")).await.unwrap().await.unwrap_err();
@@ -376,8 +376,8 @@ fn a_producer_never_sends_to_another_clusters_log_that_has_its_id() {
 #[test]
 fn what_waits_for_a_connection_is_sent_again_when_that_takes_too_long() {
     run(async {
-        let manners = Manners { greeting: fake::Greeting::SilentOnce, ..Manners::default() };
-        let fake = Fake::start(manners).await;
+        let manners = FakeConfig { greeting: fake::Greeting::SilentOnce, ..FakeConfig::default() };
+        let fake = FakeServer::start(manners).await;
         let config = ClientConfig {
             connect_timeout: Duration::from_millis(400),
             request_timeout: Duration::from_millis(150),
@@ -401,7 +401,7 @@ fn what_waits_for_a_connection_is_sent_again_when_that_takes_too_long() {
 #[test]
 fn a_dropped_producer_goes_on_delivering() {
     run(async {
-        let (fake, client) = start(Manners::default(), 1).await;
+        let (fake, client) = start(FakeConfig::default(), 1).await;
         let linger = Duration::from_secs(10);
         let config = ProducerConfig { linger, ..ProducerConfig::default() };
         let mut producer = client.producer("events", config).await.unwrap();
@@ -415,7 +415,8 @@ fn a_dropped_producer_goes_on_delivering() {
 #[test]
 fn one_request_of_credit_is_enough() {
     run(async {
-        let (fake, client) = start(Manners { credit_requests: 1, ..Manners::default() }, 2).await;
+        let (fake, client) =
+            start(FakeConfig { credit_requests: 1, ..FakeConfig::default() }, 2).await;
         produce(&client, eager(5), 200).await;
         let mut all = fake.values(0).await;
         all.extend(fake.values(1).await);
@@ -426,7 +427,7 @@ fn one_request_of_credit_is_enough() {
 #[test]
 fn compressed_batches_and_headers_arrive_as_they_were() {
     run(async {
-        let (_fake, client) = start(Manners::default(), 1).await;
+        let (_fake, client) = start(FakeConfig::default(), 1).await;
         for codec in pyralog_client::Codec::ALL {
             let config = ProducerConfig { codec, ..ProducerConfig::default() };
             let mut producer = client.producer("events", config).await.unwrap();

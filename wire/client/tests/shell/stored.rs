@@ -6,7 +6,7 @@ use pyralog_client::{Offset, PartitionId, Stored, StoredReader};
 use pyralog_formats::batch::{Item, Items};
 
 /// Creates a log of 100 records in batches of 10.
-async fn filled(manners: Manners) -> (Fake, Client) {
+async fn filled(manners: FakeConfig) -> (FakeServer, Client) {
     let (fake, client) = start(manners, 1).await;
     let mut producer = client.producer("events", eager(10)).await.unwrap();
     for number in 0..100 {
@@ -38,7 +38,7 @@ async fn bases(reader: &mut StoredReader) -> Vec<u64> {
 #[test]
 fn batches_come_whole_from_the_one_that_holds_the_offset_to_the_end() {
     run(async {
-        let (_fake, client) = filled(Manners::default()).await;
+        let (_fake, client) = filled(FakeConfig::default()).await;
         for (from, first) in [(0, 0), (35, 30), (99, 90)] {
             let mut reader =
                 client.stored("events", PartitionId::ZERO, Offset::new(from)).await.unwrap();
@@ -52,7 +52,7 @@ fn batches_come_whole_from_the_one_that_holds_the_offset_to_the_end() {
 #[test]
 fn a_position_outside_is_told_and_not_moved() {
     run(async {
-        let (_fake, client) = filled(Manners::default()).await;
+        let (_fake, client) = filled(FakeConfig::default()).await;
         let mut reader =
             client.stored("events", PartitionId::ZERO, Offset::new(101)).await.unwrap();
         let told = reader.next().await.unwrap();
@@ -67,7 +67,8 @@ fn a_position_outside_is_told_and_not_moved() {
 fn a_batch_that_arrives_damaged_is_asked_for_once_more() {
     const FAULTS: &[Fault] = &[Fault::Corrupt, Fault::CloseWithin];
     run(async {
-        let (_fake, client) = filled(Manners { fetch_faults: FAULTS, ..Manners::default() }).await;
+        let (_fake, client) =
+            filled(FakeConfig { fetch_faults: FAULTS, ..FakeConfig::default() }).await;
         let mut reader = client.stored("events", PartitionId::ZERO, Offset::ZERO).await.unwrap();
         assert_eq!(bases(&mut reader).await.len(), 10);
     });
@@ -77,7 +78,8 @@ fn a_batch_that_arrives_damaged_is_asked_for_once_more() {
 fn what_the_server_cannot_read_is_told_with_its_range() {
     const FAULTS: &[Fault] = &[Fault::Damaged(0, 45)];
     run(async {
-        let (_fake, client) = filled(Manners { fetch_faults: FAULTS, ..Manners::default() }).await;
+        let (_fake, client) =
+            filled(FakeConfig { fetch_faults: FAULTS, ..FakeConfig::default() }).await;
         let mut reader = client.stored("events", PartitionId::ZERO, Offset::ZERO).await.unwrap();
         let told = reader.next().await.unwrap();
         let Stored::Damaged { first, next } = told else { panic!("{told:?}") };

@@ -26,7 +26,7 @@ use serde_json::{Map, Value, json};
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
 
-use super::{Clock, Records, ask, no_partition, number, parameters, unknown};
+use super::{NodeClock, RecordsContext, ask, no_partition, number, parameters, unknown_parameter};
 use crate::access::check_content;
 use crate::json_line::{self, JsonRecord, KeyPath};
 use crate::limits::{APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX, REFUSED_BODY_MAX};
@@ -35,7 +35,7 @@ use crate::refusal::{Refusal, answer, json_line};
 
 /// Handles an append request. The response summarizes the appended records, or explains why not all were appended.
 pub(super) async fn append(
-    Extension(records): Extension<Arc<Records>>,
+    Extension(records): Extension<Arc<RecordsContext>>,
     Path(log): Path<String>,
     request: Request,
 ) -> Response {
@@ -49,7 +49,7 @@ pub(super) async fn append(
             }
             Err(refusal) => {
                 discard(&mut body).await;
-                upload.explain(refusal).into_response()
+                upload.add_progress_to_error(refusal).into_response()
             }
         },
         Err(refusal) => {
@@ -72,7 +72,7 @@ async fn discard(body: &mut BodyDataStream) {
 
 /// The number and offset range of the records that an upload appended to one partition.
 #[derive(Clone, Copy, Debug)]
-struct Share {
+struct PartitionAppendSummary {
     records: usize,
     first: Offset,
     next: Offset,
@@ -83,9 +83,9 @@ type LineRanges = Vec<[u64; 2]>;
 
 /// The state of a request body that is being appended to a log.
 struct Upload<'r> {
-    records: &'r Records,
+    records: &'r RecordsContext,
     log: LogRoute,
-    clock: Clock,
+    clock: NodeClock,
     key_field: Option<KeyPath>,
     /// The partition for all records if `is_fixed`, otherwise for records without a key.
     partition: u32,
@@ -101,7 +101,7 @@ struct Upload<'r> {
     /// The number of lines that precede the buffered ones.
     lines: u64,
     blank: u64,
-    shares: BTreeMap<u32, Share>,
+    shares: BTreeMap<u32, PartitionAppendSummary>,
     in_log: LineRanges,
     /// The lines whose append had an unknown outcome.
     uncertain: LineRanges,
@@ -109,7 +109,7 @@ struct Upload<'r> {
 
 impl<'r> Upload<'r> {
     async fn start(
-        records: &'r Records,
+        records: &'r RecordsContext,
         name: &str,
         request: &Parts,
     ) -> Result<(Self, SemaphorePermit<'r>), Refusal> {
@@ -125,7 +125,7 @@ impl<'r> Upload<'r> {
                     key_field = Some(path);
                 }
                 "partition" => partition = Some(number(&name, &value)?),
-                _ => return Err(unknown(&name, "key or partition")),
+                _ => return Err(unknown_parameter(&name, "key or partition")),
             }
         }
         let log = records.log(name).await?;
@@ -143,7 +143,7 @@ impl<'r> Upload<'r> {
         let turn = || records.turn.fetch_add(1, Ordering::Relaxed) % partitions;
         let upload = Self {
             records,
-            clock: Clock::ask(&*records.service).await?,
+            clock: NodeClock::from_service(&*records.service).await?,
             key_field,
             partition: partition.unwrap_or_else(turn),
             is_fixed: partition.is_some(),
@@ -185,17 +185,17 @@ impl<'r> Upload<'r> {
                 None => break,
             }
             while let Some(line) = lines.next_line().map_err(|problem| self.bad_line(&problem))? {
-                self.take(line).await?;
+                self.buffer_line(line).await?;
             }
         }
         if let Some(line) = lines.last_line() {
-            self.take(line).await?;
+            self.buffer_line(line).await?;
         }
         self.flush().await
     }
 
     /// Parses a line and buffers its record.
-    async fn take(&mut self, line: &[u8]) -> Result<(), Refusal> {
+    async fn buffer_line(&mut self, line: &[u8]) -> Result<(), Refusal> {
         if self.gathered.len() == APPEND_LINES_MAX || self.bytes + line.len() > self.bytes_max {
             self.flush().await?;
         }
@@ -235,17 +235,20 @@ impl<'r> Upload<'r> {
     async fn flush(&mut self) -> Result<(), Refusal> {
         let (records, log) = (self.records, self.log.id);
         let filled = self.batches.iter_mut().filter(|(_, batch)| !batch.is_empty());
-        let appends = filled.map(|(&partition, batch)| {
-            let count = batch.len();
-            let batch =
-                batch.finish(None).expect("the batch is not empty and has no producer session");
-            async move { (partition, count, put(records, log, partition, batch).await) }
-        });
+        let appends =
+            filled.map(|(&partition, batch)| {
+                let count = batch.len();
+                let batch =
+                    batch.finish(None).expect("the batch is not empty and has no producer session");
+                async move {
+                    (partition, count, append_with_retry(records, log, partition, batch).await)
+                }
+            });
         let outcomes = join_all(appends).await;
         let (mut failed, mut refusal) = (BTreeMap::new(), None);
         for (partition, count, outcome) in outcomes {
             match outcome {
-                Ok(appended) => self.note(partition, count, appended),
+                Ok(appended) => self.record_appended(partition, count, appended),
                 Err(error) => {
                     failed.insert(partition, error.retry);
                     refusal.get_or_insert(error);
@@ -269,9 +272,13 @@ impl<'r> Upload<'r> {
         refusal.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    fn note(&mut self, partition: u32, records: usize, appended: Appended) {
+    fn record_appended(&mut self, partition: u32, records: usize, appended: Appended) {
         let (first, next) = (appended.base_offset, appended.next_offset);
-        let share = self.shares.entry(partition).or_insert(Share { records: 0, first, next });
+        let share = self.shares.entry(partition).or_insert(PartitionAppendSummary {
+            records: 0,
+            first,
+            next,
+        });
         share.records += records;
         share.next = next;
     }
@@ -302,7 +309,7 @@ impl<'r> Upload<'r> {
     }
 
     /// Adds to an error the lines that were appended and advice on how to retry.
-    fn explain(&self, refusal: Refusal) -> Refusal {
+    fn add_progress_to_error(&self, refusal: Refusal) -> Refusal {
         let next = match (&*self.in_log, &*self.uncertain) {
             ([], []) => "nothing was appended".to_owned(),
             ([[1, last]], []) => {
@@ -319,7 +326,7 @@ impl<'r> Upload<'r> {
                 .to_owned(),
         };
         refusal
-            .saying(&next)
+            .append_message(&next)
             .with_all(self.summary())
             .with("lines_in_log", json!(self.in_log))
             .with("lines_uncertain", json!(self.uncertain))
@@ -334,8 +341,8 @@ fn extend(ranges: &mut LineRanges, line: u64) {
 }
 
 /// Appends a batch. Retries for up to `BUSY_MAX` while the server is busy.
-async fn put(
-    records: &Records,
+async fn append_with_retry(
+    records: &RecordsContext,
     log: LogId,
     partition: u32,
     batch: Vec<u8>,

@@ -30,7 +30,7 @@ use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Service};
 use tokio::task::yield_now;
 use tokio::time::{Duration, Instant, sleep_until};
 
-use super::{Clock, Records, ask, no_partition, number, parameters, unknown};
+use super::{NodeClock, RecordsContext, ask, no_partition, number, parameters, unknown_parameter};
 use crate::json_record::{JsonValue, OutRecord, write_record};
 use crate::limits::{ANSWER_BYTES, LAST_RECORDS_MAX, WAIT_MAX, WAIT_PARTITIONS_MAX};
 use crate::refusal::{Refusal, answer};
@@ -41,28 +41,28 @@ use group::Member;
 const NEXT: HeaderName = HeaderName::from_static("pyralog-next");
 
 pub(super) async fn read(
-    Extension(records): Extension<Arc<Records>>,
+    Extension(records): Extension<Arc<RecordsContext>>,
     Path(log): Path<String>,
     request: Request,
 ) -> Result<Response, Refusal> {
     let _permit = records.admit()?;
-    let question = Question::of(&request)?;
+    let question = ReadParameters::of(&request)?;
     let log = records.log(&log).await?;
     let reader = Reader::start(&*records.service, log, &question).await?;
-    reader.answer(question.wait, question.max).await
+    reader.read_response(question.wait, question.max).await
 }
 
 /// The parsed `from` parameter, which is the start position of a read.
-enum From {
+enum ReadStart {
     Start(Start),
     /// The cursor from a previous response.
-    Next(Ended),
+    Next(ReadCursor),
     /// The cursor from a previous response to a consumer group member.
     Member(Member),
 }
 
 /// The position at which a response ended, parsed from its `Pyralog-Next` header.
-struct Ended {
+struct ReadCursor {
     log: u64,
     /// The partition that was read, or `None` for all partitions.
     partition: Option<u32>,
@@ -70,17 +70,17 @@ struct Ended {
     offsets: Vec<u64>,
 }
 
-struct Question {
-    from: From,
+struct ReadParameters {
+    from: ReadStart,
     wait: Duration,
     max: u64,
     partition: Option<u32>,
 }
 
-impl Question {
+impl ReadParameters {
     fn of(request: &Request) -> Result<Self, Refusal> {
         let mut question = Self {
-            from: From::Start(Start::Earliest),
+            from: ReadStart::Start(Start::Earliest),
             wait: Duration::ZERO,
             max: u64::MAX,
             partition: None,
@@ -96,10 +96,10 @@ impl Question {
                 }
                 "max" => question.max = number(&name, &value)?,
                 "partition" => question.partition = Some(number(&name, &value)?),
-                _ => return Err(unknown(&name, "from, wait, max or partition")),
+                _ => return Err(unknown_parameter(&name, "from, wait, max or partition")),
             }
         }
-        if let From::Next(Ended { partition, .. }) = question.from {
+        if let ReadStart::Next(ReadCursor { partition, .. }) = question.from {
             if question.partition.is_some() && question.partition != partition {
                 return Err(Refusal::invalid(
                     "from: the value is from a response that covered different partitions than \
@@ -112,18 +112,18 @@ impl Question {
     }
 }
 
-fn from(text: &str) -> Result<From, String> {
+fn from(text: &str) -> Result<ReadStart, String> {
     let expected =
         || "expected the unmodified Pyralog-Next header of a previous response".to_owned();
     if let Some(member) = text.strip_prefix("member:") {
-        return Member::parse(member).map(From::Member).ok_or_else(expected);
+        return Member::parse(member).map(ReadStart::Member).ok_or_else(expected);
     }
     let Some(place) = text.strip_prefix("next:") else {
         return match text.parse()? {
             Start::Last(count) if count > LAST_RECORDS_MAX => Err(format!(
                 "at most the last {LAST_RECORDS_MAX} records can be requested over HTTP"
             )),
-            start => Ok(From::Start(start)),
+            start => Ok(ReadStart::Start(start)),
         };
     };
     let ended = place.split_once(':').and_then(|(log, place)| {
@@ -132,13 +132,13 @@ fn from(text: &str) -> Result<From, String> {
             None => (None, place),
         };
         let offsets = offsets.split(',').map(str::parse).collect::<Result<_, _>>().ok()?;
-        Some(From::Next(Ended { log: log.parse().ok()?, partition, offsets }))
+        Some(ReadStart::Next(ReadCursor { log: log.parse().ok()?, partition, offsets }))
     });
     ended.ok_or_else(expected)
 }
 
 /// Returns the error for a cursor that belongs to a deleted log of the same name.
-fn replaced(log: &LogRoute) -> Refusal {
+fn log_replaced_error(log: &LogRoute) -> Refusal {
     let text =
         format!("log {} was deleted and created again: from=earliest reads the new one", log.name);
     Refusal::new(StatusCode::GONE, "LogReplaced", text)
@@ -159,7 +159,7 @@ pub(crate) struct Reader<'s> {
 }
 
 /// A callback that consumes a record, or returns `Break` to stop before it.
-type Visit<'v> = dyn FnMut(&BatchHeader, &RecordView<'_>) -> ControlFlow<()> + Send + 'v;
+type RecordCallback<'v> = dyn FnMut(&BatchHeader, &RecordView<'_>) -> ControlFlow<()> + Send + 'v;
 
 impl<'s> Reader<'s> {
     /// Creates a reader for one partition.
@@ -178,7 +178,7 @@ impl<'s> Reader<'s> {
 
     /// Calls `visit` for each record of the reader's first partition, from `from` to the current end. Returns the next
     /// offset to read.
-    pub(crate) async fn each(
+    pub(crate) async fn for_each_record(
         &mut self,
         from: Offset,
         mut visit: impl FnMut(&BatchHeader, &RecordView<'_>) + Send,
@@ -187,13 +187,13 @@ impl<'s> Reader<'s> {
             visit(header, record);
             ControlFlow::Continue(())
         };
-        self.walk(0, from, ANSWER_BYTES, visit).await
+        self.scan_partition(0, from, ANSWER_BYTES, visit).await
     }
 
     async fn start(
         service: &'s dyn Service,
         log: LogRoute,
-        question: &Question,
+        question: &ReadParameters,
     ) -> Result<Self, Refusal> {
         let partitions: Vec<u32> = match question.partition {
             Some(partition) if partition >= log.config.partitions => {
@@ -214,15 +214,15 @@ impl<'s> Reader<'s> {
         let (only, decoder) = (question.partition, Decoder::new());
         let mut reader = Self { service, log, only, member: None, partitions, places, decoder };
         match &question.from {
-            From::Next(ended) => reader.go_on(ended).await?,
-            From::Member(_) => {
+            ReadStart::Next(ended) => reader.resume_from_cursor(ended).await?,
+            ReadStart::Member(_) => {
                 let text = "from: the value belongs to a consumer group member: POST it to \
                      /logs/{log}/groups/{group}";
                 return Err(Refusal::invalid(text));
             }
-            From::Start(Start::Last(count)) => reader.places = reader.newest(*count).await?,
-            From::Start(start) => {
-                let now = Clock::ask(service).await?.now();
+            ReadStart::Start(Start::Last(count)) => reader.places = reader.newest(*count).await?,
+            ReadStart::Start(start) => {
+                let now = NodeClock::from_service(service).await?.now();
                 let at = match start {
                     Start::Latest => FetchFrom::Latest,
                     Start::Offset(offset) => FetchFrom::Offset(Offset::new(*offset)),
@@ -244,7 +244,7 @@ impl<'s> Reader<'s> {
 
     /// Builds a response with at most `left` records and the cursor after them. Waits up to `wait` for the first
     /// record.
-    async fn answer(mut self, wait: Duration, mut left: u64) -> Result<Response, Refusal> {
+    async fn read_response(mut self, wait: Duration, mut left: u64) -> Result<Response, Refusal> {
         let deadline = Instant::now() + wait;
         let mut text = Vec::new();
         loop {
@@ -261,10 +261,10 @@ impl<'s> Reader<'s> {
     }
 
     /// Resumes at the cursor of a previous response. Partitions added since then start at their first record.
-    async fn go_on(&mut self, ended: &Ended) -> Result<(), Refusal> {
+    async fn resume_from_cursor(&mut self, ended: &ReadCursor) -> Result<(), Refusal> {
         let offsets = &ended.offsets;
         if ended.log != self.log.id.get() {
-            return Err(replaced(&self.log));
+            return Err(log_replaced_error(&self.log));
         }
         if offsets.len() > self.partitions.len() {
             return Err(Refusal::invalid(
@@ -301,12 +301,12 @@ impl<'s> Reader<'s> {
             level: ReadLevel::Committed,
         };
         let found = ask!(self.service, FindOffset, find);
-        found.map(|(found, _)| found).map_err(|error| self.unreadable(index, error))
+        found.map(|(found, _)| found).map_err(|error| self.read_error(index, error))
     }
 
     /// Builds the error for a partition that cannot be read. If records are out of range or corrupt, adds a cursor that
     /// skips them.
-    fn unreadable(&self, index: usize, error: ErrorReply) -> Refusal {
+    fn read_error(&self, index: usize, error: ErrorReply) -> Refusal {
         let detail = error.detail;
         let refusal = Refusal::from(error).with("partition", self.partitions[index]);
         let mut places = self.places.clone();
@@ -319,7 +319,7 @@ impl<'s> Reader<'s> {
         };
         let next = self.next(&places);
         refusal
-            .saying("to skip these records, continue with the value of `next` as `from`")
+            .append_message("to skip these records, continue with the value of `next` as `from`")
             .with("next", next)
     }
 
@@ -337,7 +337,7 @@ impl<'s> Reader<'s> {
                 ControlFlow::Continue(())
             }
         };
-        self.walk(index, from, 1, visit).await
+        self.scan_partition(index, from, 1, visit).await
     }
 
     /// Returns the offset in each partition at which the newest `count` records of all partitions combined start. See
@@ -359,7 +359,7 @@ impl<'s> Reader<'s> {
                     }
                     ControlFlow::Continue(())
                 };
-                self.walk(index, Offset::new(from), ANSWER_BYTES, visit).await?;
+                self.scan_partition(index, Offset::new(from), ANSWER_BYTES, visit).await?;
                 if records.len() as u64 >= count || from == low.get() {
                     break records;
                 }
@@ -409,7 +409,7 @@ impl<'s> Reader<'s> {
                     place = Offset::new(record.offset.get() + 1);
                     ControlFlow::Continue(())
                 };
-                let read = self.walk(index, self.places[index], share, visit).await;
+                let read = self.scan_partition(index, self.places[index], share, visit).await;
                 self.places[index] = match read {
                     Ok(next) => next,
                     // An error would discard `text`. A later request resumes at this offset and reports it.
@@ -454,18 +454,18 @@ impl<'s> Reader<'s> {
         });
         // Dropping the other fetches cancels them.
         let (first, index, _) = select_all(fetches).await;
-        let reply = first.map_err(|error| self.unreadable(index, error))?;
+        let reply = first.map_err(|error| self.read_error(index, error))?;
         Ok(reply.payload.iter().any(|piece| !piece.is_empty()))
     }
 
     /// Calls `visit` for each record of a partition from `from` until the current end, or until `visit` breaks. Returns
     /// the next offset to read.
-    async fn walk(
+    async fn scan_partition(
         &mut self,
         index: usize,
         from: Offset,
         bytes_max: usize,
-        visit: &mut Visit<'_>,
+        visit: &mut RecordCallback<'_>,
     ) -> Result<Offset, Refusal> {
         let (log, partition) = (self.log.id, self.partition(index));
         let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
@@ -482,7 +482,7 @@ impl<'s> Reader<'s> {
                 level: ReadLevel::Committed,
             };
             let fetched = ask!(self.service, Fetch, fetch);
-            let (fetched, payload) = fetched.map_err(|error| self.unreadable(index, error))?;
+            let (fetched, payload) = fetched.map_err(|error| self.read_error(index, error))?;
             let payload = payload.concat();
             for batch in Items::new(&payload).batches() {
                 let batch = batch.expect("the log returns complete, verified batches");
@@ -497,7 +497,7 @@ impl<'s> Reader<'s> {
                         );
                         let reply = ErrorReply::new(ErrorCode::DataDamaged, text);
                         let detail = ErrorDetail::DataDamaged { first: base, next };
-                        return Err(self.unreadable(index, reply.with_detail(detail)));
+                        return Err(self.read_error(index, reply.with_detail(detail)));
                     }
                 };
                 let skipped = rows.rows_before(at.max(base).max(fetched.low));

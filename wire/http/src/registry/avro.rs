@@ -7,13 +7,13 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
-use super::pairs::Pairs;
+use super::pairs::ComparedPairs;
 
 /// A parsed Avro schema with its named types.
 #[derive(Debug, Default)]
 pub(super) struct Schema {
     root: Type,
-    named: Vec<Named>,
+    named: Vec<NamedType>,
     by_name: HashMap<String, usize>,
     /// The default value of each field that has one.
     defaults: Vec<(String, Type, Value)>,
@@ -41,15 +41,15 @@ enum Type {
 type Decimal = (u64, u64);
 
 #[derive(Debug)]
-struct Named {
+struct NamedType {
     /// The full name, including the namespace.
     name: String,
     aliases: Vec<String>,
-    shape: Shape,
+    shape: NamedTypeKind,
 }
 
 #[derive(Debug)]
-enum Shape {
+enum NamedTypeKind {
     Record(Vec<Field>),
     Enum { symbols: Vec<String>, has_default: bool },
     Fixed { size: u64, decimal: Option<Decimal> },
@@ -76,7 +76,7 @@ impl Schema {
 
     /// Checks that each default value matches the type of its field. Registries have not always required this.
     pub(super) fn check_defaults(&self) -> Result<(), String> {
-        match self.defaults.iter().find(|(_, kind, value)| !self.fits(kind, value)) {
+        match self.defaults.iter().find(|(_, kind, value)| !self.is_valid_default(kind, value)) {
             Some((field, _, value)) => Err(format!(
                 "the default value {value} of field {field} does not match the field's type"
             )),
@@ -86,7 +86,7 @@ impl Schema {
 
     /// Checks that this schema can read all data written with `writer`. The error gives the reason if it cannot.
     pub(super) fn reads(&self, writer: &Self) -> Result<(), String> {
-        Pairs::settle(|pairs| {
+        ComparedPairs::run_to_fixed_point(|pairs| {
             Resolution { writer, reader: self, pairs }.check(&writer.root, &self.root, 0)
         })
     }
@@ -124,7 +124,7 @@ impl Schema {
             "bytes" => Type::Bytes(None),
             "string" => Type::String,
             _ => {
-                let found = self.by_name.get(&full(name, space)).or(self.by_name.get(name));
+                let found = self.by_name.get(&qualify_name(name, space)).or(self.by_name.get(name));
                 return found
                     .map(|&index| Type::Named(index))
                     .ok_or(format!("type {name} is not defined: add a reference to its schema"));
@@ -146,14 +146,14 @@ impl Schema {
                 if default.is_some_and(|it| !symbols.iter().any(|symbol| it == symbol)) {
                     return Err("the default of an enum is not one of its symbols".to_owned());
                 }
-                let shape = Shape::Enum { symbols, has_default: default.is_some() };
+                let shape = NamedTypeKind::Enum { symbols, has_default: default.is_some() };
                 self.define(object, space, shape).map(|(index, _)| Type::Named(index))
             }
             Some("fixed") => {
                 let size = inner("size")?
                     .as_u64()
                     .ok_or("the size of a fixed type is not a non-negative integer")?;
-                let shape = Shape::Fixed { size, decimal: decimal(object) };
+                let shape = NamedTypeKind::Fixed { size, decimal: decimal(object) };
                 self.define(object, space, shape).map(|(index, _)| Type::Named(index))
             }
             Some("array") => Ok(Type::Array(Box::new(self.read(inner("items")?, space)?))),
@@ -165,7 +165,7 @@ impl Schema {
 
     fn read_record(&mut self, object: &Map<String, Value>, space: &str) -> Result<Type, String> {
         // The record is defined before its fields are parsed, because it may be recursive.
-        let (index, space) = self.define(object, space, Shape::Record(Vec::new()))?;
+        let (index, space) = self.define(object, space, NamedTypeKind::Record(Vec::new()))?;
         let record = self.named[index].name.clone();
         let mut fields: Vec<Field> = Vec::new();
         let mut seen = HashSet::new();
@@ -186,7 +186,7 @@ impl Schema {
             let aliases = field.get("aliases").map_or(Ok(Vec::new()), names)?;
             fields.push(Field { name, aliases, kind, has_default: default.is_some() });
         }
-        self.named[index].shape = Shape::Record(fields);
+        self.named[index].shape = NamedTypeKind::Record(fields);
         Ok(Type::Named(index))
     }
 
@@ -195,23 +195,23 @@ impl Schema {
         &mut self,
         object: &Map<String, Value>,
         space: &str,
-        shape: Shape,
+        shape: NamedTypeKind,
     ) -> Result<(usize, String), String> {
         let name = object.get("name").and_then(Value::as_str).ok_or("a named type has no name")?;
         let space = object.get("namespace").and_then(Value::as_str).unwrap_or(space);
-        let name = full(name, space);
+        let name = qualify_name(name, space);
         name.split('.').try_for_each(check_name)?;
         let space = name.rsplit_once('.').map_or("", |(space, _)| space).to_owned();
         let aliases = match object.get("aliases").and_then(Value::as_array) {
             Some(aliases) => aliases.iter().filter_map(Value::as_str),
             None => [].iter().filter_map(Value::as_str),
         };
-        let aliases = aliases.map(|alias| full(alias, &space)).collect();
+        let aliases = aliases.map(|alias| qualify_name(alias, &space)).collect();
         let index = self.named.len();
         if self.by_name.insert(name.clone(), index).is_some() {
             return Err(format!("type {name} is defined twice"));
         }
-        self.named.push(Named { name, aliases, shape });
+        self.named.push(NamedType { name, aliases, shape });
         Ok((index, space))
     }
 
@@ -233,7 +233,7 @@ impl Schema {
     }
 
     /// Returns whether `value` is a valid default for a field of type `kind`.
-    fn fits(&self, kind: &Type, value: &Value) -> bool {
+    fn is_valid_default(&self, kind: &Type, value: &Value) -> bool {
         let is_binary = |text: &str| text.chars().all(|c| u32::from(c) < 256);
         match (kind, value) {
             (Type::Null, Value::Null)
@@ -243,18 +243,26 @@ impl Schema {
             (Type::Int, _) => value.as_i64().is_some_and(|it| i32::try_from(it).is_ok()),
             (Type::Long, _) => value.is_i64(),
             (Type::Bytes(_), Value::String(text)) => is_binary(text),
-            (Type::Array(kind), Value::Array(items)) => items.iter().all(|it| self.fits(kind, it)),
-            (Type::Map(kind), Value::Object(map)) => map.values().all(|it| self.fits(kind, it)),
-            (Type::Union(branches), _) => branches.iter().any(|branch| self.fits(branch, value)),
+            (Type::Array(kind), Value::Array(items)) => {
+                items.iter().all(|it| self.is_valid_default(kind, it))
+            }
+            (Type::Map(kind), Value::Object(map)) => {
+                map.values().all(|it| self.is_valid_default(kind, it))
+            }
+            (Type::Union(branches), _) => {
+                branches.iter().any(|branch| self.is_valid_default(branch, value))
+            }
             (Type::Named(index), _) => match (&self.named[*index].shape, value) {
-                (Shape::Record(fields), Value::Object(map)) => {
+                (NamedTypeKind::Record(fields), Value::Object(map)) => {
                     fields.iter().all(|field| match map.get(&field.name) {
-                        Some(value) => self.fits(&field.kind, value),
+                        Some(value) => self.is_valid_default(&field.kind, value),
                         None => field.has_default,
                     })
                 }
-                (Shape::Enum { symbols, .. }, Value::String(text)) => symbols.contains(text),
-                (Shape::Fixed { size, .. }, Value::String(text)) => {
+                (NamedTypeKind::Enum { symbols, .. }, Value::String(text)) => {
+                    symbols.contains(text)
+                }
+                (NamedTypeKind::Fixed { size, .. }, Value::String(text)) => {
                     is_binary(text) && text.chars().count() as u64 == *size
                 }
                 _ => false,
@@ -269,7 +277,7 @@ struct Resolution<'s> {
     writer: &'s Schema,
     reader: &'s Schema,
     /// The compared pairs of named types, keyed by their indexes.
-    pairs: &'s mut Pairs,
+    pairs: &'s mut ComparedPairs,
 }
 
 impl Resolution<'_> {
@@ -319,18 +327,23 @@ impl Resolution<'_> {
         if old[last(old)..] != new[last(new)..] && !read.aliases.contains(old) {
             return Err(format!("{old} cannot be read as {new}, because the names differ"));
         }
-        if let Some(outcome) = self.pairs.known(pair) {
+        if let Some(outcome) = self.pairs.cached_result(pair) {
             return outcome;
         }
         let outcome = self.check_shapes(written, read, depth);
-        self.pairs.note(pair, &outcome);
+        self.pairs.record_result(pair, &outcome);
         outcome
     }
 
-    fn check_shapes(&mut self, writer: &Named, reader: &Named, depth: usize) -> Result<(), String> {
+    fn check_shapes(
+        &mut self,
+        writer: &NamedType,
+        reader: &NamedType,
+        depth: usize,
+    ) -> Result<(), String> {
         let (old, new) = (&writer.name, &reader.name);
         match (&writer.shape, &reader.shape) {
-            (Shape::Record(written), Shape::Record(read)) => {
+            (NamedTypeKind::Record(written), NamedTypeKind::Record(read)) => {
                 for field in read {
                     let by_name = |name: &String| written.iter().find(|it| it.name == *name);
                     let source =
@@ -347,16 +360,16 @@ impl Resolution<'_> {
                 Ok(())
             }
             (
-                Shape::Enum { symbols: written, .. },
-                Shape::Enum { symbols: read, has_default: false },
+                NamedTypeKind::Enum { symbols: written, .. },
+                NamedTypeKind::Enum { symbols: read, has_default: false },
             ) => match written.iter().find(|symbol| !read.contains(symbol)) {
                 Some(symbol) => Err(format!("enum {new} has no symbol {symbol}")),
                 None => Ok(()),
             },
-            (Shape::Enum { .. }, Shape::Enum { .. }) => Ok(()),
+            (NamedTypeKind::Enum { .. }, NamedTypeKind::Enum { .. }) => Ok(()),
             (
-                Shape::Fixed { size: written, decimal: old },
-                Shape::Fixed { size: read, decimal: new },
+                NamedTypeKind::Fixed { size: written, decimal: old },
+                NamedTypeKind::Fixed { size: read, decimal: new },
             ) if written == read => check_decimals(*old, *new),
             _ => Err(format!("{old} cannot be read as {new}, because they differ in kind or size")),
         }
@@ -380,7 +393,7 @@ fn decimal(object: &Map<String, Value>) -> Option<Decimal> {
     Some((number("precision")?, number("scale").unwrap_or(0)))
 }
 
-fn full(name: &str, space: &str) -> String {
+fn qualify_name(name: &str, space: &str) -> String {
     if space.is_empty() || name.contains('.') { name.to_owned() } else { format!("{space}.{name}") }
 }
 

@@ -9,10 +9,10 @@ use std::ptr;
 
 use serde_json::Value;
 
-use super::pairs::Pairs;
+use super::pairs::ComparedPairs;
 
 /// Keywords whose meaning does not depend on other keywords. Equal values in both schemas are enough for compatibility.
-const ALONE: [&str; 10] = [
+const INDEPENDENT_KEYWORDS: [&str; 10] = [
     "dependencies",
     "dependentRequired",
     "dependentSchemas",
@@ -26,7 +26,7 @@ const ALONE: [&str; 10] = [
 ];
 
 /// Groups of interdependent keywords. All keywords of a group must be equal in both schemas.
-const TOGETHER: [&[&str]; 5] = [
+const KEYWORD_GROUPS: [&[&str]; 5] = [
     &["if", "then", "else"],
     &["contains", "minContains", "maxContains"],
     &["items", "prefixItems", "additionalItems"],
@@ -48,7 +48,7 @@ pub(super) struct Schema {
 }
 
 /// A subschema, with the index of the document that contains it.
-type Part<'s> = (usize, &'s Value);
+type Subschema<'s> = (usize, &'s Value);
 
 impl Schema {
     /// Parses the last `(name, text)` pair as the schema. The earlier pairs are the documents that it references.
@@ -72,18 +72,22 @@ impl Schema {
         if self.documents == writer.documents {
             return Ok(());
         }
-        Pairs::settle(|pairs| {
+        ComparedPairs::run_to_fixed_point(|pairs| {
             Comparison { writer, reader: self, pairs }.check(writer.root(), self.root(), 0)
         })
     }
 
-    fn root(&self) -> Part<'_> {
+    fn root(&self) -> Subschema<'_> {
         let last = self.documents.len() - 1;
         (last, &self.documents[last].1)
     }
 
     /// Resolves a `$ref` that occurs in the document with the index `document`.
-    fn follow(&self, document: usize, reference: &Value) -> Result<Part<'_>, String> {
+    fn resolve_reference(
+        &self,
+        document: usize,
+        reference: &Value,
+    ) -> Result<Subschema<'_>, String> {
         let unknown = || format!("cannot resolve the reference {reference}");
         let text = reference.as_str().filter(|_| !self.has_names).ok_or_else(unknown)?;
         let (name, pointer) = text.split_once('#').unwrap_or((text, ""));
@@ -137,36 +141,47 @@ struct Comparison<'s> {
     writer: &'s Schema,
     reader: &'s Schema,
     /// The compared pairs of subschemas, keyed by their memory addresses.
-    pairs: &'s mut Pairs,
+    pairs: &'s mut ComparedPairs,
 }
 
 impl<'s> Comparison<'s> {
-    fn check(&mut self, writer: Part<'s>, reader: Part<'s>, depth: usize) -> Result<(), String> {
+    fn check(
+        &mut self,
+        writer: Subschema<'s>,
+        reader: Subschema<'s>,
+        depth: usize,
+    ) -> Result<(), String> {
         self.pairs.step(depth)?;
-        let address = |(_, value): Part<'_>| ptr::from_ref(value).addr();
+        let address = |(_, value): Subschema<'_>| ptr::from_ref(value).addr();
         let pair = (address(writer), address(reader));
-        if let Some(outcome) = self.pairs.known(pair) {
+        if let Some(outcome) = self.pairs.cached_result(pair) {
             return outcome;
         }
         let outcome = self.compare(writer, reader, depth + 1);
-        self.pairs.note(pair, &outcome);
+        self.pairs.record_result(pair, &outcome);
         outcome
     }
 
-    fn compare(&mut self, writer: Part<'s>, reader: Part<'s>, depth: usize) -> Result<(), String> {
+    fn compare(
+        &mut self,
+        writer: Subschema<'s>,
+        reader: Subschema<'s>,
+        depth: usize,
+    ) -> Result<(), String> {
         if *writer.1 == Value::Bool(false) || *reader.1 == ANYTHING || same(writer.1, reader.1) {
             return Ok(());
         }
         if let Some(reference) = writer.1.get("$ref") {
             // Keywords next to `$ref` can only restrict the writer further, so ignoring them is safe.
-            let writer = self.writer.follow(writer.0, reference)?;
+            let writer = self.writer.resolve_reference(writer.0, reference)?;
             return self.check(writer, reader, depth);
         }
         let Some(keywords) = reader.1.as_object() else {
             return Err("the reader's schema allows no value".into());
         };
-        let mut outcome =
-            keywords.iter().try_for_each(|keyword| self.follows(writer, reader, keyword, depth));
+        let mut outcome = keywords
+            .iter()
+            .try_for_each(|keyword| self.check_keyword(writer, reader, keyword, depth));
         if outcome.is_err() {
             for keyword in ["anyOf", "oneOf", "allOf"] {
                 let Some(Value::Array(parts)) = writer.1.get(keyword) else { continue };
@@ -187,17 +202,17 @@ impl<'s> Comparison<'s> {
     }
 
     /// Checks that the writer's schema implies one keyword of the reader's schema.
-    fn follows(
+    fn check_keyword(
         &mut self,
-        writer: Part<'s>,
-        reader: Part<'s>,
+        writer: Subschema<'s>,
+        reader: Subschema<'s>,
         (keyword, value): (&'s String, &'s Value),
         depth: usize,
     ) -> Result<(), String> {
         let part = |schema: &'s Value| (reader.0, schema);
         match (keyword.as_str(), value) {
             ("$ref", _) => {
-                let reader = self.reader.follow(reader.0, value)?;
+                let reader = self.reader.resolve_reference(reader.0, value)?;
                 self.check(writer, reader, depth)
             }
             ("allOf", Value::Array(parts)) => {
@@ -206,7 +221,7 @@ impl<'s> Comparison<'s> {
             ("anyOf", Value::Array(parts)) => {
                 let mut parts = parts.iter();
                 let is_allowed = parts.any(|it| self.check(writer, part(it), depth).is_ok());
-                is_allowed.then_some(()).ok_or_else(|| unclear(keyword))
+                is_allowed.then_some(()).ok_or_else(|| unproven_keyword_error(keyword))
             }
             ("oneOf", Value::Array(parts)) => {
                 let mut allowing = Vec::new();
@@ -215,14 +230,14 @@ impl<'s> Comparison<'s> {
                         allowing.push(it);
                     }
                 }
-                let [one] = allowing[..] else { return Err(unclear(keyword)) };
+                let [one] = allowing[..] else { return Err(unproven_keyword_error(keyword)) };
                 let mut others = parts.iter().filter(|part| !ptr::eq(*part, one));
                 let overlaps = |other| {
                     types(writer.1)
                         .iter()
-                        .any(|it| types(other).iter().any(|other| meet(it, other)))
+                        .any(|it| types(other).iter().any(|other| types_overlap(it, other)))
                 };
-                if others.any(overlaps) { Err(unclear(keyword)) } else { Ok(()) }
+                if others.any(overlaps) { Err(unproven_keyword_error(keyword)) } else { Ok(()) }
             }
             ("properties", Value::Object(properties)) => {
                 properties.iter().try_for_each(|(name, schema)| {
@@ -233,13 +248,13 @@ impl<'s> Comparison<'s> {
             }
             ("additionalProperties", _) => self.check_additional(writer, reader, value, depth),
             ("items", Value::Object(_) | Value::Bool(_))
-                if !has_places(writer.1) && !has_places(reader.1) =>
+                if !has_positional_items(writer.1) && !has_positional_items(reader.1) =>
             {
                 let written = writer.1.get("items").unwrap_or(&ANYTHING);
                 self.check((writer.0, written), part(value), depth)
                     .map_err(|why| format!("items: {why}"))
             }
-            _ => follows_plainly(writer.1, reader.1, keyword, value),
+            _ => check_simple_keyword(writer.1, reader.1, keyword, value),
         }
     }
 
@@ -247,8 +262,8 @@ impl<'s> Comparison<'s> {
     /// produce.
     fn check_additional(
         &mut self,
-        writer: Part<'s>,
-        reader: Part<'s>,
+        writer: Subschema<'s>,
+        reader: Subschema<'s>,
         value: &'s Value,
         depth: usize,
     ) -> Result<(), String> {
@@ -256,7 +271,7 @@ impl<'s> Comparison<'s> {
             return Ok(());
         }
         if reader.1.get("patternProperties").is_some() && *value != ANYTHING {
-            return Err(unclear("patternProperties"));
+            return Err(unproven_keyword_error("patternProperties"));
         }
         let fields = |name| writer.1.get(name).and_then(Value::as_object).into_iter().flatten();
         let is_other = |name: &String| reader.1["properties"].get(name).is_none();
@@ -272,7 +287,7 @@ impl<'s> Comparison<'s> {
 }
 
 /// Checks that the writer's schema implies a keyword that has no subschemas, or whose subschemas are not analyzed.
-fn follows_plainly(
+fn check_simple_keyword(
     writer: &Value,
     reader: &Value,
     keyword: &str,
@@ -329,23 +344,23 @@ fn follows_plainly(
         "unevaluatedProperties" | "unevaluatedItems" => *value == ANYTHING,
         "$dynamicRef" | "$recursiveRef" => false,
         _ => {
-            let together = TOGETHER.iter().filter(|group| group.contains(&keyword));
+            let together = KEYWORD_GROUPS.iter().filter(|group| group.contains(&keyword));
             let mut others = together.copied().flatten();
             let is_same = |name: &str| match (writer.get(name), reader.get(name)) {
                 (None, None) => true,
                 (Some(written), Some(read)) => same(written, read),
                 _ => false,
             };
-            let is_known =
-                ALONE.contains(&keyword) || TOGETHER.iter().any(|group| group.contains(&keyword));
+            let is_known = INDEPENDENT_KEYWORDS.contains(&keyword)
+                || KEYWORD_GROUPS.iter().any(|group| group.contains(&keyword));
             // Unknown keywords are annotations, which do not affect validation.
             !is_known || is_same(keyword) && others.all(|name| is_same(name))
         }
     };
-    if follows { Ok(()) } else { Err(unclear(keyword)) }
+    if follows { Ok(()) } else { Err(unproven_keyword_error(keyword)) }
 }
 
-fn unclear(keyword: &str) -> String {
+fn unproven_keyword_error(keyword: &str) -> String {
     format!("{keyword} may be stricter in the reader's schema, so compatibility cannot be proven")
 }
 
@@ -375,7 +390,7 @@ fn property<'s>(schema: &'s Value, name: &str) -> &'s Value {
 }
 
 /// Returns whether the schema has a separate subschema for each array position (tuple validation).
-fn has_places(schema: &Value) -> bool {
+fn has_positional_items(schema: &Value) -> bool {
     schema.get("prefixItems").is_some() || schema.get("items").is_some_and(Value::is_array)
 }
 
@@ -412,7 +427,7 @@ fn types_of(value: &Value) -> Option<Vec<&'static str>> {
 }
 
 /// Returns whether a value can have both types.
-fn meet(one: &str, other: &str) -> bool {
+fn types_overlap(one: &str, other: &str) -> bool {
     one == other || matches!((one, other), ("integer", "number") | ("number", "integer"))
 }
 

@@ -9,9 +9,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::schema::{Check, Format, Level, Schema, Whole};
+use super::schema::{CompatibilityCheck, CompatibilityLevel, Format, ResolvedSchema, Schema};
 use super::state::{Change, Key, Mode, Reference, State, Version, Versions};
-use super::{Asked, Failure};
+use super::{RegistryError, RegistryRequest};
 use crate::limits::{
     REGISTRY_BYTES_MAX, SCHEMA_BYTES_MAX, SCHEMA_REFERENCES_MAX, SCHEMA_VERSIONS_MAX,
 };
@@ -23,11 +23,11 @@ pub(super) enum Outcome {
     /// Changes to write, and the response to send afterwards.
     Changed(Vec<Change>, Value),
     /// A compatibility check that must run first, and the action that follows it.
-    Compared(Check, Then),
+    Compared(CompatibilityCheck, AfterCheck),
 }
 
 /// The action to take after a compatibility check.
-pub(super) enum Then {
+pub(super) enum AfterCheck {
     /// Returns the result of the check to the client.
     Answer,
     /// Writes the change and sends the response, if the check found no problem.
@@ -48,7 +48,10 @@ struct SentSchema {
     others: Map<String, Value>,
 }
 
-pub(super) fn decide(state: &State, asked: &Asked) -> Result<Outcome, Failure> {
+pub(super) fn evaluate_request(
+    state: &State,
+    asked: &RegistryRequest,
+) -> Result<Outcome, RegistryError> {
     let path: Vec<&str> = asked.path.iter().map(String::as_str).collect();
     let document = match (asked.method.as_str(), &*path) {
         ("GET", ["schemas", "types"]) => json!(Format::ALL),
@@ -56,14 +59,14 @@ pub(super) fn decide(state: &State, asked: &Asked) -> Result<Outcome, Failure> {
         ("GET", ["subjects"]) => {
             let prefix = asked.options.get("subjectPrefix").map_or("", String::as_str);
             let subjects = state.subjects.iter().filter(|(subject, versions)| {
-                subject.starts_with(prefix) && listed(versions, asked).next().is_some()
+                subject.starts_with(prefix) && visible_versions(versions, asked).next().is_some()
             });
             page(asked, subjects.map(|(subject, _)| json!(subject)).collect())
         }
         ("POST", ["subjects", subject]) => look_up(state, asked, subject)?,
         ("DELETE", ["subjects", subject]) => return delete_subject(state, asked, subject),
         ("GET", ["subjects", subject, "versions"]) => {
-            let versions = listed(versions(state, subject)?, asked);
+            let versions = visible_versions(versions(state, subject)?, asked);
             let numbers: Vec<_> = versions.map(|(number, _)| json!(number)).collect();
             if numbers.is_empty() {
                 return Err(no_subject(subject));
@@ -74,7 +77,7 @@ pub(super) fn decide(state: &State, asked: &Asked) -> Result<Outcome, Failure> {
         ("GET", ["subjects", subject, "versions", number, rest @ ..]) => {
             let (number, version) = find(state, asked, (subject, number))?;
             match rest {
-                [] => described(state, asked, (subject, number, version))?,
+                [] => describe_version(state, asked, (subject, number, version))?,
                 ["schema"] => json!(text(state, asked, &version.schema)?),
                 ["referencedby"] => json!(state.referrers(subject, number)),
                 _ => return Err(no_path()),
@@ -93,15 +96,15 @@ pub(super) fn decide(state: &State, asked: &Asked) -> Result<Outcome, Failure> {
     Ok(Outcome::Known(document))
 }
 
-impl Then {
+impl AfterCheck {
     /// Returns the changes to write and the response to send afterwards, given the `problems` that the check found.
-    pub(super) fn compared(
+    pub(super) fn apply_check_result(
         self,
-        asked: &Asked,
+        asked: &RegistryRequest,
         problems: &[String],
-    ) -> Result<(Vec<Change>, Value), Failure> {
+    ) -> Result<(Vec<Change>, Value), RegistryError> {
         match self {
-            Self::Answer if asked.wants("verbose") => {
+            Self::Answer if asked.is_option_set("verbose") => {
                 let document =
                     json!({ "is_compatible": problems.is_empty(), "messages": problems });
                 Ok((Vec::new(), document))
@@ -113,26 +116,30 @@ impl Then {
                     "the schema is incompatible with an earlier one: {}",
                     problems.join("; ")
                 );
-                Err(Failure::new(StatusCode::CONFLICT, 409, text))
+                Err(RegistryError::new(StatusCode::CONFLICT, 409, text))
             }
         }
     }
 }
 
 /// Handles `/schemas/ids/{id}` and its subpaths.
-fn by_id(state: &State, asked: &Asked, (id, rest): (&str, &[&str])) -> Result<Value, Failure> {
+fn by_id(
+    state: &State,
+    asked: &RegistryRequest,
+    (id, rest): (&str, &[&str]),
+) -> Result<Value, RegistryError> {
     let known = id.parse().ok().and_then(|id| state.schemas.get(&id));
     let schema = &known.ok_or_else(|| missing(40403, format!("no schema has id {id}")))?.schema;
     let versions = || {
         let subjects = state.subjects.iter();
         subjects.flat_map(|(subject, versions)| {
-            let same =
-                listed(versions, asked).filter(|(_, version)| version.schema.id == schema.id);
+            let same = visible_versions(versions, asked)
+                .filter(|(_, version)| version.schema.id == schema.id);
             same.map(move |(number, _)| (subject, number))
         })
     };
     Ok(match rest {
-        [] => Value::Object(sent(state, asked, schema)?),
+        [] => Value::Object(schema_fields(state, asked, schema)?),
         ["schema"] => json!(text(state, asked, schema)?),
         ["subjects"] => {
             let mut subjects: Vec<_> = versions().map(|(subject, _)| json!(subject)).collect();
@@ -149,21 +156,26 @@ fn by_id(state: &State, asked: &Asked, (id, rest): (&str, &[&str])) -> Result<Va
 }
 
 /// Handles `POST /subjects/{subject}`, which looks up a schema in the subject.
-fn look_up(state: &State, asked: &Asked, subject: &str) -> Result<Value, Failure> {
+fn look_up(state: &State, asked: &RegistryRequest, subject: &str) -> Result<Value, RegistryError> {
     let (schema, _) = read_schema(&asked.body)?;
     let versions = versions(state, subject)?;
-    if listed(versions, asked).next().is_none() {
+    if visible_versions(versions, asked).next().is_none() {
         return Err(no_subject(subject));
     }
-    let found = listed(versions, asked).filter(|(_, it)| it.schema.identity == schema.identity);
+    let found =
+        visible_versions(versions, asked).filter(|(_, it)| it.schema.identity == schema.identity);
     let (number, version) = found
         .last()
         .ok_or_else(|| missing(40403, format!("subject {subject:?} does not have this schema")))?;
-    described(state, asked, (subject, number, version))
+    describe_version(state, asked, (subject, number, version))
 }
 
 /// Handles `POST /subjects/{subject}/versions`, which registers a schema.
-fn register(state: &State, asked: &Asked, subject: &str) -> Result<Outcome, Failure> {
+fn register(
+    state: &State,
+    asked: &RegistryRequest,
+    subject: &str,
+) -> Result<Outcome, RegistryError> {
     let (schema, sent) = read_schema(&asked.body)?;
     let versions = state.subjects.get(subject);
     let current = || versions.into_iter().flatten().filter(|(_, it)| !it.is_deleted);
@@ -179,7 +191,7 @@ fn register(state: &State, asked: &Asked, subject: &str) -> Result<Outcome, Fail
             let others = state.schemas.get(&id);
             if id == 0 || others.is_some_and(|it| it.schema.identity != schema.identity) {
                 let text = format!("id {id} belongs to another schema");
-                return Err(Failure::unprocessable(42207, text));
+                return Err(RegistryError::unprocessable(42207, text));
             }
             let number = sent.version.and_then(|version| u32::try_from(version).ok());
             (id, number.filter(|number| *number > 0))
@@ -187,56 +199,59 @@ fn register(state: &State, asked: &Asked, subject: &str) -> Result<Outcome, Fail
         (_, Some(_)) => {
             let text =
                 format!("a schema id can be specified only while the mode of {subject} is IMPORT");
-            return Err(Failure::unprocessable(42205, text));
+            return Err(RegistryError::unprocessable(42205, text));
         }
         (_, None) => (known.unwrap_or(state.highest_id + 1), None),
     };
     let number = number.unwrap_or(last.map_or(1, |last| last + 1));
-    check_room(state, &schema, versions.map_or(0, Versions::len))?;
+    check_capacity(state, &schema, versions.map_or(0, Versions::len))?;
     let schema = Arc::new(Schema { id, ..schema });
-    let level = if mode == Mode::Import { Level::None } else { state.level(subject) };
-    let others = current()
-        .rev()
-        .take(level.reach())
-        .map(|(number, version)| whole(state, &version.schema).map(|others| (*number, others)));
+    let level = if mode == Mode::Import { CompatibilityLevel::None } else { state.level(subject) };
+    let others = current().rev().take(level.versions_to_check()).map(|(number, version)| {
+        resolve_references(state, &version.schema).map(|others| (*number, others))
+    });
     let others = others.collect::<Result<_, _>>()?;
-    let check = Check { new: whole(state, &schema)?, others, level };
+    let check = CompatibilityCheck { new: resolve_references(state, &schema)?, others, level };
     let change = Change::version(subject, number, &Version { schema, is_deleted: false });
-    Ok(Outcome::Compared(check, Then::Change(change, json!({ "id": id }))))
+    Ok(Outcome::Compared(check, AfterCheck::Change(change, json!({ "id": id }))))
 }
 
 /// Handles `POST /compatibility/subjects/{subject}/versions`, with or without a version number.
 fn compare(
     state: &State,
-    asked: &Asked,
+    asked: &RegistryRequest,
     (subject, rest): (&str, &[&str]),
-) -> Result<Outcome, Failure> {
+) -> Result<Outcome, RegistryError> {
     let (schema, _) = read_schema(&asked.body)?;
     let level = state.level(subject);
     let others: Vec<_> = match rest {
         [number] => vec![find(state, asked, (subject, number))?],
         [] => {
             let versions = state.subjects.get(subject).into_iter().flatten().rev();
-            let current = versions.filter(|(_, it)| !it.is_deleted).take(level.reach());
+            let current = versions.filter(|(_, it)| !it.is_deleted).take(level.versions_to_check());
             current.map(|(number, version)| (*number, version)).collect()
         }
         _ => return Err(no_path()),
     };
-    let others = others
-        .into_iter()
-        .map(|(number, version)| whole(state, &version.schema).map(|others| (number, others)));
+    let others = others.into_iter().map(|(number, version)| {
+        resolve_references(state, &version.schema).map(|others| (number, others))
+    });
     let others = others.collect::<Result<_, _>>()?;
-    let new = whole(state, &Arc::new(schema))?;
-    Ok(Outcome::Compared(Check { new, others, level }, Then::Answer))
+    let new = resolve_references(state, &Arc::new(schema))?;
+    Ok(Outcome::Compared(CompatibilityCheck { new, others, level }, AfterCheck::Answer))
 }
 
 /// Soft-deletes all versions of a subject. With `permanent=true`, permanently deletes a subject that is already
 /// soft-deleted.
-fn delete_subject(state: &State, asked: &Asked, subject: &str) -> Result<Outcome, Failure> {
+fn delete_subject(
+    state: &State,
+    asked: &RegistryRequest,
+    subject: &str,
+) -> Result<Outcome, RegistryError> {
     may_change(state, subject)?;
     let versions = versions(state, subject)?;
     let current: Vec<_> = versions.iter().filter(|(_, it)| !it.is_deleted).collect();
-    if asked.wants("permanent") {
+    if asked.is_option_set("permanent") {
         if !current.is_empty() {
             let text = format!(
                 "subject {subject:?} must be soft-deleted before it can be deleted with \
@@ -273,9 +288,9 @@ fn delete_subject(state: &State, asked: &Asked, subject: &str) -> Result<Outcome
 
 fn delete_version(
     state: &State,
-    asked: &Asked,
+    asked: &RegistryRequest,
     (subject, number): (&str, &str),
-) -> Result<Outcome, Failure> {
+) -> Result<Outcome, RegistryError> {
     may_change(state, subject)?;
     let (number, version) = match number.parse() {
         // A lookup by number must also find soft-deleted versions.
@@ -285,7 +300,7 @@ fn delete_version(
         }
         Err(_) => find(state, asked, (subject, number))?,
     };
-    let changes = match (asked.wants("permanent"), version.is_deleted) {
+    let changes = match (asked.is_option_set("permanent"), version.is_deleted) {
         (true, true) => {
             vec![Change::forget(subject, number), Change::highest_id(state.highest_id)]
         }
@@ -313,16 +328,22 @@ fn delete_version(
 }
 
 /// Handles `/config`, globally or for one subject.
-fn configure(state: &State, asked: &Asked, rest: &[&str]) -> Result<Outcome, Failure> {
+fn configure(
+    state: &State,
+    asked: &RegistryRequest,
+    rest: &[&str],
+) -> Result<Outcome, RegistryError> {
     let subject = subject_of(rest)?;
     let known = state.levels.get(&subject).copied();
     let key = Key::Config { subject: subject.clone(), magic: 0 };
     match asked.method.as_str() {
         "GET" => {
             let known = known.or_else(|| match &subject {
-                Some(subject) if asked.wants("defaultToGlobal") => Some(state.level(subject)),
+                Some(subject) if asked.is_option_set("defaultToGlobal") => {
+                    Some(state.level(subject))
+                }
                 Some(_) => None,
-                None => Some(Level::default()),
+                None => Some(CompatibilityLevel::default()),
             });
             let level = known.ok_or_else(|| {
                 missing(40408, "the subject has no compatibility level of its own")
@@ -330,13 +351,13 @@ fn configure(state: &State, asked: &Asked, rest: &[&str]) -> Result<Outcome, Fai
             Ok(Outcome::Known(json!({ "compatibilityLevel": level })))
         }
         "PUT" => {
-            let level: Level = setting(&asked.body, "compatibility", 42203)?;
+            let level: CompatibilityLevel = setting(&asked.body, "compatibility", 42203)?;
             let value = json!({ "subject": subject, "compatibilityLevel": level });
             let changes = vec![Change { key, value: Some(value) }];
             Ok(Outcome::Changed(changes, json!({ "compatibility": level })))
         }
         "DELETE" => {
-            let level = known.or(subject.is_none().then(Level::default));
+            let level = known.or(subject.is_none().then(CompatibilityLevel::default));
             let level = level.ok_or_else(|| no_subject(rest.first().unwrap_or(&"")))?;
             let changes = vec![Change { key, value: None }];
             Ok(Outcome::Changed(changes, json!({ "compatibilityLevel": level })))
@@ -346,14 +367,20 @@ fn configure(state: &State, asked: &Asked, rest: &[&str]) -> Result<Outcome, Fai
 }
 
 /// Handles `/mode`, globally or for one subject.
-fn change_mode(state: &State, asked: &Asked, rest: &[&str]) -> Result<Outcome, Failure> {
+fn change_mode(
+    state: &State,
+    asked: &RegistryRequest,
+    rest: &[&str],
+) -> Result<Outcome, RegistryError> {
     let subject = subject_of(rest)?;
     let known = state.modes.get(&subject).copied();
     let key = Key::Mode { subject: subject.clone(), magic: 0 };
     match asked.method.as_str() {
         "GET" => {
             let known = known.or_else(|| match &subject {
-                Some(subject) if asked.wants("defaultToGlobal") => Some(state.mode(subject)),
+                Some(subject) if asked.is_option_set("defaultToGlobal") => {
+                    Some(state.mode(subject))
+                }
                 Some(_) => None,
                 None => Some(Mode::default()),
             });
@@ -366,9 +393,9 @@ fn change_mode(state: &State, asked: &Asked, rest: &[&str]) -> Result<Outcome, F
                 subject.as_ref().is_none_or(|subject| subject == *name)
                     && versions.values().any(|version| !version.is_deleted)
             });
-            if mode == Mode::Import && !asked.wants("force") && subjects.next().is_some() {
+            if mode == Mode::Import && !asked.is_option_set("force") && subjects.next().is_some() {
                 let text = "schemas already exist: use force=true to import more alongside them";
-                return Err(Failure::unprocessable(42205, text));
+                return Err(RegistryError::unprocessable(42205, text));
             }
             let value = json!({ "subject": subject, "mode": mode });
             Ok(Outcome::Changed(vec![Change { key, value: Some(value) }], json!({ "mode": mode })))
@@ -382,7 +409,7 @@ fn change_mode(state: &State, asked: &Asked, rest: &[&str]) -> Result<Outcome, F
     }
 }
 
-fn subject_of(rest: &[&str]) -> Result<Option<String>, Failure> {
+fn subject_of(rest: &[&str]) -> Result<Option<String>, RegistryError> {
     match rest {
         [] => Ok(None),
         [subject] => Ok(Some((*subject).to_owned())),
@@ -391,19 +418,19 @@ fn subject_of(rest: &[&str]) -> Result<Option<String>, Failure> {
 }
 
 /// Parses the field `name` of a settings request. Fails if any other field is set.
-fn setting<T: DeserializeOwned>(body: &Value, name: &str, code: u32) -> Result<T, Failure> {
+fn setting<T: DeserializeOwned>(body: &Value, name: &str, code: u32) -> Result<T, RegistryError> {
     let fields = body.as_object().into_iter().flatten();
     let mut others = fields.filter(|(field, value)| *field != name && !value.is_null());
     if let Some((field, _)) = others.next() {
         let text = format!("the setting {field} is not supported: only {name} can be set");
-        return Err(Failure::unprocessable(code, text));
+        return Err(RegistryError::unprocessable(code, text));
     }
     let value = body.get(name).and_then(Value::as_str).unwrap_or_default().to_ascii_uppercase();
     serde_json::from_value(json!(value))
-        .map_err(|error| Failure::unprocessable(code, format!("{name}: {error}")))
+        .map_err(|error| RegistryError::unprocessable(code, format!("{name}: {error}")))
 }
 
-fn read_schema(body: &Value) -> Result<(Schema, SentSchema), Failure> {
+fn read_schema(body: &Value) -> Result<(Schema, SentSchema), RegistryError> {
     let mut sent: SentSchema =
         serde_json::from_value(body.clone()).map_err(|error| invalid(error.to_string()))?;
     if let Some((field, _)) = sent.others.iter().find(|(_, value)| !value.is_null()) {
@@ -421,7 +448,10 @@ fn read_schema(body: &Value) -> Result<(Schema, SentSchema), Failure> {
 }
 
 /// Collects a schema and all the schemas that it references, directly or indirectly.
-fn whole(state: &State, schema: &Arc<Schema>) -> Result<Whole, Failure> {
+fn resolve_references(
+    state: &State,
+    schema: &Arc<Schema>,
+) -> Result<ResolvedSchema, RegistryError> {
     let mut parts: Vec<(String, Arc<Schema>)> = Vec::new();
     // A stack of the schemas still to add. The flag is set once a schema's references are resolved.
     let mut open = vec![(String::new(), Arc::clone(schema), false)];
@@ -447,17 +477,17 @@ fn whole(state: &State, schema: &Arc<Schema>) -> Result<Whole, Failure> {
             return Err(invalid(format!("it refers to more than {SCHEMA_REFERENCES_MAX} schemas")));
         }
     }
-    Ok(Whole(parts))
+    Ok(ResolvedSchema(parts))
 }
 
 /// Filters `versions` by the query parameters. Returns live versions by default, all versions with `deleted`, and only
 /// soft-deleted versions with `deletedOnly`.
-fn listed<'s>(
+fn visible_versions<'s>(
     versions: &'s Versions,
-    asked: &Asked,
+    asked: &RegistryRequest,
 ) -> impl Iterator<Item = (u32, &'s Version)> + use<'s> {
-    let only_deleted = asked.wants("deletedOnly");
-    let all = asked.wants("deleted");
+    let only_deleted = asked.is_option_set("deletedOnly");
+    let all = asked.is_option_set("deleted");
     let versions = versions.iter().map(|(number, version)| (*number, version));
     versions.filter(
         move |(_, version)| {
@@ -466,48 +496,56 @@ fn listed<'s>(
     )
 }
 
-fn versions<'s>(state: &'s State, subject: &str) -> Result<&'s Versions, Failure> {
+fn versions<'s>(state: &'s State, subject: &str) -> Result<&'s Versions, RegistryError> {
     state.subjects.get(subject).ok_or_else(|| no_subject(subject))
 }
 
 /// Looks up a version by its number, or the latest version for `latest` and `-1`.
 fn find<'s>(
     state: &'s State,
-    asked: &Asked,
+    asked: &RegistryRequest,
     (subject, number): (&str, &str),
-) -> Result<(u32, &'s Version), Failure> {
+) -> Result<(u32, &'s Version), RegistryError> {
     let versions = versions(state, subject)?;
     if matches!(number, "latest" | "-1") {
-        return listed(versions, asked).last().ok_or_else(|| no_subject(subject));
+        return visible_versions(versions, asked).last().ok_or_else(|| no_subject(subject));
     }
     let wanted = u32::from_str(number).ok().filter(|number| *number > 0).ok_or_else(|| {
         let text =
             format!("{number:?} is not a valid version: expected a positive integer or latest");
-        Failure::unprocessable(42202, text)
+        RegistryError::unprocessable(42202, text)
     })?;
-    let found = listed(versions, asked).find(|(number, _)| *number == wanted);
+    let found = visible_versions(versions, asked).find(|(number, _)| *number == wanted);
     found.ok_or_else(|| no_version(subject, wanted))
 }
 
 /// Applies the query parameters `offset` and `limit` to `list`.
-fn page(asked: &Asked, list: Vec<Value>) -> Value {
+fn page(asked: &RegistryRequest, list: Vec<Value>) -> Value {
     let number = |name: &str| asked.options.get(name).and_then(|value| value.parse().ok());
     let limit = number("limit").unwrap_or(usize::MAX);
     list.into_iter().skip(number("offset").unwrap_or(0)).take(limit).collect()
 }
 
 /// Returns the text of a schema in the requested `format`.
-fn text(state: &State, asked: &Asked, schema: &Arc<Schema>) -> Result<String, Failure> {
+fn text(
+    state: &State,
+    asked: &RegistryRequest,
+    schema: &Arc<Schema>,
+) -> Result<String, RegistryError> {
     match asked.options.get("format").map(String::as_str) {
         Some("serialized") if schema.format == Format::Protobuf => {
-            whole(state, schema)?.serialized().map_err(invalid)
+            resolve_references(state, schema)?.serialized().map_err(invalid)
         }
         _ => Ok(schema.text.clone()),
     }
 }
 
 /// Returns the JSON fields of a schema, in the format in which clients send it.
-fn sent(state: &State, asked: &Asked, schema: &Arc<Schema>) -> Result<Map<String, Value>, Failure> {
+fn schema_fields(
+    state: &State,
+    asked: &RegistryRequest,
+    schema: &Arc<Schema>,
+) -> Result<Map<String, Value>, RegistryError> {
     let mut fields = Map::new();
     fields.insert("schema".to_owned(), json!(text(state, asked, schema)?));
     // Avro omits `schemaType`, because clients that predate the other formats do not know the field.
@@ -520,70 +558,70 @@ fn sent(state: &State, asked: &Asked, schema: &Arc<Schema>) -> Result<Map<String
     Ok(fields)
 }
 
-fn described(
+fn describe_version(
     state: &State,
-    asked: &Asked,
+    asked: &RegistryRequest,
     (subject, number, version): (&str, u32, &Version),
-) -> Result<Value, Failure> {
-    let mut fields = sent(state, asked, &version.schema)?;
+) -> Result<Value, RegistryError> {
+    let mut fields = schema_fields(state, asked, &version.schema)?;
     fields.insert("subject".to_owned(), json!(subject));
     fields.insert("version".to_owned(), json!(number));
     fields.insert("id".to_owned(), json!(version.schema.id));
     Ok(Value::Object(fields))
 }
 
-fn may_change(state: &State, subject: &str) -> Result<Mode, Failure> {
+fn may_change(state: &State, subject: &str) -> Result<Mode, RegistryError> {
     match state.mode(subject) {
         Mode::ReadOnly => {
             let text = format!("subject {subject:?} is read-only: set its mode to READWRITE");
-            Err(Failure::unprocessable(42205, text))
+            Err(RegistryError::unprocessable(42205, text))
         }
         mode => Ok(mode),
     }
 }
 
-fn check_unreferenced(state: &State, subject: &str, version: u32) -> Result<(), Failure> {
+fn check_unreferenced(state: &State, subject: &str, version: u32) -> Result<(), RegistryError> {
     match state.referrers(subject, version).first() {
         Some(id) => {
             let text =
                 format!("the schema with id {id} refers to version {version} of {subject:?}");
-            Err(Failure::unprocessable(42206, text))
+            Err(RegistryError::unprocessable(42206, text))
         }
         None => Ok(()),
     }
 }
 
-fn check_room(state: &State, schema: &Schema, versions: usize) -> Result<(), Failure> {
+fn check_capacity(state: &State, schema: &Schema, versions: usize) -> Result<(), RegistryError> {
     let text = if versions >= SCHEMA_VERSIONS_MAX {
         format!(
             "the subject has reached the limit of {versions} versions: permanently delete some \
              versions"
         )
-    } else if state.bytes + schema.weight() > REGISTRY_BYTES_MAX {
+    } else if state.bytes + schema.memory_bytes() > REGISTRY_BYTES_MAX {
         let bytes = state.bytes;
         format!("the registry is full ({bytes} bytes): permanently delete some subjects")
     } else {
         return Ok(());
     };
-    Err(Failure::new(StatusCode::INSUFFICIENT_STORAGE, 507, text))
+    Err(RegistryError::new(StatusCode::INSUFFICIENT_STORAGE, 507, text))
 }
 
-pub(super) fn invalid(why: impl fmt::Display) -> Failure {
-    Failure::unprocessable(42201, format!("the schema is invalid: {why}"))
+pub(super) fn invalid(why: impl fmt::Display) -> RegistryError {
+    RegistryError::unprocessable(42201, format!("the schema is invalid: {why}"))
 }
 
-fn missing(code: u32, message: impl Into<String>) -> Failure {
-    Failure::new(StatusCode::NOT_FOUND, code, message)
+fn missing(code: u32, message: impl Into<String>) -> RegistryError {
+    RegistryError::new(StatusCode::NOT_FOUND, code, message)
 }
 
-fn no_subject(subject: &str) -> Failure {
+fn no_subject(subject: &str) -> RegistryError {
     missing(40401, format!("there is no subject {subject:?}"))
 }
 
-fn no_version(subject: &str, version: u32) -> Failure {
+fn no_version(subject: &str, version: u32) -> RegistryError {
     missing(40402, format!("subject {subject:?} has no version {version}"))
 }
 
-fn no_path() -> Failure {
+fn no_path() -> RegistryError {
     missing(404, "the registry has no such path: see docs/clients/kafka.md")
 }

@@ -10,16 +10,16 @@ use crate::limits::{SCHEMA_NESTING_MAX, SCHEMA_STEPS_MAX};
 
 /// The results for the type pairs of one schema comparison.
 #[derive(Debug, Default)]
-pub(super) struct Pairs {
+pub(super) struct ComparedPairs {
     assumed: HashSet<(usize, usize)>,
     /// The incompatible pairs, each with the reason.
     refused: HashMap<(usize, usize), String>,
     steps: usize,
 }
 
-impl Pairs {
+impl ComparedPairs {
     /// Runs `compare` repeatedly, until it fails or finds no new incompatible pair.
-    pub(super) fn settle(
+    pub(super) fn run_to_fixed_point(
         mut compare: impl FnMut(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {
         let mut pairs = Self::default();
@@ -48,15 +48,15 @@ impl Pairs {
     }
 
     /// Returns the known or assumed result for a pair. On `None`, the caller must compare the pair and then [record the
-    /// result](Self::note).
-    pub(super) fn known(&mut self, pair: (usize, usize)) -> Option<Result<(), String>> {
+    /// result](Self::record_result).
+    pub(super) fn cached_result(&mut self, pair: (usize, usize)) -> Option<Result<(), String>> {
         match self.refused.get(&pair) {
             Some(why) => Some(Err(why.clone())),
             None => (!self.assumed.insert(pair)).then_some(Ok(())),
         }
     }
 
-    pub(super) fn note(&mut self, pair: (usize, usize), outcome: &Result<(), String>) {
+    pub(super) fn record_result(&mut self, pair: (usize, usize), outcome: &Result<(), String>) {
         if let Err(why) = outcome {
             self.refused.insert(pair, why.clone());
         }

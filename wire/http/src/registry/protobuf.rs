@@ -16,7 +16,7 @@ use protox::prost_reflect::{
 };
 use protox::{Compiler, Error};
 
-use super::pairs::Pairs;
+use super::pairs::ComparedPairs;
 
 /// The file name of the root schema. Referenced schemas have the names by which they are imported.
 const NAME: &str = "schema.proto";
@@ -64,14 +64,14 @@ impl Schema {
     }
 
     /// Returns a canonical encoding of the schema that ignores whitespace and comments.
-    pub(super) fn plain(text: &str) -> Result<Vec<u8>, String> {
+    pub(super) fn canonical_descriptor(text: &str) -> Result<Vec<u8>, String> {
         let file = FileDescriptorProto { source_code_info: None, ..read(NAME, text)? };
         Ok(file.encode_to_vec())
     }
 
     /// Checks that this schema can read all data written with `writer`. The error gives the reason if it cannot.
     pub(super) fn reads(&self, writer: &Self) -> Result<(), String> {
-        Pairs::settle(|pairs| {
+        ComparedPairs::run_to_fixed_point(|pairs| {
             writer.0.messages().try_for_each(|written| {
                 let mut messages = self.0.messages();
                 let read = messages.find(|it| it.name() == written.name());
@@ -107,25 +107,25 @@ fn read(name: &str, text: &str) -> Result<FileDescriptorProto, String> {
 fn check(
     writer: &MessageDescriptor,
     reader: &MessageDescriptor,
-    pairs: &mut Pairs,
+    pairs: &mut ComparedPairs,
     depth: usize,
 ) -> Result<(), String> {
     pairs.step(depth)?;
     // The descriptor's address identifies a message uniquely.
     let address = |it: &MessageDescriptor| std::ptr::from_ref(it.descriptor_proto()).addr();
     let pair = (address(writer), address(reader));
-    if let Some(outcome) = pairs.known(pair) {
+    if let Some(outcome) = pairs.cached_result(pair) {
         return outcome;
     }
     let outcome = check_fields(writer, reader, pairs, depth + 1);
-    pairs.note(pair, &outcome);
+    pairs.record_result(pair, &outcome);
     outcome
 }
 
 fn check_fields(
     writer: &MessageDescriptor,
     reader: &MessageDescriptor,
-    pairs: &mut Pairs,
+    pairs: &mut ComparedPairs,
     depth: usize,
 ) -> Result<(), String> {
     // Nested messages are checked too, because fields elsewhere may use them as their type.
@@ -174,7 +174,7 @@ fn check_fields(
 fn check_kinds(
     writer: &FieldDescriptor,
     reader: &FieldDescriptor,
-    pairs: &mut Pairs,
+    pairs: &mut ComparedPairs,
     depth: usize,
 ) -> Result<(), String> {
     let (written, read) = (writer.kind(), reader.kind());
@@ -254,7 +254,10 @@ mod tests {
         let again = Schema::parse(parts(&serialized)).unwrap();
         assert!(schema.reads(&again).is_ok() && again.reads(&schema).is_ok());
         assert_eq!(again.serialized(), serialized);
-        assert_eq!(Schema::plain(text), Schema::plain(&text.replace("// A comment.", "")));
+        assert_eq!(
+            Schema::canonical_descriptor(text),
+            Schema::canonical_descriptor(&text.replace("// A comment.", ""))
+        );
         assert!(Schema::parse([("", text)].into_iter()).is_err(), "the imported file is missing");
     }
 

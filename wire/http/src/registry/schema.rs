@@ -22,7 +22,7 @@ pub(super) enum Format {
 /// subject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub(super) enum Level {
+pub(super) enum CompatibilityLevel {
     None,
     /// The new schema can read data written with the latest version.
     #[default]
@@ -53,19 +53,19 @@ pub(super) struct Schema {
 /// A schema and all the schemas that it references, each with its reference name. They are in dependency order, so the
 /// schema itself is last.
 #[derive(Clone, Debug)]
-pub(super) struct Whole(pub(super) Vec<(String, Arc<Schema>)>);
+pub(super) struct ResolvedSchema(pub(super) Vec<(String, Arc<Schema>)>);
 
 /// A pending compatibility check of a new schema.
 #[derive(Debug)]
-pub(super) struct Check {
-    pub(super) new: Whole,
+pub(super) struct CompatibilityCheck {
+    pub(super) new: ResolvedSchema,
     /// The versions that the new schema must be compatible with, newest first.
-    pub(super) others: Vec<(u32, Whole)>,
-    pub(super) level: Level,
+    pub(super) others: Vec<(u32, ResolvedSchema)>,
+    pub(super) level: CompatibilityLevel,
 }
 
 /// A parsed schema of any format.
-enum Parsed {
+enum ParsedSchema {
     Avro(avro::Schema),
     Json(json_schema::Schema),
     Protobuf(protobuf::Schema),
@@ -80,10 +80,10 @@ impl Format {
     }
 }
 
-impl Level {
+impl CompatibilityLevel {
     /// Returns `[backward, forward, transitive]`: whether the new schema must read data of older versions, whether they
     /// must read its data, and whether all versions are checked.
-    fn wants(self) -> [bool; 3] {
+    fn check_directions(self) -> [bool; 3] {
         match self {
             Self::None => [false, false, false],
             Self::Backward => [true, false, false],
@@ -96,8 +96,8 @@ impl Level {
     }
 
     /// Returns how many of the newest versions must be checked.
-    pub(super) fn reach(self) -> usize {
-        match self.wants() {
+    pub(super) fn versions_to_check(self) -> usize {
+        match self.check_directions() {
             [false, false, _] => 0,
             [_, _, is_transitive] => {
                 if is_transitive {
@@ -115,7 +115,7 @@ impl Schema {
         let mut hasher = blake3::Hasher::new();
         let references_text =
             serde_json::to_string(&references).expect("strings and numbers always serialize");
-        let plain = plain(format, &text);
+        let plain = canonical_bytes(format, &text);
         for part in [format!("{format:?}").as_bytes(), references_text.as_bytes(), &plain] {
             hasher.update(&part.len().to_le_bytes()).update(part);
         }
@@ -123,15 +123,15 @@ impl Schema {
     }
 
     /// Returns the approximate memory usage in bytes.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         self.text.len() + 256
     }
 }
 
 /// Returns a canonical encoding of the schema that ignores whitespace and the order of object keys.
-fn plain(format: Format, text: &str) -> Vec<u8> {
+fn canonical_bytes(format: Format, text: &str) -> Vec<u8> {
     let plain = if format == Format::Protobuf {
-        protobuf::Schema::plain(text).ok()
+        protobuf::Schema::canonical_descriptor(text).ok()
     } else {
         serde_json::from_str::<Value>(text).ok().map(|mut document| {
             document.sort_all_objects();
@@ -142,12 +142,12 @@ fn plain(format: Format, text: &str) -> Vec<u8> {
     plain.unwrap_or_else(|| text.as_bytes().to_vec())
 }
 
-impl Whole {
+impl ResolvedSchema {
     /// Returns a Protobuf schema in the format of [`protobuf::Schema::serialized`], and any other schema as its text.
     pub(super) fn serialized(&self) -> Result<String, String> {
         Ok(match self.parse()? {
-            Parsed::Protobuf(schema) => schema.serialized(),
-            Parsed::Avro(_) | Parsed::Json(_) => self.schema().text.clone(),
+            ParsedSchema::Protobuf(schema) => schema.serialized(),
+            ParsedSchema::Avro(_) | ParsedSchema::Json(_) => self.schema().text.clone(),
         })
     }
 
@@ -155,21 +155,23 @@ impl Whole {
         &self.0.last().expect("the list contains at least the schema itself").1
     }
 
-    fn parse(&self) -> Result<Parsed, String> {
+    fn parse(&self) -> Result<ParsedSchema, String> {
         let schema = self.schema();
         if let Some((name, _)) = self.0.iter().find(|(_, it)| it.format != schema.format) {
             return Err(format!("the referenced schema {name} has a different format"));
         }
         let texts = self.0.iter().map(|(name, schema)| (&**name, &*schema.text));
         match schema.format {
-            Format::Avro => avro::Schema::parse(texts.map(|(_, text)| text)).map(Parsed::Avro),
-            Format::Json => json_schema::Schema::parse(texts).map(Parsed::Json),
-            Format::Protobuf => protobuf::Schema::parse(texts).map(Parsed::Protobuf),
+            Format::Avro => {
+                avro::Schema::parse(texts.map(|(_, text)| text)).map(ParsedSchema::Avro)
+            }
+            Format::Json => json_schema::Schema::parse(texts).map(ParsedSchema::Json),
+            Format::Protobuf => protobuf::Schema::parse(texts).map(ParsedSchema::Protobuf),
         }
     }
 }
 
-impl Parsed {
+impl ParsedSchema {
     /// Checks that this schema can read all data written with `writer`. The error gives the reason if it cannot.
     fn reads(&self, writer: &Self) -> Result<(), String> {
         match (self, writer) {
@@ -181,17 +183,17 @@ impl Parsed {
     }
 }
 
-impl Check {
+impl CompatibilityCheck {
     /// Runs the check and returns the incompatibilities, which are empty if the new schema is compatible. May be slow.
     ///
     /// # Errors
     /// Fails if the new schema is invalid.
     pub(super) fn run(&self) -> Result<Vec<String>, String> {
         let new = self.new.parse()?;
-        if let Parsed::Avro(schema) = &new {
+        if let ParsedSchema::Avro(schema) = &new {
             schema.check_defaults()?;
         }
-        let [backward, forward, _] = self.level.wants();
+        let [backward, forward, _] = self.level.check_directions();
         let mut problems = Vec::new();
         for (version, old) in &self.others {
             let old = match old.parse() {

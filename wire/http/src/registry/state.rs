@@ -17,7 +17,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::schema::{Format, Identity, Level, Schema};
+use super::schema::{CompatibilityLevel, Format, Identity, Schema};
 
 /// A reference from one schema to a version of a subject.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ pub(super) struct Version {
 
 /// A schema and the number of versions, across all subjects, that use it.
 #[derive(Debug)]
-pub(super) struct Listed {
+pub(super) struct SchemaEntry {
     pub(super) schema: Arc<Schema>,
     versions: usize,
 }
@@ -97,10 +97,10 @@ pub(super) type Versions = BTreeMap<u32, Version>;
 pub(super) struct State {
     pub(super) subjects: BTreeMap<String, Versions>,
     /// The schemas that at least one subject uses, by id.
-    pub(super) schemas: BTreeMap<u32, Listed>,
+    pub(super) schemas: BTreeMap<u32, SchemaEntry>,
     ids: HashMap<Identity, u32>,
     /// The compatibility level by subject. The key `None` holds the global level.
-    pub(super) levels: BTreeMap<Option<String>, Level>,
+    pub(super) levels: BTreeMap<Option<String>, CompatibilityLevel>,
     pub(super) modes: BTreeMap<Option<String>, Mode>,
     pub(super) highest_id: u32,
     /// The total size of all schemas, in bytes.
@@ -109,7 +109,7 @@ pub(super) struct State {
 
 impl State {
     /// Applies a record to the state. Ignores records in an unknown format.
-    pub(super) fn learn(&mut self, key: &[u8], value: Option<&[u8]>) {
+    pub(super) fn apply_record(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Ok(key) = serde_json::from_slice(key) else { return };
         let field = |name| {
             let value: Value = serde_json::from_slice(value?).ok()?;
@@ -153,14 +153,14 @@ impl State {
         // The schema of an id never changes.
         let listed = self.schemas.entry(id).or_insert_with(|| {
             let schema = Schema { id, ..Schema::new(schema_type, text, references) };
-            Listed { schema: Arc::new(schema), versions: 0 }
+            SchemaEntry { schema: Arc::new(schema), versions: 0 }
         });
         listed.versions += 1;
         let schema = Arc::clone(&listed.schema);
         // Data copied from another registry may have one schema under two ids. New registrations get the first.
         self.ids.entry(schema.identity).or_insert(id);
         self.highest_id = self.highest_id.max(id);
-        self.bytes += schema.weight();
+        self.bytes += schema.memory_bytes();
         let versions = self.subjects.entry(subject).or_default();
         versions.insert(version, Version { schema, is_deleted: deleted });
     }
@@ -171,7 +171,7 @@ impl State {
         if versions.is_empty() {
             self.subjects.remove(subject);
         }
-        self.bytes -= schema.weight();
+        self.bytes -= schema.memory_bytes();
         let listed =
             self.schemas.get_mut(&schema.id).expect("the schema of every version is in the map");
         listed.versions -= 1;
@@ -189,7 +189,7 @@ impl State {
     }
 
     /// Returns the effective compatibility level of a subject.
-    pub(super) fn level(&self, subject: &str) -> Level {
+    pub(super) fn level(&self, subject: &str) -> CompatibilityLevel {
         let own = self.levels.get(&Some(subject.to_owned()));
         own.or(self.levels.get(&None)).copied().unwrap_or_default()
     }
@@ -286,11 +286,11 @@ mod tests {
             ),
             (r#"{"keytype":"NOOP","magic":0}"#.to_owned(), None),
         ] {
-            state.learn(key.as_bytes(), value.as_deref().map(str::as_bytes));
+            state.apply_record(key.as_bytes(), value.as_deref().map(str::as_bytes));
         }
         let deleted: Vec<_> = state.subjects["a"].values().map(|it| it.is_deleted).collect();
         assert_eq!((deleted, state.highest_id), (vec![true, false], 101));
-        assert_eq!((state.level("a"), state.mode("b")), (Level::Full, Mode::ReadOnly));
+        assert_eq!((state.level("a"), state.mode("b")), (CompatibilityLevel::Full, Mode::ReadOnly));
 
         let version = &state.subjects["a"][&2];
         let change = Change::version("a", 2, version);
@@ -299,7 +299,7 @@ mod tests {
         assert_eq!(change.value.map(|value| value.to_string()), value);
         for key in [Key::version("a", 2), Key::version("b", 1)] {
             assert!(state.schemas.contains_key(&101));
-            state.learn(&serde_json::to_vec(&key).unwrap(), None);
+            state.apply_record(&serde_json::to_vec(&key).unwrap(), None);
         }
         assert!(!state.schemas.contains_key(&101));
     }

@@ -18,22 +18,22 @@ use pyralog_wire::name::SCHEMAS_LOG;
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, LogConfig};
 use tokio::sync::{Mutex, MutexGuard};
 
-use super::Failure;
+use super::RegistryError;
 use super::state::{Change, State};
-use crate::records::{Clock, Records, ask, read};
+use crate::records::{NodeClock, RecordsContext, ask, read};
 
 /// The producer session that the registry uses on every node.
 const WRITER: SessionId = SessionId::new(u64::from_le_bytes(*b"PYSCHEMA"));
 
 /// This node's view of the registry's log.
 pub(super) struct Store {
-    pub(super) records: Arc<Records>,
-    known: Mutex<Known>,
+    pub(super) records: Arc<RecordsContext>,
+    known: Mutex<RegistryView>,
 }
 
 /// The state built from the log so far, and the position reached.
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(super) struct RegistryView {
     pub(super) state: State,
     log: Option<LogId>,
     next: Offset,
@@ -43,56 +43,61 @@ pub(super) struct Known {
 
 /// The log and sequence number at which a change must be appended if the state that it is based on is still current.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct WritePosition {
     log: Option<LogId>,
     session: Session,
 }
 
-impl Known {
-    pub(super) fn place(&self) -> Place {
+impl RegistryView {
+    pub(super) fn write_position(&self) -> WritePosition {
         let Self { log, epoch, next_sequence, .. } = *self;
-        Place { log, session: Session { id: WRITER, epoch, first_sequence: next_sequence } }
+        WritePosition { log, session: Session { id: WRITER, epoch, first_sequence: next_sequence } }
     }
 
-    fn learn(&mut self, header: &BatchHeader, row: &RecordView<'_>) {
+    fn apply_log_record(&mut self, header: &BatchHeader, row: &RecordView<'_>) {
         if let Some(session) = header.session.filter(|session| session.id == WRITER) {
             self.epoch = session.epoch;
             self.next_sequence = session.first_sequence + u64::from(header.offset_count());
         }
         self.next = Offset::new(row.offset.get() + 1);
         if let Some(key) = row.key {
-            self.state.learn(key, row.value);
+            self.state.apply_record(key, row.value);
         }
     }
 }
 
 impl Store {
-    pub(super) fn new(records: Arc<Records>) -> Self {
+    pub(super) fn new(records: Arc<RecordsContext>) -> Self {
         Self { records, known: Mutex::default() }
     }
 
     /// Reads the log to its current end, and returns the locked state.
-    pub(super) async fn known(&self) -> Result<MutexGuard<'_, Known>, Failure> {
+    pub(super) async fn catch_up(&self) -> Result<MutexGuard<'_, RegistryView>, RegistryError> {
         let mut known = self.known.lock().await;
         let service = &*self.records.service;
         let names = vec![SCHEMAS_LOG.to_owned()];
         let (routes, _) = ask!(service, Metadata, Metadata { names })?;
         let Some(log) = routes.logs.into_iter().next() else {
-            *known = Known::default();
+            *known = RegistryView::default();
             return Ok(known);
         };
         if known.log != Some(log.id) {
-            *known = Known { log: Some(log.id), ..Known::default() };
+            *known = RegistryView { log: Some(log.id), ..RegistryView::default() };
         }
         let mut reader = read::Reader::of_partition(service, log, 0);
         let from = known.next;
-        let learned = reader.each(from, |header, row| known.learn(header, row)).await;
+        let learned =
+            reader.for_each_record(from, |header, row| known.apply_log_record(header, row)).await;
         known.next = known.next.max(learned?);
         Ok(known)
     }
 
     /// Writes `changes` atomically. Returns `false` if the log has changed since they were computed.
-    pub(super) async fn write(&self, place: Place, changes: &[Change]) -> Result<bool, Failure> {
+    pub(super) async fn write(
+        &self,
+        place: WritePosition,
+        changes: &[Change],
+    ) -> Result<bool, RegistryError> {
         let service = &*self.records.service;
         let Some(log) = place.log else {
             let create = CreateLog { name: SCHEMAS_LOG.to_owned(), config: LogConfig::default() };
@@ -102,7 +107,7 @@ impl Store {
                 Err(error) => Err(error.into()),
             };
         };
-        let create_time = Clock::ask(service).await?.now();
+        let create_time = NodeClock::from_service(service).await?.now();
         let mut builder = RowsBuilder::new(BuilderConfig::default());
         for Change { key, value } in changes {
             let key = serde_json::to_vec(key).expect("strings and numbers always serialize");
@@ -110,7 +115,7 @@ impl Store {
             let record =
                 Record { key: Some(&key), value: value.as_deref(), create_time, headers: &[] };
             builder.push(&record).map_err(|error| {
-                Failure::new(StatusCode::PAYLOAD_TOO_LARGE, 41301, error.to_string())
+                RegistryError::new(StatusCode::PAYLOAD_TOO_LARGE, 41301, error.to_string())
             })?;
         }
         let mut batch = builder.finish(Some(place.session)).expect("there is at least one change");

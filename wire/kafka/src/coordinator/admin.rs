@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::modern::{self, ModernGroup};
 use super::{Command, Context, Group, Groups, Kind, State};
-use crate::api::Head;
+use crate::api::RequestHead;
 use crate::codec::{Field, Malformed, Reader};
 use crate::error;
 use crate::messages::groups::{
@@ -19,7 +19,7 @@ impl Groups {
     /// Handles an administrative request about groups.
     pub(super) fn administer(
         &mut self,
-        head: Head,
+        head: RequestHead,
         mut reader: Reader,
         context: Context<'_>,
         commands: &mut Vec<Command>,
@@ -40,13 +40,13 @@ impl Groups {
                     });
                 let answer =
                     DescribeGroupsResponse { groups: groups.collect(), ..Default::default() };
-                commands.push(Command::Answer(ticket, head.answer(&answer)));
+                commands.push(Command::Answer(ticket, head.encode_response(&answer)));
             }
             16 => {
                 ListGroupsRequest::read(&mut reader)?;
                 let groups = self.listed();
                 let answer = ListGroupsResponse { groups: groups.collect(), ..Default::default() };
-                commands.push(Command::Answer(ticket, head.answer(&answer)));
+                commands.push(Command::Answer(ticket, head.encode_response(&answer)));
             }
             42 => {
                 let names = DeleteGroupsRequest::read(&mut reader)?.groups_names;
@@ -55,7 +55,7 @@ impl Groups {
                     let results = names.iter().cloned();
                     let results =
                         results.map(|group_id| DeletableGroupResult { group_id, error_code });
-                    head.answer(&DeleteGroupsResponse {
+                    head.encode_response(&DeleteGroupsResponse {
                         results: results.collect(),
                         ..Default::default()
                     })
@@ -69,7 +69,12 @@ impl Groups {
                     Command::Commit(ticket, records.into(), [answer(error::NONE), failed])
                 });
             }
-            47 => self.forget(&OffsetDeleteRequest::read(&mut reader)?, head, context, commands),
+            47 => self.delete_offsets(
+                &OffsetDeleteRequest::read(&mut reader)?,
+                head,
+                context,
+                commands,
+            ),
             69 => {
                 let groups = GroupDescribeRequest::read(&mut reader)?.group_ids.into_iter();
                 let groups = groups.map(|name| match self.modern.get(&name) {
@@ -80,14 +85,14 @@ impl Groups {
                 });
                 let groups = groups.collect();
                 let answer = ConsumerGroupDescribeResponse { groups, ..Default::default() };
-                commands.push(Command::Answer(ticket, head.answer(&answer)));
+                commands.push(Command::Answer(ticket, head.encode_response(&answer)));
             }
             77 => {
                 let names = GroupDescribeRequest::read(&mut reader)?.group_ids.into_iter();
                 let groups = names.map(|it| self.described_share_group(it, context.cluster));
                 let answer =
                     ShareGroupDescribeResponse { throttle_time_ms: 0, groups: groups.collect() };
-                commands.push(Command::Answer(ticket, head.answer(&answer)));
+                commands.push(Command::Answer(ticket, head.encode_response(&answer)));
             }
             _ => return Err(Malformed("not a group request")),
         }

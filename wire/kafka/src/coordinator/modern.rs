@@ -35,15 +35,15 @@ use crate::messages::groups::OffsetCommitRequest;
 use crate::messages::modern::{
     ConsumerGroupHeartbeatRequest, GroupHeartbeatResponse, HeartbeatAssignment, TopicPartitions,
 };
-use assignors::{Assignor, Place, Reader};
+use assignors::{Assignor, AssignorMember, PartitionKey};
 use shared::Kind;
 
 /// The member epoch in a heartbeat that joins the group.
-const JOINS: i32 = 0;
+const JOIN_EPOCH: i32 = 0;
 /// The member epoch in a heartbeat that leaves the group.
-const LEAVES: i32 = -1;
+const LEAVE_EPOCH: i32 = -1;
 /// The member epoch with which a static member leaves temporarily.
-const PAUSES: i32 = -2;
+const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// The number of heartbeats per session timeout.
 const HEARTBEATS: u32 = 9;
@@ -72,11 +72,11 @@ struct Member {
     rights: Option<Rights>,
     /// The subscribed topics that exist and that the member may read.
     reads: BTreeSet<LogId>,
-    target: BTreeSet<Place>,
+    target: BTreeSet<PartitionKey>,
     /// The assigned partitions, each with the member's epoch at the time of assignment.
-    has: BTreeMap<Place, i32>,
+    has: BTreeMap<PartitionKey, i32>,
     /// The partitions that the member must release.
-    revoked: BTreeSet<Place>,
+    revoked: BTreeSet<PartitionKey>,
     revoked_until: Duration,
     /// The rebalance timeout, within which the member must release revoked partitions.
     patience: Duration,
@@ -99,7 +99,7 @@ pub(crate) struct ModernGroup {
 }
 
 impl Groups {
-    /// Handles a heartbeat. `client` holds the client id and the data that [follows](guard::readable) the request.
+    /// Handles a heartbeat. `client` holds the client id and the data that [follows](guard::parse_heartbeat_trailer) the request.
     pub(super) fn heartbeat(
         &mut self,
         kind: Kind,
@@ -107,7 +107,7 @@ impl Groups {
         client: (String, String),
         context: Context<'_>,
     ) -> GroupHeartbeatResponse {
-        if request.member_id.is_empty() && request.member_epoch == JOINS {
+        if request.member_id.is_empty() && request.member_epoch == JOIN_EPOCH {
             request.member_id = format!("{:016x}", context.random);
         }
         let member_id = request.member_id.clone();
@@ -159,7 +159,7 @@ impl Groups {
             );
             return Err((error::GROUP_ID_NOT_FOUND, text));
         }
-        let is_joining = request.member_epoch == JOINS;
+        let is_joining = request.member_epoch == JOIN_EPOCH;
         let others = self.classic.len() + self.modern.len();
         let is_known = self.modern.contains_key(name);
         if !is_known && !is_joining {
@@ -197,14 +197,15 @@ impl ModernGroup {
         context: Context<'_>,
     ) -> Result<GroupHeartbeatResponse, Refusal> {
         let (id, epoch) = (request.member_id.clone(), request.member_epoch);
-        let wishes = Wishes::of(&request)?;
-        let named = request.topic_partitions.as_ref().map(|all| places(all, context.cluster));
-        let owned = if epoch == JOINS { Some(BTreeSet::new()) } else { named };
-        let is_full = epoch == JOINS
+        let wishes = HeartbeatOptions::of(&request)?;
+        let named =
+            request.topic_partitions.as_ref().map(|all| to_partition_keys(all, context.cluster));
+        let owned = if epoch == JOIN_EPOCH { Some(BTreeSet::new()) } else { named };
+        let is_full = epoch == JOIN_EPOCH
             || (request.rebalance_timeout_ms >= 0
                 && request.subscribed_topic_names.is_some()
                 && owned.is_some());
-        if epoch == JOINS {
+        if epoch == JOIN_EPOCH {
             self.join(&request)?;
         } else {
             self.check(&request, owned.as_ref())?;
@@ -214,27 +215,27 @@ impl ModernGroup {
             member_epoch: epoch,
             ..Default::default()
         };
-        if epoch == LEAVES {
+        if epoch == LEAVE_EPOCH {
             self.remove(&id);
             return Ok(answer);
         }
         let member = self.members.get_mut(&id).expect("the member was added or checked above");
-        let (rights, host) = guard::readable(&rest);
+        let (rights, host) = guard::parse_heartbeat_trailer(&rest);
         (member.client, member.host) = (client, host.to_owned());
         if member.rights != rights {
             (member.rights, self.seen) = (rights, None);
         }
         member.lives_until = context.now + context.session;
-        if epoch == PAUSES {
-            member.epoch = PAUSES;
+        if epoch == STATIC_LEAVE_EPOCH {
+            member.epoch = STATIC_LEAVE_EPOCH;
             member.revoked.clear();
             return Ok(answer);
         }
-        if member.learn(request, wishes) {
+        if member.update_from_heartbeat(request, wishes) {
             self.seen = None;
         }
         self.assign(context.topics);
-        let has_changed = self.follow(&id, owned.as_ref(), context.now);
+        let has_changed = self.reconcile_member(&id, owned.as_ref(), context.now);
         let member = &self.members[&id];
         let assignment = || HeartbeatAssignment {
             topic_partitions: by_topic(member.has.keys(), |log, partitions| TopicPartitions {
@@ -243,7 +244,7 @@ impl ModernGroup {
             }),
         };
         // A member that is still waiting for partitions sends heartbeats more often.
-        let beats = if self.has_followed(member) { HEARTBEATS } else { 10 * HEARTBEATS };
+        let beats = if self.is_reconciled(member) { HEARTBEATS } else { 10 * HEARTBEATS };
         let interval = i32::try_from((context.session / beats).as_millis());
         Ok(GroupHeartbeatResponse {
             member_epoch: member.epoch,
@@ -266,7 +267,7 @@ impl ModernGroup {
         }
         let former = request.instance_id.as_ref().and_then(|instance| self.of_instance(instance));
         if let Some(former) = former.filter(|former| former != id) {
-            if self.members[&former].epoch != PAUSES {
+            if self.members[&former].epoch != STATIC_LEAVE_EPOCH {
                 let text = "another member has this group.instance.id, and has not left".to_owned();
                 return Err((error::UNRELEASED_INSTANCE, text));
             }
@@ -284,7 +285,7 @@ impl ModernGroup {
     fn check(
         &self,
         request: &ConsumerGroupHeartbeatRequest,
-        owned: Option<&BTreeSet<Place>>,
+        owned: Option<&BTreeSet<PartitionKey>>,
     ) -> Result<(), Refusal> {
         let (id, epoch) = (&request.member_id, request.member_epoch);
         let former = request.instance_id.as_ref().and_then(|instance| self.of_instance(instance));
@@ -295,14 +296,15 @@ impl ModernGroup {
         let member = self.members.get(id);
         let unknown = || (error::UNKNOWN_MEMBER_ID, "the group has no such member".to_owned());
         let member = member.ok_or_else(unknown)?;
-        if epoch == PAUSES && member.instance.is_none() {
+        if epoch == STATIC_LEAVE_EPOCH && member.instance.is_none() {
             let text = "only a member with a group.instance.id may leave temporarily".to_owned();
             return Err((error::INVALID_REQUEST, text));
         }
         // The previous epoch is accepted, because the last response may have been lost.
         let has = |place| member.has.contains_key(place);
         let is_behind = epoch == member.former_epoch && owned.is_some_and(|it| it.iter().all(has));
-        if epoch == member.epoch || epoch == LEAVES || epoch == PAUSES || is_behind {
+        if epoch == member.epoch || epoch == LEAVE_EPOCH || epoch == STATIC_LEAVE_EPOCH || is_behind
+        {
             return Ok(());
         }
         let text = format!(
@@ -344,7 +346,7 @@ impl ModernGroup {
         }
         let (mut has_changed, mut found) = (before.is_none(), BTreeMap::new());
         for member in self.members.values_mut() {
-            let reads = member.find(topics, &mut found);
+            let reads = member.resolve_subscription(topics, &mut found);
             has_changed |= reads != member.reads;
             member.reads = reads;
         }
@@ -369,8 +371,9 @@ impl ModernGroup {
         let targets = members.iter_mut().map(|(_, member)| std::mem::take(&mut member.target));
         let targets: Vec<_> = targets.collect();
         let readers = members.iter().zip(targets);
-        let mut readers: Vec<_> =
-            readers.map(|((_, member), has)| Reader { reads: &member.reads, has }).collect();
+        let mut readers: Vec<_> = readers
+            .map(|((_, member), has)| AssignorMember { reads: &member.reads, has })
+            .collect();
         let counts = self.topics.iter().map(|(log, (_, partitions))| (*log, *partitions)).collect();
         self.assignor.assign(&mut readers, &counts);
         let targets: Vec<_> = readers.into_iter().map(|reader| reader.has).collect();
@@ -381,12 +384,17 @@ impl ModernGroup {
 
     /// Reconciles a member toward its target assignment, given the partitions that it reports as `owned`. Returns
     /// whether its assignment has changed.
-    fn follow(&mut self, id: &str, owned: Option<&BTreeSet<Place>>, now: Duration) -> bool {
+    fn reconcile_member(
+        &mut self,
+        id: &str,
+        owned: Option<&BTreeSet<PartitionKey>>,
+        now: Duration,
+    ) -> bool {
         let group_epoch = self.epoch;
         let mut member =
             self.members.remove(id).expect("the member that sent the heartbeat exists");
         let before = member.epoch;
-        let holds = |places: &BTreeSet<Place>| {
+        let holds = |places: &BTreeSet<PartitionKey>| {
             !places.is_empty() && owned.is_none_or(|owned| !owned.is_disjoint(places))
         };
         let mut has_changed = false;
@@ -398,7 +406,7 @@ impl ModernGroup {
             }
             let target = &member.target;
             let revoked = member.has.keys().filter(|place| !target.contains(place)).copied();
-            let revoked: BTreeSet<Place> = revoked.collect();
+            let revoked: BTreeSet<PartitionKey> = revoked.collect();
             member.has.retain(|place, _| !revoked.contains(place));
             has_changed |= !revoked.is_empty();
             if holds(&revoked) {
@@ -406,11 +414,11 @@ impl ModernGroup {
             } else {
                 member.epoch = group_epoch;
                 let new = member.target.iter().filter(|place| !member.has.contains_key(place));
-                let is_free = |place: &&Place| {
+                let is_free = |place: &&PartitionKey| {
                     self.kind == Kind::Share
                         || !self.members.values().any(|other| other.holds(place))
                 };
-                let new: Vec<Place> = new.filter(is_free).copied().collect();
+                let new: Vec<PartitionKey> = new.filter(is_free).copied().collect();
                 has_changed |= !new.is_empty();
                 member.has.extend(new.into_iter().map(|place| (place, group_epoch)));
             }
@@ -423,7 +431,7 @@ impl ModernGroup {
     }
 
     /// Returns whether a member has reached its target assignment.
-    fn has_followed(&self, member: &Member) -> bool {
+    fn is_reconciled(&self, member: &Member) -> bool {
         member.epoch == self.epoch
             && member.revoked.is_empty()
             && member.has.len() == member.target.len()
@@ -443,7 +451,7 @@ impl ModernGroup {
                 .map(move |it| Some((*log?.0, u32::try_from(it.partition_index).ok()?)))
         });
         let epoch = request.generation_id;
-        let has_had = |place: Option<Place>| {
+        let has_had = |place: Option<PartitionKey>| {
             place.and_then(|place| member.has.get(&place)).is_some_and(|since| *since <= epoch)
         };
         if epoch == member.epoch || (epoch < member.epoch && places.all(has_had)) {
@@ -465,7 +473,11 @@ impl ModernGroup {
 
 impl Member {
     /// Updates the member from its heartbeat. Returns whether the assignment must be recomputed.
-    fn learn(&mut self, request: ConsumerGroupHeartbeatRequest, wishes: Wishes) -> bool {
+    fn update_from_heartbeat(
+        &mut self,
+        request: ConsumerGroupHeartbeatRequest,
+        wishes: HeartbeatOptions,
+    ) -> bool {
         if let Ok(patience) = u64::try_from(request.rebalance_timeout_ms) {
             self.patience = Duration::from_millis(patience).min(SESSION_MAX);
         }
@@ -487,7 +499,7 @@ impl Member {
     }
 
     /// Resolves the member's subscription to the logs that it may read, and adds them to `found`.
-    fn find(
+    fn resolve_subscription(
         &self,
         topics: &dyn Topics,
         found: &mut BTreeMap<LogId, (String, u32)>,
@@ -510,7 +522,7 @@ impl Member {
         reads
     }
 
-    fn holds(&self, place: &Place) -> bool {
+    fn holds(&self, place: &PartitionKey) -> bool {
         self.has.contains_key(place) || self.revoked.contains(place)
     }
 
@@ -525,12 +537,12 @@ impl Member {
 }
 
 /// The validated assignor and topic pattern of a heartbeat.
-struct Wishes {
+struct HeartbeatOptions {
     assignor: Option<Assignor>,
     pattern: Option<Pattern>,
 }
 
-impl Wishes {
+impl HeartbeatOptions {
     fn of(request: &ConsumerGroupHeartbeatRequest) -> Result<Self, Refusal> {
         let assignor = request.server_assignor.as_ref().map(|name| {
             let text = || format!("unknown assignor {name}: expected uniform or range");
@@ -564,7 +576,7 @@ impl Pattern {
 }
 
 /// Converts the partitions that a member lists. Ignores topic ids of other clusters.
-fn places(topics: &[TopicPartitions], cluster: u64) -> BTreeSet<Place> {
+fn to_partition_keys(topics: &[TopicPartitions], cluster: u64) -> BTreeSet<PartitionKey> {
     let places = topics.iter().flat_map(|topic| {
         let log = log_of_id(cluster, topic.topic_id);
         topic.partitions.iter().filter_map(move |number| Some((log?, u32::try_from(*number).ok()?)))
@@ -574,7 +586,7 @@ fn places(topics: &[TopicPartitions], cluster: u64) -> BTreeSet<Place> {
 
 /// Groups partitions by topic.
 fn by_topic<'a, T>(
-    places: impl Iterator<Item = &'a Place>,
+    places: impl Iterator<Item = &'a PartitionKey>,
     topic: impl Fn(LogId, Vec<i32>) -> T,
 ) -> Vec<T> {
     let mut topics: BTreeMap<LogId, Vec<i32>> = BTreeMap::new();

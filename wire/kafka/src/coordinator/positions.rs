@@ -5,7 +5,7 @@ use pyralog_formats::ids::{Offset, PartitionId};
 use pyralog_wire::positions::{METADATA, PositionKey, Subject, encode_position};
 
 use super::{Command, Context, Group, Groups, Member};
-use crate::api::Head;
+use crate::api::RequestHead;
 use crate::codec::Field;
 use crate::error;
 use crate::limits::METADATA_BYTES_MAX;
@@ -17,13 +17,13 @@ use crate::messages::groups::{
 };
 
 /// A builder for one group's batch of records for the offsets log.
-struct Records<'a> {
+struct OffsetRecordsBuilder<'a> {
     group: &'a str,
     context: Context<'a>,
     builder: RowsBuilder,
 }
 
-impl<'a> Records<'a> {
+impl<'a> OffsetRecordsBuilder<'a> {
     fn new(group: &'a str, context: Context<'a>) -> Self {
         Self { group, context, builder: RowsBuilder::new(BuilderConfig::default()) }
     }
@@ -62,11 +62,16 @@ impl<'a> Records<'a> {
     }
 
     /// Emits the command to append the records and then respond with `kept` on success or `failed` on failure.
-    fn write(mut self, head: Head, [kept, failed]: [&impl Field; 2], commands: &mut Vec<Command>) {
+    fn write(
+        mut self,
+        head: RequestHead,
+        [kept, failed]: [&impl Field; 2],
+        commands: &mut Vec<Command>,
+    ) {
         let ticket = self.context.ticket;
-        let kept = head.answer(kept);
+        let kept = head.encode_response(kept);
         commands.push(match self.builder.finish(None) {
-            Ok(records) => Command::Commit(ticket, records, [kept, head.answer(failed)]),
+            Ok(records) => Command::Commit(ticket, records, [kept, head.encode_response(failed)]),
             Err(_nothing) => Command::Answer(ticket, kept),
         });
     }
@@ -77,12 +82,12 @@ impl Groups {
     pub(super) fn commit(
         &mut self,
         request: &OffsetCommitRequest,
-        head: Head,
+        head: RequestHead,
         context: Context<'_>,
         commands: &mut Vec<Command>,
     ) {
         let code = self.may_commit(request, context.now);
-        let mut records = Records::new(&request.group_id, context);
+        let mut records = OffsetRecordsBuilder::new(&request.group_id, context);
         let mut kept = OffsetCommitResponse::default();
         for topic in &request.topics {
             let partitions = topic.partitions.iter().map(|it| {
@@ -104,19 +109,19 @@ impl Groups {
     }
 
     /// Handles `OffsetDelete`, which deletes a group's committed offsets for topics that no member subscribes to.
-    pub(super) fn forget(
+    pub(super) fn delete_offsets(
         &self,
         request: &OffsetDeleteRequest,
-        head: Head,
+        head: RequestHead,
         context: Context<'_>,
         commands: &mut Vec<Command>,
     ) {
         let group = self.classic.get(&request.group_id).filter(|group| !group.members.is_empty());
-        let mut records = Records::new(&request.group_id, context);
+        let mut records = OffsetRecordsBuilder::new(&request.group_id, context);
         let mut kept = OffsetDeleteResponse::default();
         if group.is_some_and(|group| group.kind != CONSUMER) {
             kept.error_code = error::NON_EMPTY_GROUP;
-            return commands.push(Command::Answer(context.ticket, head.answer(&kept)));
+            return commands.push(Command::Answer(context.ticket, head.encode_response(&kept)));
         }
         for topic in &request.topics {
             let is_read = group.is_some_and(|group| group.reads(&topic.name))

@@ -35,7 +35,7 @@ impl Topics for Logs {
 }
 
 /// A test harness with a coordinator, a simulated clock and the responses so far.
-pub(super) struct Room {
+pub(super) struct CoordinatorHarness {
     pub(super) groups: Groups,
     pub(super) now: Duration,
     pub(super) topics: Logs,
@@ -45,7 +45,7 @@ pub(super) struct Room {
     log: Vec<u8>,
 }
 
-impl Default for Room {
+impl Default for CoordinatorHarness {
     fn default() -> Self {
         let topics = Logs(1, vec![("orders", 6)]);
         let (groups, now, tickets, commands, log) = Default::default();
@@ -53,7 +53,7 @@ impl Default for Room {
     }
 }
 
-impl Room {
+impl CoordinatorHarness {
     /// Sends a request, in a non-flexible version if there is one. Returns its ticket.
     pub(super) fn ask(&mut self, api: &api::Api, request: &impl Field) -> Ticket {
         let mut frame = Vec::new();
@@ -221,7 +221,7 @@ impl Room {
 
 #[test]
 fn the_next_coordinator_continues_a_generation_and_a_rebalance() {
-    let (mut room, [first, second]) = Room::of_two();
+    let (mut room, [first, second]) = CoordinatorHarness::of_two();
     room.now += Duration::from_secs(9);
     room.fail_over();
     assert_eq!((room.beat(&first, 2), room.commit(&second, 2)), (0, 0));
@@ -255,7 +255,7 @@ fn the_next_coordinator_continues_a_generation_and_a_rebalance() {
 
 #[test]
 fn members_share_partitions_and_those_of_before_commit_nothing() {
-    let (mut room, [first, second]) = Room::of_two();
+    let (mut room, [first, second]) = CoordinatorHarness::of_two();
     assert_eq!((room.beat(&first, 2), room.commit(&second, 2)), (0, 0));
     assert_eq!(room.commit(&second, 1), error::ILLEGAL_GENERATION);
     assert_eq!(room.commit("stranger", 2), error::UNKNOWN_MEMBER_ID);
@@ -264,7 +264,7 @@ fn members_share_partitions_and_those_of_before_commit_nothing() {
 
 #[test]
 fn a_silent_member_is_left_out_and_the_others_go_on() {
-    let (mut room, [first, second]) = Room::of_two();
+    let (mut room, [first, second]) = CoordinatorHarness::of_two();
     room.now += Duration::from_secs(9);
     assert_eq!(room.beat(&first, 2), 0);
     let mut commands = Vec::new();
@@ -282,7 +282,7 @@ fn a_silent_member_is_left_out_and_the_others_go_on() {
 
 #[test]
 fn members_that_do_not_come_in_time_are_left_out() {
-    let (mut room, [first, second]) = Room::of_two();
+    let (mut room, [first, second]) = CoordinatorHarness::of_two();
     let (_, third) = room.enter();
     let again = room.join(&first, None);
     let mut commands = Vec::new();
@@ -300,7 +300,7 @@ fn members_that_do_not_come_in_time_are_left_out() {
 
 #[test]
 fn a_member_with_a_name_of_its_own_goes_on_after_a_restart() {
-    let mut room = Room::default();
+    let mut room = CoordinatorHarness::default();
     let ticket = room.join("", Some("web-1"));
     let before = room.joined(ticket).unwrap().member_id;
     let ticket = room.sync(&before, 1, &[(&before, "all")]);
@@ -316,7 +316,7 @@ fn a_member_with_a_name_of_its_own_goes_on_after_a_restart() {
 
 #[test]
 fn other_programs_read_who_is_in_a_group() {
-    let (mut room, [first, _]) = Room::of_two();
+    let (mut room, [first, _]) = CoordinatorHarness::of_two();
     // The assignment has version 0, topic `orders`, and partitions 1 and 2.
     let assigned = "\0\0\0\0\0\x01\0\x06orders\0\0\0\x02\0\0\0\x01\0\0\0\x02";
     let again = room.join(&first, None);
@@ -339,9 +339,11 @@ fn other_programs_read_who_is_in_a_group() {
         let Some(Command::Answer(0, frame)) = room.commands.pop() else { panic!("no answer") };
         frame
     };
-    let named = members::read_names(ask(members::ask_names())).unwrap();
+    let named = members::decode_group_names(ask(members::encode_list_groups())).unwrap();
     assert_eq!(named, BTreeMap::from([("g".to_owned(), "classic".to_owned())]));
-    let found = members::read_members(ask(members::ask_members(vec!["g".to_owned()]))).unwrap();
+    let found =
+        members::decode_group_members(ask(members::encode_describe_groups(vec!["g".to_owned()])))
+            .unwrap();
     let [member] = &found[..] else { panic!("{found:?}") };
     assert_eq!((&*member.group, &member.id), ("g", &first));
     assert_eq!(member.reads, [("orders".to_owned(), vec![1, 2])]);
@@ -349,7 +351,7 @@ fn other_programs_read_who_is_in_a_group() {
 
 #[test]
 fn administrators_see_members_and_delete_only_what_nobody_reads() {
-    let (mut room, [first, second]) = Room::of_two();
+    let (mut room, [first, second]) = CoordinatorHarness::of_two();
     let request = DescribeGroupsRequest {
         groups: vec!["g".to_owned(), "other".to_owned()],
         ..Default::default()

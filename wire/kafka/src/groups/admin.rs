@@ -7,7 +7,7 @@ use pyralog_formats::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_formats::ids::Timestamp;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use crate::api::{self, Api, Head};
+use crate::api::{self, Api, RequestHead};
 use crate::broker::Broker;
 use crate::codec::Field;
 use crate::coordinator::Kind;
@@ -24,15 +24,15 @@ const DEAD: &str = "Dead";
 
 impl Broker {
     /// Sends a request to the coordinator and decodes the response. `rest` is extra data to append after the message.
-    pub(crate) async fn consult<A: Field>(
+    pub(crate) async fn call_coordinator<A: Field>(
         &self,
         api: &'static Api,
         request: &impl Field,
         rest: &[u8],
     ) -> Result<A, ErrorReply> {
-        let (head, mut frame) = Head::ask(api, request);
+        let (head, mut frame) = RequestHead::encode_internal_request(api, request);
         frame.extend(rest);
-        let answer = head.read_answer(self.ask_coordinator(frame).await?);
+        let answer = head.decode_response(self.ask_coordinator(frame).await?);
         answer.map_err(|bad| ErrorReply::new(ErrorCode::Internal, bad.to_string()))
     }
 
@@ -53,7 +53,8 @@ impl Broker {
 
     async fn listed_groups(&self) -> Result<Vec<ListedGroup>, ErrorReply> {
         let request = ListGroupsRequest::default();
-        let present: ListGroupsResponse = self.consult(&api::LIST_GROUPS, &request, &[]).await?;
+        let present: ListGroupsResponse =
+            self.call_coordinator(&api::LIST_GROUPS, &request, &[]).await?;
         let mut groups = present.groups;
         let names: BTreeSet<_> = groups.iter().map(|group| group.group_id.clone()).collect();
         let empty = self.kinds(|group| !names.contains(group)).await?;
@@ -70,7 +71,7 @@ impl Broker {
         &self,
         request: &DescribeGroupsRequest,
     ) -> Result<Vec<DescribedGroup>, ErrorReply> {
-        let answer = self.consult(&api::DESCRIBE_GROUPS, request, &[]).await?;
+        let answer = self.call_coordinator(&api::DESCRIBE_GROUPS, request, &[]).await?;
         let DescribeGroupsResponse { mut groups, .. } = answer;
         let is_dead = |name: &str| {
             groups.iter().any(|group| group.group_state == DEAD && group.group_id == name)
@@ -102,7 +103,7 @@ impl Broker {
         // `finish` fails only if there is nothing to delete.
         let records = builder.finish(None).unwrap_or_default();
         let request = DeleteGroupsRequest { groups_names: vec![name.to_owned()] };
-        let answer = self.consult(&api::DELETE_GROUPS, &request, &records).await?;
+        let answer = self.call_coordinator(&api::DELETE_GROUPS, &request, &records).await?;
         let DeleteGroupsResponse { results, .. } = answer;
         Ok(results.first().map_or(error::UNKNOWN, |result| result.error_code))
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use pyralog_wire::rights::Permission::{self, Manage, Read, Write};
 use pyralog_wire::rights::{Rights, Scope};
 
-use super::{Allowed, Judge};
+use super::{Allowed, RequestAuthorizer};
 use crate::configs::{GROUP, TOPIC};
 use crate::coordinator::Kind;
 use crate::error;
@@ -45,14 +45,14 @@ use crate::messages::transactions::{
 type Amend<A> = Box<dyn FnOnce(&mut A, &Rights)>;
 
 /// The result of removing the denied parts from a request.
-pub(super) struct Sifted<A> {
+pub(super) struct FilteredRequest<A> {
     /// Whether any part of the request is left to execute.
     pub(super) has_rest: bool,
     /// Adds the errors for the denied parts to the response, and removes the entries that the account must not see.
     pub(super) amend: Amend<A>,
 }
 
-impl<A: 'static> Sifted<A> {
+impl<A: 'static> FilteredRequest<A> {
     fn all() -> Self {
         Self { has_rest: true, amend: Box::new(|_, _| {}) }
     }
@@ -106,7 +106,7 @@ macro_rules! partitions {
 /// Returns the error entry for a topic if the account may not commit its offsets. `allowed` is the result of the
 /// request-level checks.
 fn refuse_commit(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     allowed: &Allowed,
     topic: &str,
     indexes: impl Iterator<Item = i32>,
@@ -117,23 +117,23 @@ fn refuse_commit(
 }
 
 pub(super) fn commit(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut OffsetCommitRequest,
-) -> Sifted<OffsetCommitResponse> {
+) -> FilteredRequest<OffsetCommitResponse> {
     let allowed = judge.require(Read, Scope::Group, &request.group_id);
-    Sifted::of(&mut request.topics, list!(OffsetCommitResponse.topics), |topic| {
+    FilteredRequest::of(&mut request.topics, list!(OffsetCommitResponse.topics), |topic| {
         let indexes = topic.partitions.iter().map(|it| it.partition_index);
         refuse_commit(judge, &allowed, &topic.name, indexes)
     })
 }
 
 pub(super) fn commit_in_transaction(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut TxnOffsetCommitRequest,
-) -> Sifted<TxnOffsetCommitResponse> {
+) -> FilteredRequest<TxnOffsetCommitResponse> {
     let allowed = judge.require(Write, Scope::Transaction, &request.transactional_id);
     let allowed = allowed.and_then(|()| judge.require(Read, Scope::Group, &request.group_id));
-    Sifted::of(&mut request.topics, list!(TxnOffsetCommitResponse.topics), |topic| {
+    FilteredRequest::of(&mut request.topics, list!(TxnOffsetCommitResponse.topics), |topic| {
         let indexes = topic.partitions.iter().map(|it| it.partition_index);
         refuse_commit(judge, &allowed, &topic.name, indexes)
     })
@@ -142,18 +142,18 @@ pub(super) fn commit_in_transaction(
 /// Authorizes the groups of an `OffsetFetch`. The core authorizes the topics, because they are looked up with the
 /// client's rights.
 pub(super) fn positions(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut OffsetFetchRequest,
-) -> Sifted<OffsetFetchResponse> {
+) -> FilteredRequest<OffsetFetchResponse> {
     if !request.groups.is_empty() {
-        return Sifted::of(&mut request.groups, list!(OffsetFetchResponse.groups), |it| {
+        return FilteredRequest::of(&mut request.groups, list!(OffsetFetchResponse.groups), |it| {
             let (error_code, _) = judge.require(Read, Scope::Group, &it.group_id).err()?;
             let group_id = it.group_id.clone();
             Some(OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code })
         });
     }
     let Err((error_code, _)) = judge.require(Read, Scope::Group, &request.group_id) else {
-        return Sifted::all();
+        return FilteredRequest::all();
     };
     // Version 1 has error codes only per partition.
     let topics = request.topics.take().into_iter().flatten().map(|topic| {
@@ -162,17 +162,17 @@ pub(super) fn positions(
         OffsetFetchResponseTopic { name: topic.name, partitions }
     });
     let topics = topics.collect();
-    Sifted::nothing(OffsetFetchResponse { topics, error_code, ..Default::default() })
+    FilteredRequest::nothing(OffsetFetchResponse { topics, error_code, ..Default::default() })
 }
 
 pub(super) fn delete_positions(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut OffsetDeleteRequest,
-) -> Sifted<OffsetDeleteResponse> {
+) -> FilteredRequest<OffsetDeleteResponse> {
     if let Err((error_code, _)) = judge.require(Manage, Scope::Group, &request.group_id) {
-        return Sifted::nothing(OffsetDeleteResponse { error_code, ..Default::default() });
+        return FilteredRequest::nothing(OffsetDeleteResponse { error_code, ..Default::default() });
     }
-    Sifted::of(&mut request.topics, list!(OffsetDeleteResponse.topics), |topic| {
+    FilteredRequest::of(&mut request.topics, list!(OffsetDeleteResponse.topics), |topic| {
         let (code, _) = judge.require(Read, Scope::Log, &topic.name).err()?;
         let indexes = topic.partitions.iter().map(|it| it.partition_index);
         let partitions = partitions!(OffsetDeleteResponsePartition, indexes, code);
@@ -180,18 +180,21 @@ pub(super) fn delete_positions(
     })
 }
 
-pub(super) fn list_groups(_: &Judge<'_>, _: &mut ListGroupsRequest) -> Sifted<ListGroupsResponse> {
-    Sifted::all().hiding(|answer: &mut ListGroupsResponse, rights| {
+pub(super) fn list_groups(
+    _: &RequestAuthorizer<'_>,
+    _: &mut ListGroupsRequest,
+) -> FilteredRequest<ListGroupsResponse> {
+    FilteredRequest::all().hiding(|answer: &mut ListGroupsResponse, rights| {
         answer.groups.retain(|it| rights.show(Scope::Group, &it.group_id));
     })
 }
 
 /// Authorizes `DescribeGroups`. A member that reads a topic hidden from the account is shown without any of its topics.
 pub(super) fn describe_groups(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut DescribeGroupsRequest,
-) -> Sifted<DescribeGroupsResponse> {
-    Sifted::of(&mut request.groups, list!(DescribeGroupsResponse.groups), |group| {
+) -> FilteredRequest<DescribeGroupsResponse> {
+    FilteredRequest::of(&mut request.groups, list!(DescribeGroupsResponse.groups), |group| {
         let (error_code, _) = judge.require(Read, Scope::Group, group).err()?;
         Some(DescribedGroup { error_code, group_id: group.clone(), ..Default::default() })
     })
@@ -214,14 +217,18 @@ fn hide_topics(assignment: &mut DescribedAssignment, rights: &Rights) {
 }
 
 pub(super) fn describe_modern_groups(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut GroupDescribeRequest,
-) -> Sifted<ConsumerGroupDescribeResponse> {
-    Sifted::of(&mut request.group_ids, list!(ConsumerGroupDescribeResponse.groups), |group| {
-        let (error_code, text) = judge.require(Read, Scope::Group, group).err()?;
-        let (group_id, error_message) = (group.clone(), Some(text));
-        Some(ModernDescribedGroup { error_code, error_message, group_id, ..Default::default() })
-    })
+) -> FilteredRequest<ConsumerGroupDescribeResponse> {
+    FilteredRequest::of(
+        &mut request.group_ids,
+        list!(ConsumerGroupDescribeResponse.groups),
+        |group| {
+            let (error_code, text) = judge.require(Read, Scope::Group, group).err()?;
+            let (group_id, error_message) = (group.clone(), Some(text));
+            Some(ModernDescribedGroup { error_code, error_message, group_id, ..Default::default() })
+        },
+    )
     .hiding(|answer, rights| {
         for member in answer.groups.iter_mut().flat_map(|group| &mut group.members) {
             member.subscribed_topic_names.retain(|topic| rights.show(Scope::Log, topic));
@@ -232,10 +239,10 @@ pub(super) fn describe_modern_groups(
 }
 
 pub(super) fn describe_share_groups(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut GroupDescribeRequest,
-) -> Sifted<ShareGroupDescribeResponse> {
-    Sifted::of(&mut request.group_ids, list!(ShareGroupDescribeResponse.groups), |group| {
+) -> FilteredRequest<ShareGroupDescribeResponse> {
+    FilteredRequest::of(&mut request.group_ids, list!(ShareGroupDescribeResponse.groups), |group| {
         let (error_code, text) = judge.require(Read, Scope::Group, group).err()?;
         let (group_id, error_message) = (group.clone(), Some(text));
         Some(DescribedShareGroup { error_code, error_message, group_id, ..Default::default() })
@@ -249,10 +256,10 @@ pub(super) fn describe_share_groups(
 }
 
 pub(super) fn delete_groups(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut DeleteGroupsRequest,
-) -> Sifted<DeleteGroupsResponse> {
-    Sifted::of(&mut request.groups_names, list!(DeleteGroupsResponse.results), |group| {
+) -> FilteredRequest<DeleteGroupsResponse> {
+    FilteredRequest::of(&mut request.groups_names, list!(DeleteGroupsResponse.results), |group| {
         let (error_code, _) = judge.require(Manage, Scope::Group, group).err()?;
         Some(DeletableGroupResult { group_id: group.clone(), error_code })
     })
@@ -261,65 +268,81 @@ pub(super) fn delete_groups(
 /// Authorizes the groups of a `DescribeShareGroupOffsets`. Topics are listed with the client's rights, so only visible
 /// topics are reported.
 pub(super) fn share_offsets(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut DescribeShareGroupOffsetsRequest,
-) -> Sifted<DescribeShareGroupOffsetsResponse> {
-    Sifted::of(&mut request.groups, list!(DescribeShareGroupOffsetsResponse.groups), |it| {
-        let (error_code, text) = judge.require(Read, Scope::Group, &it.group_id).err()?;
-        let (group_id, error_message) = (it.group_id.clone(), Some(text));
-        Some(ShareGroupOffsets { group_id, topics: Vec::new(), error_code, error_message })
-    })
+) -> FilteredRequest<DescribeShareGroupOffsetsResponse> {
+    FilteredRequest::of(
+        &mut request.groups,
+        list!(DescribeShareGroupOffsetsResponse.groups),
+        |it| {
+            let (error_code, text) = judge.require(Read, Scope::Group, &it.group_id).err()?;
+            let (group_id, error_message) = (it.group_id.clone(), Some(text));
+            Some(ShareGroupOffsets { group_id, topics: Vec::new(), error_code, error_message })
+        },
+    )
 }
 
 pub(super) fn alter_share_offsets(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut AlterShareGroupOffsetsRequest,
-) -> Sifted<AlterShareGroupOffsetsResponse> {
+) -> FilteredRequest<AlterShareGroupOffsetsResponse> {
     type Answer = AlterShareGroupOffsetsResponse;
     if let Err((error_code, text)) = judge.require(Manage, Scope::Group, &request.group_id) {
-        return Sifted::nothing(Answer {
+        return FilteredRequest::nothing(Answer {
             error_code,
             error_message: Some(text),
             ..Default::default()
         });
     }
-    Sifted::of(&mut request.topics, list!(AlterShareGroupOffsetsResponse.responses), |topic| {
-        let (code, _) = judge.require(Read, Scope::Log, &topic.topic_name).err()?;
-        let indexes = topic.partitions.iter().map(|it| it.partition_index);
-        let partitions = partitions!(AlteredSharePartition, indexes, code);
-        Some(AlteredShareTopic { topic_name: topic.topic_name.clone(), topic_id: 0, partitions })
-    })
+    FilteredRequest::of(
+        &mut request.topics,
+        list!(AlterShareGroupOffsetsResponse.responses),
+        |topic| {
+            let (code, _) = judge.require(Read, Scope::Log, &topic.topic_name).err()?;
+            let indexes = topic.partitions.iter().map(|it| it.partition_index);
+            let partitions = partitions!(AlteredSharePartition, indexes, code);
+            Some(AlteredShareTopic {
+                topic_name: topic.topic_name.clone(),
+                topic_id: 0,
+                partitions,
+            })
+        },
+    )
 }
 
 pub(super) fn delete_share_offsets(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut DeleteShareGroupOffsetsRequest,
-) -> Sifted<DeleteShareGroupOffsetsResponse> {
+) -> FilteredRequest<DeleteShareGroupOffsetsResponse> {
     type Answer = DeleteShareGroupOffsetsResponse;
     if let Err((error_code, text)) = judge.require(Manage, Scope::Group, &request.group_id) {
-        return Sifted::nothing(Answer {
+        return FilteredRequest::nothing(Answer {
             error_code,
             error_message: Some(text),
             ..Default::default()
         });
     }
-    Sifted::of(&mut request.topics, list!(DeleteShareGroupOffsetsResponse.responses), |topic| {
-        let (error_code, text) = judge.require(Read, Scope::Log, &topic.topic_name).err()?;
-        let (topic_name, error_message) = (topic.topic_name.clone(), Some(text));
-        Some(DeletedShareTopic { topic_name, topic_id: 0, error_code, error_message })
-    })
+    FilteredRequest::of(
+        &mut request.topics,
+        list!(DeleteShareGroupOffsetsResponse.responses),
+        |topic| {
+            let (error_code, text) = judge.require(Read, Scope::Log, &topic.topic_name).err()?;
+            let (topic_name, error_message) = (topic.topic_name.clone(), Some(text));
+            Some(DeletedShareTopic { topic_name, topic_id: 0, error_code, error_message })
+        },
+    )
 }
 
 /// Authorizes `AddPartitionsToTxn`. As in Kafka, either all partitions are added or none.
 pub(super) fn add_partitions(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut AddPartitionsToTxnRequest,
-) -> Sifted<AddPartitionsToTxnResponse> {
+) -> FilteredRequest<AddPartitionsToTxnResponse> {
     let allowed = judge.require(Write, Scope::Transaction, &request.transactional_id);
     let writes =
         |topic: &str| allowed.clone().and_then(|()| judge.require(Write, Scope::Log, topic));
     if allowed.is_ok() && request.topics.iter().all(|topic| writes(&topic.name).is_ok()) {
-        return Sifted::all();
+        return FilteredRequest::all();
     }
     let results = request.topics.drain(..).map(|topic| {
         let code = writes(&topic.name).err().map_or(error::OPERATION_NOT_ATTEMPTED, |it| it.0);
@@ -327,14 +350,17 @@ pub(super) fn add_partitions(
         let results = partitions!(AddPartitionsToTxnPartitionResult, indexes, code);
         AddPartitionsToTxnTopicResult { name: topic.name, results }
     });
-    Sifted::nothing(AddPartitionsToTxnResponse { throttle_time_ms: 0, results: results.collect() })
+    FilteredRequest::nothing(AddPartitionsToTxnResponse {
+        throttle_time_ms: 0,
+        results: results.collect(),
+    })
 }
 
 pub(super) fn write_markers(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut WriteTxnMarkersRequest,
-) -> Sifted<WriteTxnMarkersResponse> {
-    Sifted::of(&mut request.markers, list!(WriteTxnMarkersResponse.markers), |marker| {
+) -> FilteredRequest<WriteTxnMarkersResponse> {
+    FilteredRequest::of(&mut request.markers, list!(WriteTxnMarkersResponse.markers), |marker| {
         let (code, _) = judge.require(Manage, Scope::Server, "").err()?;
         let topics = marker.topics.iter().map(|topic| {
             let indexes = topic.partition_indexes.iter().copied();
@@ -346,10 +372,10 @@ pub(super) fn write_markers(
 }
 
 pub(super) fn list_transactions(
-    _: &Judge<'_>,
+    _: &RequestAuthorizer<'_>,
     _: &mut ListTransactionsRequest,
-) -> Sifted<ListTransactionsResponse> {
-    Sifted::all().hiding(|answer: &mut ListTransactionsResponse, rights| {
+) -> FilteredRequest<ListTransactionsResponse> {
+    FilteredRequest::all().hiding(|answer: &mut ListTransactionsResponse, rights| {
         answer
             .transaction_states
             .retain(|it| rights.show(Scope::Transaction, &it.transactional_id));
@@ -357,14 +383,14 @@ pub(super) fn list_transactions(
 }
 
 pub(super) fn describe_transactions(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut DescribeTransactionsRequest,
-) -> Sifted<DescribeTransactionsResponse> {
-    Sifted::of(
+) -> FilteredRequest<DescribeTransactionsResponse> {
+    FilteredRequest::of(
         &mut request.transactional_ids,
         list!(DescribeTransactionsResponse.transaction_states),
         |id| {
-            let (error_code, _) = judge.sees(Scope::Transaction, id).err()?;
+            let (error_code, _) = judge.require_visible(Scope::Transaction, id).err()?;
             Some(DescribedTransaction {
                 error_code,
                 transactional_id: id.clone(),
@@ -381,9 +407,14 @@ pub(super) fn describe_transactions(
 
 /// Checks that the account may read or change the configs of a resource. Any permission on a topic allows reading its
 /// configs.
-fn configures(judge: &Judge<'_>, permission: Permission, kind: i8, name: &str) -> Allowed {
+fn require_config_access(
+    judge: &RequestAuthorizer<'_>,
+    permission: Permission,
+    kind: i8,
+    name: &str,
+) -> Allowed {
     match kind {
-        TOPIC if permission == Read => judge.sees(Scope::Log, name),
+        TOPIC if permission == Read => judge.require_visible(Scope::Log, name),
         TOPIC => judge.require(permission, Scope::Log, name),
         GROUP => judge.require(permission, Scope::Group, name),
         _ => judge.require(permission, Scope::Server, ""),
@@ -391,12 +422,12 @@ fn configures(judge: &Judge<'_>, permission: Permission, kind: i8, name: &str) -
 }
 
 pub(super) fn describe_configs(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut DescribeConfigsRequest,
-) -> Sifted<DescribeConfigsResponse> {
-    Sifted::of(&mut request.resources, list!(DescribeConfigsResponse.results), |it| {
+) -> FilteredRequest<DescribeConfigsResponse> {
+    FilteredRequest::of(&mut request.resources, list!(DescribeConfigsResponse.results), |it| {
         let (error_code, text) =
-            configures(judge, Read, it.resource_type, &it.resource_name).err()?;
+            require_config_access(judge, Read, it.resource_type, &it.resource_name).err()?;
         Some(DescribeConfigsResult {
             error_code,
             error_message: Some(text),
@@ -408,29 +439,29 @@ pub(super) fn describe_configs(
 }
 
 fn refuse_change(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     resource_type: i8,
     name: &str,
 ) -> Option<AlterConfigsResourceResponse> {
-    let (error_code, text) = configures(judge, Manage, resource_type, name).err()?;
+    let (error_code, text) = require_config_access(judge, Manage, resource_type, name).err()?;
     let (error_message, resource_name) = (Some(text), name.to_owned());
     Some(AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name })
 }
 
 pub(super) fn replace_configs(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut AlterConfigsRequest,
-) -> Sifted<AlterConfigsResponse> {
-    Sifted::of(&mut request.resources, list!(AlterConfigsResponse.responses), |it| {
+) -> FilteredRequest<AlterConfigsResponse> {
+    FilteredRequest::of(&mut request.resources, list!(AlterConfigsResponse.responses), |it| {
         refuse_change(judge, it.resource_type, &it.resource_name)
     })
 }
 
 pub(super) fn change_configs(
-    judge: &Judge<'_>,
+    judge: &RequestAuthorizer<'_>,
     request: &mut IncrementalAlterConfigsRequest,
-) -> Sifted<AlterConfigsResponse> {
-    Sifted::of(&mut request.resources, list!(AlterConfigsResponse.responses), |it| {
+) -> FilteredRequest<AlterConfigsResponse> {
+    FilteredRequest::of(&mut request.resources, list!(AlterConfigsResponse.responses), |it| {
         refuse_change(judge, it.resource_type, &it.resource_name)
     })
 }

@@ -17,7 +17,7 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use crate::api::{self, Api, Head};
+use crate::api::{self, Api, RequestHead};
 use crate::broker::{Broker, ask};
 use crate::codec::Field;
 use crate::messages::groups::{
@@ -30,7 +30,7 @@ use crate::messages::modern::{
 use crate::{error, groups};
 
 /// The member epoch with which a member leaves its group in the Kafka protocol.
-const LEAVES: i32 = -1;
+const LEAVE_GROUP_EPOCH: i32 = -1;
 
 /// The byte range of the null client id in a request header, after the API key, version and correlation id.
 const CLIENT_NAME: Range<usize> = 8..10;
@@ -64,7 +64,7 @@ pub async fn heartbeat(
     if answer.as_ref().is_err_and(|refused| refused.is(ErrorCode::MemberFenced)) {
         // A member with a stale epoch is still in the group. It leaves now, so that the others need not wait for its
         // partitions. If leaving fails, they have to wait.
-        heartbeat.beat(LEAVES).await.ok();
+        heartbeat.send_heartbeat(LEAVE_GROUP_EPOCH).await.ok();
     }
     answer
 }
@@ -74,10 +74,10 @@ impl Heartbeat<'_> {
         let GroupHeartbeat { member, epoch, intent, .. } = self.request;
         self.commit(epoch.cast_signed(), &self.request.positions).await?;
         if intent == MemberIntent::Leave {
-            self.beat(LEAVES).await?; // A rejection means that the member has already left.
+            self.send_heartbeat(LEAVE_GROUP_EPOCH).await?; // A rejection means that the member has already left.
             return Ok(GroupAssignment { member, epoch: 0, interval_ms: 0, positions: Vec::new() });
         }
-        let answer = self.beat(epoch.cast_signed()).await?;
+        let answer = self.send_heartbeat(epoch.cast_signed()).await?;
         self.check(answer.error_code, answer.error_message)?;
         let mut positions = Vec::new();
         if intent == MemberIntent::Read {
@@ -108,13 +108,14 @@ impl Heartbeat<'_> {
             topics: vec![OffsetCommitRequestTopic { name, partitions }],
             ..Default::default()
         };
-        let answer: OffsetCommitResponse = self.ask(&api::OFFSET_COMMIT, &commit).await?;
+        let answer: OffsetCommitResponse =
+            self.send_to_coordinator(&api::OFFSET_COMMIT, &commit).await?;
         let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
         partitions.try_for_each(|it| self.check(it.error_code, None))
     }
 
     /// Sends a full heartbeat, so that the response includes the assignment.
-    async fn beat(&self, epoch: i32) -> Result<GroupHeartbeatResponse, ErrorReply> {
+    async fn send_heartbeat(&self, epoch: i32) -> Result<GroupHeartbeatResponse, ErrorReply> {
         let GroupHeartbeat { group, name, log, intent, positions, .. } = &self.request;
         let held = (*intent == MemberIntent::Hold).then(|| TopicPartitions {
             topic_id: self.broker.topic_id(*log),
@@ -129,7 +130,7 @@ impl Heartbeat<'_> {
             topic_partitions: Some(held.into_iter().collect()),
             ..Default::default()
         };
-        self.ask(&api::CONSUMER_GROUP_HEARTBEAT, &beat).await
+        self.send_to_coordinator(&api::CONSUMER_GROUP_HEARTBEAT, &beat).await
     }
 
     /// Returns the offset at which the member resumes in each assigned partition. A partition whose offset is
@@ -178,7 +179,7 @@ impl Heartbeat<'_> {
         let (group_id, topics) = (self.request.group.clone(), Some(vec![topic]));
         let groups = vec![OffsetFetchRequestGroup { group_id, topics, ..Default::default() }];
         let fetch = OffsetFetchRequest { groups, require_stable: true, ..Default::default() };
-        let frame = Bytes::from(Head::ask(&api::OFFSET_FETCH, &fetch).1);
+        let frame = Bytes::from(RequestHead::encode_internal_request(&api::OFFSET_FETCH, &fetch).1);
         let answer = groups::positions(self.broker.clone(), fetch, frame).await;
         let topics = answer.groups.into_iter().flat_map(|group| group.topics);
         let told = topics.flat_map(|it| it.partitions).filter(|it| it.error_code == error::NONE);
@@ -186,12 +187,12 @@ impl Heartbeat<'_> {
         told.map(|it| (it.partition_index, next(it.committed_offset))).collect()
     }
 
-    async fn ask<A: Field>(
+    async fn send_to_coordinator<A: Field>(
         &self,
         api: &'static Api,
         message: &impl Field,
     ) -> Result<A, ErrorReply> {
-        let (head, mut frame) = Head::ask(api, message);
+        let (head, mut frame) = RequestHead::encode_internal_request(api, message);
         let client = self.request.client.as_bytes();
         let len = i16::try_from(client.len()).expect("the length of the client id is validated");
         frame.splice(CLIENT_NAME, len.to_be_bytes().iter().chain(client).copied());
@@ -199,7 +200,8 @@ impl Heartbeat<'_> {
             // The offsets log is still being created. The caller would take `UnknownLog` to mean its own log.
             if refused.is(ErrorCode::UnknownLog) { ErrorCode::Busy.into() } else { refused }
         })?;
-        head.read_answer(answer).map_err(|it| ErrorReply::new(ErrorCode::Internal, it.to_string()))
+        head.decode_response(answer)
+            .map_err(|it| ErrorReply::new(ErrorCode::Internal, it.to_string()))
     }
 
     fn member_id(&self) -> String {

@@ -12,10 +12,10 @@ use pyralog_formats::limits::BATCH_BYTES_MAX;
 use pyralog_wire::message::{Append, FetchBatch};
 use pyralog_wire::{ErrorCode, Response};
 
-use super::Refused;
+use super::ProduceError;
 use crate::broker::Broker;
 use crate::error;
-use crate::records::for_readers;
+use crate::records::to_kafka_batches;
 
 /// A checksum for each record of a batch, in order.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl RecordChecksums {
         broker: &Broker,
         append: Append,
         base: Offset,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ProduceError> {
         let unreadable = || {
             let text = "the batch with these sequence numbers cannot be read yet: send it again";
             (error::REQUEST_TIMED_OUT, text.to_owned())
@@ -54,7 +54,7 @@ impl RecordChecksums {
                 _ => return Err(unreadable()),
             };
             let next = fetched.next_offset.max(fetched.low);
-            let stored = for_readers(&stored).ok().filter(|_| next > offset);
+            let stored = to_kafka_batches(&stored).ok().filter(|_| next > offset);
             if !self.matches(base, &stored.ok_or_else(unreadable)?.joined()) {
                 let text =
                     "different records already have these sequence numbers: use a new producer";

@@ -79,8 +79,9 @@ fn codes<const N: usize>(script: [(i32, Option<ErrorReply>); N]) -> ([i16; N], u
         let (log, partition) = (LogId::new(1), PartitionId::ZERO);
         let append = Append { log, partition, durability: None, acks: Acks::Quorum };
         let terms = RequestTerms { version: 9, wants_answer: true, transaction: String::new() };
-        let sending =
-            async { Begun::new(&broker, &terms, append, &batch).await?.finish(&broker).await };
+        let sending = async {
+            PendingProduce::new(&broker, &terms, append, &batch).await?.finish(&broker).await
+        };
         sending.now_or_never().unwrap().map_or_else(|(code, _)| code, |_| error::NONE)
     });
     (codes, core.last_sequence.get())
@@ -120,12 +121,12 @@ fn a_batch_is_not_lost_when_sequence_numbers_wrap() {
 
 #[test]
 fn numbers_of_producers_go_on_when_theirs_begin_again() {
-    assert_eq!(meant(0, 0), 0);
-    assert_eq!(meant(7, 7), 7);
-    assert_eq!(meant(3, 7), 3, "sent again");
-    assert_eq!(meant(9, 7), 9, "one is missing");
-    assert_eq!(meant(0, SEQUENCES), SEQUENCES);
-    assert_eq!(meant(5, 3 * SEQUENCES + 5), 3 * SEQUENCES + 5);
-    assert_eq!(meant(i32::MAX, SEQUENCES + 10), SEQUENCES - 1, "sent again");
-    assert_eq!(meant(2, SEQUENCES - 1), SEQUENCES + 2, "one is missing");
+    assert_eq!(unwrap_sequence(0, 0), 0);
+    assert_eq!(unwrap_sequence(7, 7), 7);
+    assert_eq!(unwrap_sequence(3, 7), 3, "sent again");
+    assert_eq!(unwrap_sequence(9, 7), 9, "one is missing");
+    assert_eq!(unwrap_sequence(0, SEQUENCES), SEQUENCES);
+    assert_eq!(unwrap_sequence(5, 3 * SEQUENCES + 5), 3 * SEQUENCES + 5);
+    assert_eq!(unwrap_sequence(i32::MAX, SEQUENCES + 10), SEQUENCES - 1, "sent again");
+    assert_eq!(unwrap_sequence(2, SEQUENCES - 1), SEQUENCES + 2, "one is missing");
 }

@@ -11,11 +11,11 @@ use pyralog_wire::positions::Subject;
 use super::exchange::ChangeSettings;
 use super::queue::Queue;
 use super::settings::{self, DEFAULTS, Settings};
-use super::{Shares, Turn, position};
+use super::{OffsetsLogGuard, Shares, position};
 use crate::api;
 use crate::broker::Broker;
-use crate::coordinator::{Groups, Place};
-use crate::error::{self, Refusal, told};
+use crate::coordinator::{Groups, PartitionKey};
+use crate::error::{self, Refusal, to_error_fields};
 use crate::limits::SHARE_NAME_BYTES_MAX;
 use crate::messages::admin::{AlterConfigsResourceResponse, AlterableConfig};
 use crate::messages::modern::GroupDescribeRequest;
@@ -41,7 +41,7 @@ impl Shares {
     ) -> AlterShareGroupOffsetsResponse {
         let (group, mut responses) = (&request.group_id, Vec::new());
         let done = async {
-            let _turn = self.turn_at_empty(group, members).await?;
+            let _turn = self.lock_for_empty_group(group, members).await?;
             for topic in request.topics {
                 let log = self.route(&topic.topic_name).await;
                 let partitions = topic.partitions.iter().map(|it| {
@@ -52,7 +52,11 @@ impl Shares {
                         let number = number.ok_or(error::UNKNOWN_TOPIC_OR_PARTITION)?;
                         let start =
                             u64::try_from(it.start_offset).map_err(|_| error::INVALID_REQUEST)?;
-                        self.note(position(group, (log.id, number), Some(&Queue::new(start))));
+                        self.stage_record(position(
+                            group,
+                            (log.id, number),
+                            Some(&Queue::new(start)),
+                        ));
                         Ok(())
                     });
                     let error_code = changed.err().unwrap_or(error::NONE);
@@ -72,7 +76,7 @@ impl Shares {
             }
             self.write().await.map_err(unavailable)
         };
-        let (error_code, error_message) = told(done.await);
+        let (error_code, error_message) = to_error_fields(done.await);
         AlterShareGroupOffsetsResponse { throttle_time_ms: 0, error_code, error_message, responses }
     }
 
@@ -84,14 +88,14 @@ impl Shares {
     ) -> DeleteShareGroupOffsetsResponse {
         let (group, mut responses) = (&request.group_id, Vec::new());
         let done = async {
-            let _turn = self.turn_at_empty(group, members).await?;
+            let _turn = self.lock_for_empty_group(group, members).await?;
             let names: BTreeSet<_> = request.topics.into_iter().map(|it| it.topic_name).collect();
             for topic_name in names {
                 let mut topic = DeletedShareTopic { topic_name, ..Default::default() };
                 match self.route(&topic.topic_name).await {
                     Ok(log) => {
                         (0..log.config.partitions)
-                            .for_each(|it| self.note(position(group, (log.id, it), None)));
+                            .for_each(|it| self.stage_record(position(group, (log.id, it), None)));
                         topic.topic_id = self.broker.topic_id(log.id);
                     }
                     Err(code) => topic.error_code = code,
@@ -100,7 +104,7 @@ impl Shares {
             }
             self.write().await.map_err(unavailable)
         };
-        let (error_code, error_message) = told(done.await);
+        let (error_code, error_message) = to_error_fields(done.await);
         DeleteShareGroupOffsetsResponse {
             throttle_time_ms: 0,
             error_code,
@@ -116,7 +120,7 @@ impl Shares {
     ) -> AlterConfigsResourceResponse {
         let group = &request.group;
         let done = async {
-            let _turn = self.turn_at(group).await?;
+            let _turn = self.lock_for_group(group).await?;
             let set = self.broker.share_settings(group).await;
             let mut set = set.map_err(|refused| (error::of(&refused), refused.message))?;
             for AlterableConfig { name, value } in request.wanted {
@@ -133,7 +137,7 @@ impl Shares {
             }
             let changed = Settings::of(&set).map_err(|text| (error::INVALID_CONFIG, text))?;
             if !request.validate_only {
-                self.note(settings::record(group, &set));
+                self.stage_record(settings::record(group, &set));
                 self.write().await.map_err(unavailable)?;
                 self.groups
                     .borrow_mut()
@@ -142,26 +146,26 @@ impl Shares {
             }
             Ok(())
         };
-        let (error_code, error_message) = told(done.await);
+        let (error_code, error_message) = to_error_fields(done.await);
         AlterConfigsResourceResponse { error_code, error_message, ..Default::default() }
     }
 
-    async fn turn_at(&self, group: &str) -> Result<Turn<'_>, Refusal> {
+    async fn lock_for_group(&self, group: &str) -> Result<OffsetsLogGuard<'_>, Refusal> {
         if !is_name(group) {
             let text = format!("the group id must have 1 to {SHARE_NAME_BYTES_MAX} bytes");
             return Err((error::INVALID_GROUP_ID, text));
         }
-        self.turn().await.map_err(unavailable)
+        self.lock_and_flush().await.map_err(unavailable)
     }
 
-    /// Acquires the `Turn` and unloads a group's queues. Fails if the group has members. A member that joins afterwards
-    /// must wait for the `Turn` to load the queues.
-    async fn turn_at_empty(
+    /// Acquires the `OffsetsLogGuard` and unloads a group's queues. Fails if the group has members. A member that joins afterwards
+    /// must wait for the `OffsetsLogGuard` to load the queues.
+    async fn lock_for_empty_group(
         &self,
         group: &str,
         members: &RefCell<Groups>,
-    ) -> Result<Turn<'_>, Refusal> {
-        let turn = self.turn_at(group).await?;
+    ) -> Result<OffsetsLogGuard<'_>, Refusal> {
+        let turn = self.lock_for_group(group).await?;
         if members.borrow().has_members(group) {
             return Err((error::NON_EMPTY_GROUP, format!("{group} has members: stop them first")));
         }
@@ -189,7 +193,7 @@ impl Broker {
         });
         let request =
             ChangeSettings { group: group.to_owned(), wanted: wanted.collect(), validate_only };
-        let answer = self.consult(&api::INCREMENTAL_ALTER_CONFIGS, &request, &[]).await;
+        let answer = self.call_coordinator(&api::INCREMENTAL_ALTER_CONFIGS, &request, &[]).await;
         match answer.map_err(|refused| (error::of(&refused), refused.message))? {
             AlterConfigsResourceResponse { error_code: error::NONE, .. } => Ok(()),
             refused => Err((refused.error_code, refused.error_message.unwrap_or_default())),
@@ -200,7 +204,7 @@ impl Broker {
     async fn queues(
         &self,
         wanted: &BTreeSet<&str>,
-    ) -> Result<BTreeMap<String, BTreeMap<Place, Queue>>, ErrorReply> {
+    ) -> Result<BTreeMap<String, BTreeMap<PartitionKey, Queue>>, ErrorReply> {
         let mut queues: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         if wanted.is_empty() {
             return Ok(queues);
@@ -220,7 +224,7 @@ impl Broker {
         request: &GroupDescribeRequest,
     ) -> Result<Vec<DescribedShareGroup>, ErrorReply> {
         let ShareGroupDescribeResponse { mut groups, .. } =
-            self.consult(&api::SHARE_GROUP_DESCRIBE, request, &[]).await?;
+            self.call_coordinator(&api::SHARE_GROUP_DESCRIBE, request, &[]).await?;
         let absent = groups.iter().filter(|it| it.members.is_empty()).map(|it| &*it.group_id);
         let empty = self.queues(&absent.collect()).await?;
         for group in groups.iter_mut().filter(|group| empty.contains_key(&group.group_id)) {
@@ -241,7 +245,7 @@ impl Broker {
         for group in groups {
             let queues = all.remove(&group.group_id).unwrap_or_default();
             let known = || {
-                let places: Vec<&Place> = queues.keys().collect();
+                let places: Vec<&PartitionKey> = queues.keys().collect();
                 let topics = places.chunk_by(|one, next| one.0 == next.0).filter_map(|places| {
                     let partitions = places.iter().map(|place| place.1.cast_signed()).collect();
                     Some(AskedShareTopic {

@@ -55,7 +55,7 @@ pub(super) struct Lock {
 
 /// The remaining capacity of one response.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct ResponseCapacity {
     pub(super) records: usize,
     pub(super) is_empty: bool,
 }
@@ -66,13 +66,13 @@ pub(super) struct Room {
 pub(crate) struct Queue {
     /// The first offset that has never been delivered.
     end: u64,
-    open: Vec<Open>,
+    open: Vec<OpenRecord>,
     /// Whether the queue has changes that must be stored.
     has_changed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Open {
+struct OpenRecord {
     offset: u64,
     /// The number of delivery attempts that ended with a release or an expired lock.
     failed: u16,
@@ -116,7 +116,7 @@ impl Queue {
         lock: &Lock,
         high: u64,
         settings: &Settings,
-        room: &mut Room,
+        room: &mut ResponseCapacity,
     ) -> Vec<AcquiredRecords> {
         let mut acquired = Vec::new();
         let mut index = 0;
@@ -125,7 +125,7 @@ impl Queue {
                 if self.end >= high || index >= settings.window {
                     break;
                 }
-                self.open.push(Open { offset: self.end, failed: 0, lock: None });
+                self.open.push(OpenRecord { offset: self.end, failed: 0, lock: None });
                 self.end += 1;
             }
             let open = &mut self.open[index];
@@ -134,8 +134,10 @@ impl Queue {
             if open.lock.is_none() && (room.is_empty || !is_last) {
                 open.lock = Some(lock.clone());
                 extend(&mut acquired, open.offset, (open.failed + 1).cast_signed());
-                *room =
-                    Room { records: if is_last { 0 } else { room.records - 1 }, is_empty: false };
+                *room = ResponseCapacity {
+                    records: if is_last { 0 } else { room.records - 1 },
+                    is_empty: false,
+                };
             }
         }
         acquired
@@ -190,7 +192,7 @@ impl Queue {
     }
 
     /// Unlocks records that were never sent to the member. This does not count as a delivery attempt.
-    pub(super) fn give_back(&mut self, member: &str, offsets: &Range<u64>) {
+    pub(super) fn release_unsent(&mut self, member: &str, offsets: &Range<u64>) {
         let within = self.within(offsets);
         for open in self.open[within].iter_mut().filter(|open| open.is_held_by(member)) {
             open.lock = None;
@@ -208,7 +210,7 @@ impl Queue {
 
     /// Discards the state for offsets at or above `high`. The partition has lost those records, and will reuse their
     /// offsets.
-    pub(super) fn cut(&mut self, high: u64) {
+    pub(super) fn truncate_to(&mut self, high: u64) {
         self.open.retain(|open| open.offset < high);
         self.end = self.end.min(high);
     }
@@ -220,7 +222,7 @@ impl Queue {
             open.fail();
             self.has_changed = true;
         }
-        let spent = |open: &mut Open| open.lock.is_none() && open.failed >= settings.attempts;
+        let spent = |open: &mut OpenRecord| open.lock.is_none() && open.failed >= settings.attempts;
         let given_up: Vec<u64> = self.open.extract_if(.., spent).map(|open| open.offset).collect();
         self.has_changed |= !given_up.is_empty();
         if self.open.is_empty() {
@@ -232,8 +234,9 @@ impl Queue {
     /// Encodes the queue as the value of its record header.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = [&[VERSION][..], &self.end.to_le_bytes()].concat();
-        let follows =
-            |one: &Open, next: &Open| one.offset + 1 == next.offset && one.failed == next.failed;
+        let follows = |one: &OpenRecord, next: &OpenRecord| {
+            one.offset + 1 == next.offset && one.failed == next.failed
+        };
         for run in self.open.chunk_by(follows) {
             bytes.extend(run[0].offset.to_le_bytes());
             bytes.extend(
@@ -257,7 +260,11 @@ impl Queue {
             }
             next = first.checked_add(count.into()).filter(|next| *next <= queue.end)?;
             let failed = u16::from_le_bytes([*f0, *f1]);
-            queue.open.extend((first..next).map(|offset| Open { offset, failed, lock: None }));
+            queue.open.extend((first..next).map(|offset| OpenRecord {
+                offset,
+                failed,
+                lock: None,
+            }));
         }
         Some(queue)
     }
@@ -269,7 +276,7 @@ impl Queue {
     }
 }
 
-impl Open {
+impl OpenRecord {
     fn is_held_by(&self, member: &str) -> bool {
         self.lock.as_ref().is_some_and(|lock| lock.holder.member == member)
     }

@@ -20,7 +20,7 @@ use super::exchange::{Exchange, Exchanged, Extent, Ranges};
 use super::queue::{extend, offsets};
 use crate::broker::{Broker, ask};
 use crate::codec::Pieces;
-use crate::coordinator::Place;
+use crate::coordinator::PartitionKey;
 use crate::fetch::read_from;
 use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE, SHARE_QUEUES_MAX, WAIT_MAX};
 use crate::messages::shares::{
@@ -31,12 +31,12 @@ use crate::messages::shares::{
 use crate::{api, error};
 
 /// The epoch that opens a share session.
-const OPENS: i32 = 0;
+const OPEN_SESSION_EPOCH: i32 = 0;
 /// The epoch that closes a share session.
-const CLOSES: i32 = -1;
+const CLOSE_SESSION_EPOCH: i32 = -1;
 
 /// Interval at which the coordinator is polled while other members hold the records.
-const AGAIN_MS: i64 = 50;
+const POLL_INTERVAL_MS: i64 = 50;
 /// Maximum number of coordinator polls per request. The member then gets a response, because it may itself hold the
 /// records that fill the window, and it cannot acknowledge them while it waits.
 const ROUNDS: usize = 4;
@@ -45,21 +45,21 @@ const ROUNDS: usize = 4;
 const READ_BYTES: u32 = 64 << 10;
 
 /// A partition as clients identify it: topic id and partition index.
-type Named = (u128, i32);
+type TopicIdPartition = (u128, i32);
 
 /// The share session of a member on one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Session {
     /// The group id and the member id.
     of: (String, String),
-    partitions: BTreeSet<Named>,
+    partitions: BTreeSet<TopicIdPartition>,
     /// A request counter that rotates which partition is served first.
     fetches: usize,
 }
 
 /// A response under construction.
 struct Delivery {
-    partitions: BTreeMap<Named, ShareFetchPartition>,
+    partitions: BTreeMap<TopicIdPartition, ShareFetchPartition>,
     bytes_left: usize,
     lock_ms: i32,
 }
@@ -90,7 +90,8 @@ pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFe
     let deadline_ms = broker.now_ms() + wait_ms;
     let acknowledged = broker.readable(request.topics, &mut delivery);
     // Opening a session also releases the records of the previous one, which the new session does not know about.
-    let mut exchange = Exchange { acknowledged, ends_session: epoch <= OPENS, ..member.clone() };
+    let mut exchange =
+        Exchange { acknowledged, ends_session: epoch <= OPEN_SESSION_EPOCH, ..member.clone() };
     for _ in 0..ROUNDS {
         exchange.wanted = broker.extents(&wanted, &mut delivery).await;
         exchange.records_max = request.max_records;
@@ -110,7 +111,10 @@ pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFe
         if returned.gaps.is_empty() {
             let is_busy = answer.is_busy || exchange.wanted.len() < wanted.len();
             broker
-                .wait(&exchange.wanted, if is_busy { left_ms.min(AGAIN_MS) } else { left_ms })
+                .wait(
+                    &exchange.wanted,
+                    if is_busy { left_ms.min(POLL_INTERVAL_MS) } else { left_ms },
+                )
                 .await;
         }
         exchange = member.clone();
@@ -131,7 +135,7 @@ pub(crate) async fn acknowledge(
     let epoch = request.share_session_epoch;
     let member = broker.exchange_for(request.group_id.as_ref(), request.member_id.as_ref());
     let member = match member {
-        Ok(member) if epoch > OPENS || epoch == CLOSES => member,
+        Ok(member) if epoch > OPEN_SESSION_EPOCH || epoch == CLOSE_SESSION_EPOCH => member,
         refused => {
             let error_code = refused.err().unwrap_or(error::INVALID_SHARE_SESSION_EPOCH);
             return ShareAcknowledgeResponse { error_code, ..Default::default() };
@@ -139,7 +143,7 @@ pub(crate) async fn acknowledge(
     };
     let mut delivery = Delivery::new(&request.topics, 0);
     let acknowledged = broker.readable(request.topics, &mut delivery);
-    let exchange = Exchange { acknowledged, ends_session: epoch == CLOSES, ..member };
+    let exchange = Exchange { acknowledged, ends_session: epoch == CLOSE_SESSION_EPOCH, ..member };
     broker.exchange(&exchange, &mut delivery).await;
     let told = |partition: ShareFetchPartition| ShareAcknowledgePartition {
         partition_index: partition.partition_index,
@@ -188,13 +192,17 @@ impl Broker {
     }
 
     /// Opens, updates or closes the share session. Returns its partitions in the order in which to serve them.
-    fn session(&self, request: &ShareFetchRequest, member: &Exchange) -> Result<Vec<Named>, i16> {
+    fn session(
+        &self,
+        request: &ShareFetchRequest,
+        member: &Exchange,
+    ) -> Result<Vec<TopicIdPartition>, i16> {
         let of = (member.group.clone(), member.member.clone());
         let mut session = self.share_session.take();
         match request.share_session_epoch {
-            CLOSES => return Ok(Vec::new()),
-            OPENS => session = Session { of, ..Default::default() },
-            ..CLOSES => return Err(error::INVALID_SHARE_SESSION_EPOCH),
+            CLOSE_SESSION_EPOCH => return Ok(Vec::new()),
+            OPEN_SESSION_EPOCH => session = Session { of, ..Default::default() },
+            ..CLOSE_SESSION_EPOCH => return Err(error::INVALID_SHARE_SESSION_EPOCH),
             _ if session.of != of => return Err(error::SHARE_SESSION_NOT_FOUND),
             _ => {}
         }
@@ -207,7 +215,7 @@ impl Broker {
         if session.partitions.len() > SHARE_QUEUES_MAX {
             return Err(error::SHARE_SESSION_LIMIT_REACHED);
         }
-        let mut partitions: Vec<Named> = session.partitions.iter().copied().collect();
+        let mut partitions: Vec<TopicIdPartition> = session.partitions.iter().copied().collect();
         session.fetches = (session.fetches + 1) % partitions.len().max(1);
         partitions.rotate_left(session.fetches);
         self.share_session.replace(session);
@@ -217,7 +225,7 @@ impl Broker {
     /// Resolves `at` to an offset, and returns it with the partition's watermarks.
     pub(super) async fn find_offset(
         &self,
-        (log, partition): Place,
+        (log, partition): PartitionKey,
         at: FetchFrom,
     ) -> Result<OffsetFound, ErrorReply> {
         let find = FindOffset { log, partition: partition.into(), at, level: ReadLevel::default() };
@@ -225,8 +233,8 @@ impl Broker {
     }
 
     /// Returns the watermarks of the `wanted` partitions. Records an error in `delivery` for each lookup that fails.
-    async fn extents(&self, wanted: &[Named], delivery: &mut Delivery) -> Vec<Extent> {
-        let extent = async |(topic_id, partition): Named| {
+    async fn extents(&self, wanted: &[TopicIdPartition], delivery: &mut Delivery) -> Vec<Extent> {
+        let extent = async |(topic_id, partition): TopicIdPartition| {
             let log = self.may_read(topic_id)?;
             let number = crate::broker::partition(partition)?.get();
             let found = self.find_offset((log, number), FetchFrom::Latest).await;
@@ -245,7 +253,7 @@ impl Broker {
 
     /// Sends an exchange to the coordinator, and records the acknowledgement results in `delivery`.
     async fn exchange(&self, exchange: &Exchange, delivery: &mut Delivery) -> Exchanged {
-        match self.consult::<Exchanged>(&api::SHARE_FETCH, exchange, &[]).await {
+        match self.call_coordinator::<Exchanged>(&api::SHARE_FETCH, exchange, &[]).await {
             Ok(answer) if answer.error_code == error::NONE => {
                 for refused in &answer.refused {
                     let partition = delivery.partition((refused.topic_id, refused.partition));
@@ -355,12 +363,12 @@ impl Delivery {
         delivery
     }
 
-    fn partition(&mut self, named: Named) -> &mut ShareFetchPartition {
+    fn partition(&mut self, named: TopicIdPartition) -> &mut ShareFetchPartition {
         let new = || ShareFetchPartition { partition_index: named.1, ..Default::default() };
         self.partitions.entry(named).or_insert_with(new)
     }
 
-    fn fail(&mut self, named: Named, code: i16) {
+    fn fail(&mut self, named: TopicIdPartition, code: i16) {
         self.partition(named).error_code = match code {
             error::UNKNOWN_TOPIC_ID
             | error::UNKNOWN_TOPIC_OR_PARTITION
@@ -396,7 +404,7 @@ impl Batch {
     }
 }
 
-fn named(topics: &[AcknowledgedTopic]) -> impl Iterator<Item = Named> {
+fn named(topics: &[AcknowledgedTopic]) -> impl Iterator<Item = TopicIdPartition> {
     topics
         .iter()
         .flat_map(|topic| topic.partitions.iter().map(|it| (topic.topic_id, it.partition_index)))

@@ -14,7 +14,7 @@ use std::time::Duration;
 use pyralog_wire::ErrorReply;
 
 use crate::broker::Broker;
-use crate::journal::Kept;
+use crate::journal::JournalRecord;
 use crate::limits::{SHARE_ATTEMPTS_MAX, SHARE_LOCK_MAX, SHARE_WINDOW_MAX};
 
 const RESET: &str = "share.auto.offset.reset";
@@ -34,11 +34,11 @@ pub(crate) const DEFAULTS: [(&str, &str, i8); 5] = [
 ];
 
 /// The explicitly set values, by setting name.
-pub(crate) type Set = BTreeMap<String, String>;
+pub(crate) type SettingOverrides = BTreeMap<String, String>;
 
 /// The start position of a group in a partition that it has never read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Begin {
+pub(super) enum AutoOffsetReset {
     Earliest,
     Latest,
     Ago(Duration),
@@ -47,7 +47,7 @@ pub(super) enum Begin {
 /// The parsed settings of a share group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Settings {
-    pub(super) begin: Begin,
+    pub(super) begin: AutoOffsetReset,
     /// The lock duration, within which a member must process a record.
     pub(super) lock: Duration,
     /// The maximum number of delivery attempts before a record is dropped.
@@ -58,18 +58,20 @@ pub(super) struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self::of(&Set::new()).expect("the defaults are valid")
+        Self::of(&SettingOverrides::new()).expect("the defaults are valid")
     }
 }
 
 impl Settings {
     /// # Errors
     /// Returns a human-readable message if a value is invalid.
-    pub(super) fn of(set: &Set) -> Result<Self, String> {
+    pub(super) fn of(set: &SettingOverrides) -> Result<Self, String> {
         let begin = match value(set, RESET) {
-            "earliest" => Some(Begin::Earliest),
-            "latest" => Some(Begin::Latest),
-            other => other.strip_prefix("by_duration:").and_then(duration).map(Begin::Ago),
+            "earliest" => Some(AutoOffsetReset::Earliest),
+            "latest" => Some(AutoOffsetReset::Latest),
+            other => {
+                other.strip_prefix("by_duration:").and_then(duration).map(AutoOffsetReset::Ago)
+            }
         };
         if value(set, ISOLATION) != "read_committed" {
             return Err(format!("{ISOLATION} is always read_committed: remove this setting"));
@@ -88,8 +90,8 @@ impl Settings {
 
 impl Broker {
     /// Returns the settings that were explicitly set for a group.
-    pub(crate) async fn share_settings(&self, group: &str) -> Result<Set, ErrorReply> {
-        let found = self.kept(self.positions().await?, key_of(group), |row| {
+    pub(crate) async fn share_settings(&self, group: &str) -> Result<SettingOverrides, ErrorReply> {
+        let found = self.read_latest_record(self.positions().await?, key_of(group), |row| {
             let lines = str::from_utf8(row.value?).ok()?.lines();
             let pairs = lines.filter_map(|line| line.split_once('='));
             Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
@@ -103,21 +105,21 @@ pub(super) fn key_of(group: &str) -> Vec<u8> {
 }
 
 /// Builds the record that stores a group's settings.
-pub(super) fn record(group: &str, set: &Set) -> Kept {
+pub(super) fn record(group: &str, set: &SettingOverrides) -> JournalRecord {
     let lines: Vec<_> = set.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    Kept {
+    JournalRecord {
         key: key_of(group),
         value: (!set.is_empty()).then(|| lines.join("\n").into()),
         header: None,
     }
 }
 
-fn value<'a>(set: &'a Set, name: &str) -> &'a str {
+fn value<'a>(set: &'a SettingOverrides, name: &str) -> &'a str {
     let default = DEFAULTS.iter().find(|(known, ..)| *known == name).map_or("", |found| found.1);
     set.get(name).map_or(default, String::as_str)
 }
 
-fn number<T>(set: &Set, name: &str, allowed: RangeInclusive<T>) -> Result<T, String>
+fn number<T>(set: &SettingOverrides, name: &str, allowed: RangeInclusive<T>) -> Result<T, String>
 where
     T: FromStr + PartialOrd + std::fmt::Display,
 {

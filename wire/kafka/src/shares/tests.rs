@@ -249,9 +249,9 @@ impl Server {
 }
 
 fn ask<A: Field>(broker: &Broker, api: &'static Api, request: &impl Field) -> A {
-    let (head, frame) = Head::ask(api, request);
+    let (head, frame) = RequestHead::encode_internal_request(api, request);
     match broker.begin(frame.into()).now_or_never().unwrap().unwrap().now_or_never().unwrap() {
-        Reply::Frame(frame) => head.read_answer(frame.concat()).unwrap(),
+        Reply::Frame(frame) => head.decode_response(frame.concat()).unwrap(),
         other => panic!("{other:?}"),
     }
 }
@@ -404,7 +404,10 @@ fn the_records_of_a_silent_member_are_given_up_without_another_request() {
     let shares = server.shares.borrow().clone().unwrap();
     let look = |second| {
         assert!(
-            shares.look_after(&server.groups, Duration::from_secs(second)).now_or_never().unwrap()
+            shares
+                .run_maintenance(&server.groups, Duration::from_secs(second))
+                .now_or_never()
+                .unwrap()
         );
         (shares.take_given_up(), server.progress())
     };
@@ -454,7 +457,7 @@ fn settings_are_checked() {
         let set = [("share.auto.offset.reset".to_owned(), format!("by_duration:{text}"))];
         Settings::of(&set.into()).ok().map(|settings| settings.begin)
     };
-    assert_eq!(begin("P1DT2H3M4S"), Some(Begin::Ago(Duration::from_secs(93_784))));
+    assert_eq!(begin("P1DT2H3M4S"), Some(AutoOffsetReset::Ago(Duration::from_secs(93_784))));
     assert_eq!(["P", "PT", "P1H", "PT1S2M", "PT-1S", "1D"].map(begin), [None; 6]);
     let server = Server::new(&[]);
     for (name, value) in [

@@ -10,7 +10,7 @@ use super::{Fetched, SourceError, offset};
 use crate::limits::SOURCE_BATCH_BYTES_MAX;
 
 /// A record with its offset and the codec of its batch. The record is an error if a Pyralog log cannot store it.
-pub type Found<'a> = (Offset, Codec, Result<Record<'a>, BadRecords>);
+pub type SourceRecord<'a> = (Offset, Codec, Result<Record<'a>, BadRecords>);
 
 impl Fetched {
     /// Calls `take` for each committed or non-transactional record from the offset `from` on. Returns the offset after
@@ -21,7 +21,7 @@ impl Fetched {
     pub fn each<E: From<SourceError>>(
         &self,
         from: Offset,
-        mut take: impl FnMut(Found<'_>) -> Result<(), E>,
+        mut take: impl FnMut(SourceRecord<'_>) -> Result<(), E>,
     ) -> Result<Offset, E> {
         let (mut rest, mut next) = (&*self.records, from);
         let mut aborted_producers = BTreeSet::new();
@@ -55,11 +55,11 @@ impl Fetched {
                     if at < from {
                         return Ok(());
                     }
-                    take((at, batch.codec(), record.copied())).map_err(Bad::Taker)
+                    take((at, batch.codec(), record.copied())).map_err(RecordVisitError::Taker)
                 });
                 taken.map_err(|error| match error {
-                    Bad::Batch(bad) => corrupt(bad).into(),
-                    Bad::Taker(error) => error,
+                    RecordVisitError::Batch(bad) => corrupt(bad).into(),
+                    RecordVisitError::Taker(error) => error,
                 })?;
             }
             next = next.max(offset(last.saturating_add(1)));
@@ -76,12 +76,12 @@ fn split(records: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// An error from either decoding a batch or the caller's callback.
-enum Bad<E> {
+enum RecordVisitError<E> {
     Batch(BadRecords),
     Taker(E),
 }
 
-impl<E> From<BadRecords> for Bad<E> {
+impl<E> From<BadRecords> for RecordVisitError<E> {
     fn from(bad: BadRecords) -> Self {
         Self::Batch(bad)
     }

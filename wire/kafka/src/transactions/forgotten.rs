@@ -5,8 +5,8 @@ use pyralog_formats::batch::{Outcome, marker};
 use pyralog_formats::ids::{PartitionId, SessionId};
 
 use super::Transactions;
-use super::state::Place;
-use crate::api::{self, Head};
+use super::state::TransactionPartition;
+use crate::api::{self, RequestHead};
 use crate::broker::{Broker, partition};
 use crate::error;
 use crate::messages::transactions::{
@@ -28,7 +28,10 @@ impl Broker {
         let markers = vec![WritableTxnMarker { producer_id, topics, ..Default::default() }];
         let request = WriteTxnMarkersRequest { markers };
         // The result is ignored, because the request is repeated if the transaction stays open.
-        self.coordinate(Head::ask(&api::WRITE_TXN_MARKERS, &request).1.into()).await;
+        self.coordinate(
+            RequestHead::encode_internal_request(&api::WRITE_TXN_MARKERS, &request).1.into(),
+        )
+        .await;
     }
 }
 
@@ -47,8 +50,9 @@ impl Transactions {
                 let log = self.broker.log(&topic.name, 0).await;
                 let mut partitions = Vec::new();
                 for partition_index in topic.partition_indexes {
-                    let place =
-                        log.and_then(|log| Ok(Place::new(log, partition(partition_index)?)));
+                    let place = log.and_then(|log| {
+                        Ok(TransactionPartition::new(log, partition(partition_index)?))
+                    });
                     let ended = match (ready, place) {
                         (Ok(()), Ok(place)) => {
                             self.abort_forgotten(marker.producer_id, place).await
@@ -67,7 +71,11 @@ impl Transactions {
         answer
     }
 
-    async fn abort_forgotten(&self, producer_id: i64, place: Place) -> Result<(), i16> {
+    async fn abort_forgotten(
+        &self,
+        producer_id: i64,
+        place: TransactionPartition,
+    ) -> Result<(), i16> {
         let mut session = from_marker_request(producer_id);
         let known = self.all.borrow().iter().find_map(|(id, it)| {
             let own = || Owner::Transaction(id).session(it.producer_id, 0).id;
@@ -80,7 +88,7 @@ impl Transactions {
         });
         // The lock prevents the producer from beginning another transaction in the meantime.
         let _turn = match &known {
-            Some(id) => Some(self.turn(id).await?),
+            Some(id) => Some(self.lock_transaction(id).await?),
             None => None,
         };
         let found = known.as_ref().and_then(|id| self.all.borrow().get(id).cloned());
@@ -91,6 +99,6 @@ impl Transactions {
         self.journal.confirm().await?;
         tracing::warn!(producer_id, "aborting a hanging transaction that no producer will end");
         let now = (self.journal.epoch(), self.broker.now());
-        self.mark(place, &marker(session, 0, Outcome::Aborted, now)).await
+        self.append_marker(place, &marker(session, 0, Outcome::Aborted, now)).await
     }
 }

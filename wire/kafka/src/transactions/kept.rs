@@ -4,14 +4,14 @@ use pyralog_formats::ids::SessionId;
 
 use super::Transactions;
 use super::state::{Position, Transaction, decode, encode, id_of, key_of};
-use crate::journal::Kept;
+use crate::journal::JournalRecord;
 
 /// The producer session in which the transaction coordinator writes to the offsets log.
 pub(crate) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYTXNCOO"));
 
 impl Transactions {
     /// Persists the new state of a transactional id, together with the offset commits that take effect with it.
-    pub(super) async fn keep(
+    pub(super) async fn persist_state(
         &self,
         id: &str,
         transaction: Option<Transaction>,
@@ -19,7 +19,7 @@ impl Transactions {
     ) -> Result<(), i16> {
         let mut records: Vec<_> = positions.iter().map(Position::record).collect();
         let value = transaction.as_ref().map(encode);
-        records.push(Kept { key: key_of(id), value, header: None });
+        records.push(JournalRecord { key: key_of(id), value, header: None });
         self.journal.append(&records).await?;
         let mut all = self.all.borrow_mut();
         match transaction {
@@ -27,12 +27,12 @@ impl Transactions {
             None => drop((all.remove(id), self.connections.borrow_mut().remove(id))),
         }
         drop(all);
-        self.look();
+        self.wake_waiters();
         Ok(())
     }
 
-    pub(super) async fn be_ready(&self) -> Result<(), i16> {
-        let ready = self.journal.be_ready(|row| {
+    pub(super) async fn ensure_state_loaded(&self) -> Result<(), i16> {
+        let ready = self.journal.ensure_loaded(|row| {
             let Some(id) = row.key.and_then(id_of) else { return };
             let mut all = self.all.borrow_mut();
             match row.value.and_then(decode) {

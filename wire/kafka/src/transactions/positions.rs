@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::connections::Connection;
-use super::state::{Place, Position};
+use super::state::{Position, TransactionPartition};
 use super::{GroupMember, MayCommit, Transactions};
 use crate::broker::{Broker, Reply, partition};
 use crate::error;
@@ -45,7 +45,9 @@ impl Transactions {
         for topic in &request.topics {
             let log = self.broker.log_or(&topic.name, 0, error::of_coordinator).await;
             let partitions = topic.partitions.iter().map(|it| {
-                let place = log.and_then(|log| Ok(Place::new(log, partition(it.partition_index)?)));
+                let place = log.and_then(|log| {
+                    Ok(TransactionPartition::new(log, partition(it.partition_index)?))
+                });
                 let position = place.map(|place| Position {
                     group: request.group_id.clone(),
                     place,
@@ -86,8 +88,9 @@ impl Transactions {
         positions: Vec<Position>,
     ) -> Result<(), i16> {
         let id = &request.transactional_id;
-        let _turn = self.turn(id).await?;
-        let mut next = self.known(id, (request.producer_id, request.producer_epoch))?;
+        let _turn = self.lock_transaction(id).await?;
+        let mut next =
+            self.state_for_producer(id, (request.producer_id, request.producer_epoch))?;
         if !self.connections(id).admit_offsets(from, next.changed_ms) {
             return Err(error::CONCURRENT_TRANSACTIONS);
         }
@@ -97,7 +100,7 @@ impl Transactions {
         };
         next.positions.retain(is_newer);
         next.positions.extend(positions);
-        self.keep(id, Some(next), Vec::new()).await
+        self.persist_state(id, Some(next), Vec::new()).await
     }
 
     /// Returns whether any of the requested groups has offset commits pending in an open transaction.

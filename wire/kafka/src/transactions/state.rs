@@ -13,7 +13,7 @@ use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::positions::{METADATA, PositionKey, Subject, encode_position};
 
 use crate::codec::{Field, Malformed, Reader, Writer, messages};
-use crate::journal::Kept;
+use crate::journal::JournalRecord;
 use crate::messages::transactions::{
     AddPartitionsToTxnTopic, DescribedTransaction, ListTransactionsRequest, ListedTransaction,
 };
@@ -89,7 +89,7 @@ messages! {
         /// received the new epoch.
         is_expired: bool [0..],
         /// The partitions that the transaction writes to.
-        places: Vec<Place> [0..],
+        places: Vec<TransactionPartition> [0..],
         /// The offset commits that take effect if the transaction commits.
         positions: Vec<Position> [0..],
     }
@@ -97,7 +97,7 @@ messages! {
     /// A pending offset commit of a group for one partition.
     Position {
         group: String [0..],
-        place: Place [0..],
+        place: TransactionPartition [0..],
         next: i64 [0..],
         /// The client's metadata for the offset.
         metadata: String [0..],
@@ -106,12 +106,12 @@ messages! {
 
 /// A partition, identified by its log and its index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct TransactionPartition {
     log: i64,
     partition: i32,
 }
 
-impl Field for Place {
+impl Field for TransactionPartition {
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         Ok(Self { log: i64::read(reader)?, partition: i32::read(reader)? })
     }
@@ -122,7 +122,7 @@ impl Field for Place {
     }
 }
 
-impl Place {
+impl TransactionPartition {
     pub(super) fn new(log: LogId, partition: PartitionId) -> Self {
         Self { log: log.get().cast_signed(), partition: partition.get().cast_signed() }
     }
@@ -134,14 +134,14 @@ impl Place {
 
 impl Position {
     /// Builds the record that commits this offset, in the same format as a non-transactional commit.
-    pub(super) fn record(&self) -> Kept {
+    pub(super) fn record(&self) -> JournalRecord {
         let (log, partition) = self.place.ids();
         let key =
             PositionKey { group: self.group.clone(), subject: Subject::Position(log, partition) };
         let next = Offset::new(self.next.unsigned_abs());
         let value = Some(encode_position(next).to_vec());
         let header = (!self.metadata.is_empty()).then(|| (METADATA, self.metadata.clone().into()));
-        Kept { key: key.encode(), value, header }
+        JournalRecord { key: key.encode(), value, header }
     }
 }
 

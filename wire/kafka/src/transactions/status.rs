@@ -3,7 +3,7 @@
 //! These functions encode and decode the payloads of `AskCoordinator`, which are Kafka requests and responses.
 
 use super::state::Stage;
-use crate::api::{self, Head};
+use crate::api::{self, RequestHead};
 use crate::codec::Malformed;
 use crate::error;
 use crate::messages::transactions::{
@@ -30,17 +30,21 @@ pub struct TransactionStatus {
 impl TransactionStatus {
     /// Encodes a request for all transactional ids.
     #[must_use]
-    pub fn ask_ids() -> Vec<u8> {
-        Head::ask(&api::LIST_TRANSACTIONS, &ListTransactionsRequest::default()).1
+    pub fn encode_list_request() -> Vec<u8> {
+        RequestHead::encode_internal_request(
+            &api::LIST_TRANSACTIONS,
+            &ListTransactionsRequest::default(),
+        )
+        .1
     }
 
-    /// Decodes the response to [`Self::ask_ids`]. The ids are sorted.
+    /// Decodes the response to [`Self::encode_list_request`]. The ids are sorted.
     ///
     /// # Errors
     /// Fails if the response is malformed or the coordinator is not ready.
-    pub fn read_ids(answer: Vec<u8>) -> Result<Vec<String>, Malformed> {
+    pub fn decode_list_response(answer: Vec<u8>) -> Result<Vec<String>, Malformed> {
         let answer: ListTransactionsResponse =
-            Head::of(&api::LIST_TRANSACTIONS).read_answer(answer)?;
+            RequestHead::of(&api::LIST_TRANSACTIONS).decode_response(answer)?;
         if answer.error_code != error::NONE {
             return Err(Malformed("the coordinator is not ready: try again"));
         }
@@ -49,18 +53,18 @@ impl TransactionStatus {
 
     /// Encodes a request for the status of `transactional_ids`.
     #[must_use]
-    pub fn ask(transactional_ids: Vec<String>) -> Vec<u8> {
+    pub fn encode_describe_request(transactional_ids: Vec<String>) -> Vec<u8> {
         let request = DescribeTransactionsRequest { transactional_ids };
-        Head::ask(&api::DESCRIBE_TRANSACTIONS, &request).1
+        RequestHead::encode_internal_request(&api::DESCRIBE_TRANSACTIONS, &request).1
     }
 
-    /// Decodes the response to [`Self::ask`]. Omits unknown ids.
+    /// Decodes the response to [`Self::encode_internal_request`]. Omits unknown ids.
     ///
     /// # Errors
     /// Fails if the response is malformed.
     pub fn read(answer: Vec<u8>) -> Result<Vec<Self>, Malformed> {
         let answer: DescribeTransactionsResponse =
-            Head::of(&api::DESCRIBE_TRANSACTIONS).read_answer(answer)?;
+            RequestHead::of(&api::DESCRIBE_TRANSACTIONS).decode_response(answer)?;
         let known = answer.transaction_states.into_iter().filter(|it| it.error_code == error::NONE);
         Ok(known.map(Self::of).collect())
     }
@@ -83,22 +87,22 @@ impl TransactionStatus {
 
     /// Encodes a request that aborts the transaction and fences its producer.
     #[must_use]
-    pub fn ask_to_abort(&self) -> Vec<u8> {
+    pub fn encode_abort_request(&self) -> Vec<u8> {
         let request = InitProducerIdRequest {
             transactional_id: Some(self.id.clone()),
             transaction_timeout_ms: self.timeout_ms,
             ..Default::default()
         };
-        Head::ask(&api::INIT_PRODUCER_ID, &request).1
+        RequestHead::encode_internal_request(&api::INIT_PRODUCER_ID, &request).1
     }
 
-    /// Decodes the response to [`Self::ask_to_abort`].
+    /// Decodes the response to [`Self::encode_abort_request`].
     ///
     /// # Errors
     /// Fails if the response is malformed or the transaction cannot be aborted now.
-    pub fn read_aborted(answer: Vec<u8>) -> Result<(), Malformed> {
+    pub fn decode_abort_response(answer: Vec<u8>) -> Result<(), Malformed> {
         let answer: InitProducerIdResponse =
-            Head::of(&api::INIT_PRODUCER_ID).read_answer(answer)?;
+            RequestHead::of(&api::INIT_PRODUCER_ID).decode_response(answer)?;
         let is_done = answer.error_code == error::NONE;
         is_done
             .then_some(())

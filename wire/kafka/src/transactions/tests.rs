@@ -11,10 +11,10 @@ use pyralog_wire::message::{Appended, Fetched, LogRoute, Routes};
 use pyralog_wire::{ErrorReply, LogConfig, Request, Response};
 use quickcheck::{Arbitrary, Gen};
 
-use super::state::{Place, Position, Stage, decode, encode};
+use super::state::{Position, Stage, TransactionPartition, decode, encode};
 use super::*;
 use crate::api::{self, Api};
-use crate::hostile::Thrown;
+use crate::hostile::RandomField;
 use crate::messages::transactions::{
     AddPartitionsToTxnTopic, TxnOffsetCommitPartition, TxnOffsetCommitResponse,
     TxnOffsetCommitTopic,
@@ -148,10 +148,10 @@ fn coordinator(disk: &Rc<Disk>) -> Transactions {
 
 impl Transactions {
     fn ask<A: Field>(&self, api: &'static Api, request: &impl Field) -> A {
-        let (head, mut frame) = Head::ask(api, request);
+        let (head, mut frame) = RequestHead::encode_internal_request(api, request);
         frame.extend(CONNECTION.with_borrow(|it| it.0.clone()));
         let answer = self.answer(frame.into(), &|_| error::NONE).now_or_never().unwrap().unwrap();
-        head.read_answer(answer).unwrap()
+        head.decode_response(answer).unwrap()
     }
 
     /// Initializes a producer with the transactional id `mover`, or reinitializes it after an error.
@@ -243,7 +243,7 @@ fn a_producer_that_takes_too_long_is_fenced_and_may_begin_anew() {
     assert_eq!(transactions.write(slow), error::NONE);
     for (now, markers) in [(4999, 0), (5000, 1)] {
         disk.now_ms.set(now);
-        assert!(transactions.look_after().now_or_never().unwrap().is_some());
+        assert!(transactions.run_timeouts().now_or_never().unwrap().is_some());
         assert_eq!(disk.markers.borrow().len(), markers);
     }
     assert_eq!(*disk.markers.borrow(), [(1, Outcome::Aborted)], "of an epoch that fences it");
@@ -278,14 +278,14 @@ fn who_comes_next_ends_what_was_begun_and_the_one_before_is_refused() {
     assert_eq!(first.end_with(true, producer), error::CONCURRENT_TRANSACTIONS);
 
     let second = coordinator(&disk);
-    assert!(second.look_after().now_or_never().unwrap().is_some());
+    assert!(second.run_timeouts().now_or_never().unwrap().is_some());
     assert_eq!(
         second.end_with(false, producer),
         error::INVALID_TXN_STATE,
         "it is certain how it ends"
     );
     disk.refuses_markers.set(false);
-    assert!(second.look_after().now_or_never().unwrap().is_some());
+    assert!(second.run_timeouts().now_or_never().unwrap().is_some());
     assert_eq!(*disk.markers.borrow(), [(0, Outcome::Committed)]);
     assert_eq!(second.write(producer), error::NONE, "the next transaction");
 
@@ -328,7 +328,7 @@ fn the_format_of_a_state_is_what_it_was() {
     let mut transaction =
         Transaction { producer_id: 7, epoch: 2, timeout_ms: 9, ..Default::default() };
     transaction.begin(5);
-    let place = Place::new(LogId::new(0x1234), PartitionId::new(3));
+    let place = TransactionPartition::new(LogId::new(0x1234), PartitionId::new(3));
     transaction.places.push(place);
     transaction.positions.push(Position {
         group: "g".to_owned(),
@@ -345,13 +345,13 @@ fn the_format_of_a_state_is_what_it_was() {
     assert!((0..bytes.len()).all(|len| decode(&bytes[..len]).is_none()));
 }
 
-impl Thrown for Place {
+impl RandomField for TransactionPartition {
     fn thrown(dice: &mut Gen) -> Self {
         Self::new(ORDERS, PartitionId::new(u32::arbitrary(dice)))
     }
 }
 
-impl Thrown for Stage {
+impl RandomField for Stage {
     fn thrown(_: &mut Gen) -> Self {
         Self::Ongoing
     }

@@ -4,13 +4,13 @@ use pyralog_wire::resp;
 
 use super::keys::Scan;
 use super::strings::OVERFLOW;
-use super::{Command, Done, FIRST, grows, reads, writes};
+use super::{Command, CommandResult, FIRST, grows, reads, writes};
 use crate::limits::WORDS_MAX;
-use crate::owner::Call;
-use crate::table::{Fields, Hashes, Type};
+use crate::owner::CommandContext;
+use crate::table::{CollectionType, Fields, Hashes};
 use crate::words::{
-    NO_FLOAT, Options, Refusal, Words, check_names, decimal_sum, exceed, float, integer, refuse,
-    size,
+    CommandError, NOT_A_FLOAT, Options, Words, check_names, decimal_sum, exceed, float, integer,
+    magnitude, refuse,
 };
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -35,24 +35,29 @@ pub(super) const COMMANDS: &[Command] = &[
 fn value<'c>(
     table: &'c mut crate::table::Table,
     words: Words<'_>,
-) -> Result<Option<&'c [u8]>, Refusal> {
+) -> Result<Option<&'c [u8]>, CommandError> {
     Ok(table.view::<Hashes>(words[1])?.and_then(|hash| hash.get(words[2])))
 }
 
-fn store(call: &mut Call<'_>, words: Words<'_>, event: &str, value: &[u8]) -> Done {
+fn store(
+    call: &mut CommandContext<'_>,
+    words: Words<'_>,
+    event: &str,
+    value: &[u8],
+) -> CommandResult {
     check_names([&words[2]])?;
     call.table.change::<Hashes, _>(words[1], |hash, log| hash.set(log, words[2], value))?;
-    call.tell(b'h', event, words[1]);
+    call.notify_key_event(b'h', event, words[1]);
     Ok(())
 }
 
-fn set(call: &mut Call<'_>, words: Words<'_>, name: &str) -> Done {
-    let (pairs, []) = words[2..].as_chunks() else { return Err(Refusal::arity(name)) };
+fn set(call: &mut CommandContext<'_>, words: Words<'_>, name: &str) -> CommandResult {
+    let (pairs, []) = words[2..].as_chunks() else { return Err(CommandError::arity(name)) };
     check_names(pairs.iter().map(|[field, _]| field))?;
     let added = call.table.change::<Hashes, _>(words[1], |hash, log| {
         pairs.iter().filter(|[field, value]| hash.set(log, field, value)).count()
     })?;
-    call.tell(b'h', "hset", words[1]);
+    call.notify_key_event(b'h', "hset", words[1]);
     if name == "hset" {
         call.out.integer(added);
     } else {
@@ -61,7 +66,7 @@ fn set(call: &mut Call<'_>, words: Words<'_>, name: &str) -> Done {
     Ok(())
 }
 
-fn set_new(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn set_new(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let is_new = value(call.table, words)?.is_none();
     if is_new {
         store(call, words, "hset", words[3])?;
@@ -70,17 +75,17 @@ fn set_new(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn get(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn get(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     call.out.optional(value(call.table, words)?);
     Ok(())
 }
 
-fn length(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn length(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     call.out.integer(value(call.table, words)?.unwrap_or_default().len());
     Ok(())
 }
 
-fn get_some(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn get_some(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let hash = call.table.view::<Hashes>(words[1])?;
     call.out.list(words.len() - 2);
     for field in &words[2..] {
@@ -89,7 +94,12 @@ fn get_some(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn get_all(call: &mut Call<'_>, words: Words<'_>, with_fields: bool, with_values: bool) -> Done {
+fn get_all(
+    call: &mut CommandContext<'_>,
+    words: Words<'_>,
+    with_fields: bool,
+    with_values: bool,
+) -> CommandResult {
     let hash = call.table.view::<Hashes>(words[1])?;
     let len = hash.map_or(0, Fields::len);
     if with_fields && with_values {
@@ -104,36 +114,42 @@ fn get_all(call: &mut Call<'_>, words: Words<'_>, with_fields: bool, with_values
     Ok(())
 }
 
-pub(super) fn remove<T: Type<Of = Fields>>(
-    call: &mut Call<'_>,
+pub(super) fn remove<T: CollectionType<Of = Fields>>(
+    call: &mut CommandContext<'_>,
     words: Words<'_>,
     (class, event): (u8, &str),
-) -> Done {
+) -> CommandResult {
     let removed = call.table.change::<T, _>(words[1], |fields, log| {
         words[2..].iter().filter(|field| fields.remove(log, field)).count()
     })?;
     if removed > 0 {
-        call.tell(class, event, words[1]);
+        call.notify_key_event(class, event, words[1]);
     }
     call.out.integer(removed);
     Ok(())
 }
 
-pub(super) fn count<T: Type<Of = Fields>>(call: &mut Call<'_>, words: Words<'_>) -> Done {
+pub(super) fn count<T: CollectionType<Of = Fields>>(
+    call: &mut CommandContext<'_>,
+    words: Words<'_>,
+) -> CommandResult {
     call.out.integer(call.table.view::<T>(words[1])?.map_or(0, Fields::len));
     Ok(())
 }
 
-pub(super) fn has<T: Type<Of = Fields>>(call: &mut Call<'_>, words: Words<'_>) -> Done {
+pub(super) fn has<T: CollectionType<Of = Fields>>(
+    call: &mut CommandContext<'_>,
+    words: Words<'_>,
+) -> CommandResult {
     call.out.integer(call.table.view::<T>(words[1])?.is_some_and(|fields| fields.has(words[2])));
     Ok(())
 }
 
-fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let by = integer(words[3])?;
     let old = value(call.table, words)?.map_or(Some(0), resp::integer);
     let sum = old
-        .ok_or(Refusal::of("ERR hash value is not an integer"))?
+        .ok_or(CommandError::of("ERR hash value is not an integer"))?
         .checked_add(by)
         .ok_or(OVERFLOW)?;
     store(call, words, "hincrby", sum.to_string().as_bytes())?;
@@ -141,25 +157,28 @@ fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn add_float(call: &mut Call<'_>, words: Words<'_>) -> Done {
-    let by = float(words[3]).ok_or(NO_FLOAT)?;
+fn add_float(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+    let by = float(words[3]).ok_or(NOT_A_FLOAT)?;
     if !by.is_finite() {
         return refuse("value is NaN or Infinity");
     }
     let old = value(call.table, words)?.map_or(Some(0.0), float);
-    let sum = decimal_sum(old.ok_or(Refusal::of("ERR hash value is not a float"))?, by)?;
+    let sum = decimal_sum(old.ok_or(CommandError::of("ERR hash value is not a float"))?, by)?;
     store(call, words, "hincrbyfloat", sum.as_bytes())?;
     call.out.bulk(sum);
     Ok(())
 }
 
 /// Parses the optional count of a random sampling command, and whether `option` requests the values too.
-pub(super) fn sample_size(words: Words<'_>, option: &str) -> Result<(Option<i64>, bool), Refusal> {
+pub(super) fn sample_size(
+    words: Words<'_>,
+    option: &str,
+) -> Result<(Option<i64>, bool), CommandError> {
     let mut options = Options(&words[2..]);
     let count = options.value().ok().map(integer).transpose()?;
     let has_values = !option.is_empty() && options.take(option);
     options.end()?;
-    if count.is_some_and(|count| count < 0 && size(count) > WORDS_MAX) {
+    if count.is_some_and(|count| count < 0 && magnitude(count) > WORDS_MAX) {
         return exceed(format_args!(
             "value is out of range: a negative count may request at most {WORDS_MAX} elements"
         ));
@@ -170,14 +189,14 @@ pub(super) fn sample_size(words: Words<'_>, option: &str) -> Result<(Option<i64>
 /// Returns up to `count` distinct random indexes below `len`. For a negative count, the indexes may repeat.
 pub(super) fn sample(random: &mut fastrand::Rng, len: usize, count: i64) -> Vec<usize> {
     if count < 0 && len > 0 {
-        return (0..size(count)).map(|_| random.usize(..len)).collect();
+        return (0..magnitude(count)).map(|_| random.usize(..len)).collect();
     }
-    if size(count) >= len {
+    if magnitude(count) >= len {
         return (0..len).collect();
     }
     // Floyd's algorithm needs one random draw per sample.
     let mut chosen = indexmap::IndexSet::new();
-    for highest in len - size(count)..len {
+    for highest in len - magnitude(count)..len {
         if !chosen.insert(random.usize(..=highest)) {
             chosen.insert(highest);
         }
@@ -185,16 +204,16 @@ pub(super) fn sample(random: &mut fastrand::Rng, len: usize, count: i64) -> Vec<
     chosen.into_iter().collect()
 }
 
-pub(super) fn any<T: Type<Of = Fields>>(
-    call: &mut Call<'_>,
+pub(super) fn any<T: CollectionType<Of = Fields>>(
+    call: &mut CommandContext<'_>,
     words: Words<'_>,
     option: &str,
-) -> Done {
+) -> CommandResult {
     let ((count, has_values), mut random) = (sample_size(words, option)?, call.table.random.fork());
     let fields = call.table.view::<T>(words[1])?;
     let numbers = sample(&mut random, fields.map_or(0, Fields::len), count.unwrap_or(1));
     match count {
-        Some(_) => call.out.things(numbers.len(), has_values),
+        Some(_) => call.out.item_list(numbers.len(), has_values),
         None if numbers.is_empty() => call.out.null(),
         None => {}
     }
@@ -208,17 +227,17 @@ pub(super) fn any<T: Type<Of = Fields>>(
 }
 
 /// Handles `HSCAN` and `SSCAN`. `option` names the flag that omits the values, and is empty for a type without values.
-pub(super) fn scan<T: Type<Of = Fields>>(
-    call: &mut Call<'_>,
+pub(super) fn scan<T: CollectionType<Of = Fields>>(
+    call: &mut CommandContext<'_>,
     words: Words<'_>,
     option: &[u8],
-) -> Done {
+) -> CommandResult {
     let scan = Scan::read(&words[2..], option)?;
     let fields = call.table.view::<T>(words[1])?;
     let (step, has_values) =
         (scan.step(fields.map_or(0, Fields::len)), !scan.is_bare && !option.is_empty());
     call.out.list(2);
-    call.out.shown(step.start);
+    call.out.bulk_display(step.start);
     let found =
         step.filter_map(|number| Some(fields?.nth(number))).filter(|(field, _)| scan.wants(field));
     let parts =

@@ -1,12 +1,14 @@
 //! List commands, including the blocking ones.
 
 use super::{
-    Command, Done, FIRST, Keys, TWO, Way, fitting, grows, pop_room, reads, timeout, writes,
+    Command, CommandResult, CommandRouting, FIRST, Keys, TWO, fitting, grows, pop_room, reads,
+    timeout, writes,
 };
-use crate::owner::Call;
-use crate::table::{List, Lists, Type as _};
+use crate::owner::CommandContext;
+use crate::table::{CollectionType as _, List, Lists};
 use crate::words::{
-    NEGATIVE, NO_KEY, Options, Refusal, SYNTAX, Words, at_least, integer, lower, refuse, size, span,
+    CommandError, NEGATIVE, NO_KEY, Options, SYNTAX, Words, at_least, integer, lower, magnitude,
+    refuse, span,
 };
 use End::{Left, Right};
 
@@ -20,20 +22,22 @@ pub(super) const COMMANDS: &[Command] = &[
     writes("lpop", -2, FIRST, |call, words| pop(call, words, Left)),
     writes("rpop", -2, FIRST, |call, words| pop(call, words, Right)),
     writes("blpop", -3, WITH_TIMEOUT, |call, words| pop_or_wait(call, words, Left))
-        .goes(Way::Blocking),
+        .with_routing(CommandRouting::Blocking),
     writes("brpop", -3, WITH_TIMEOUT, |call, words| pop_or_wait(call, words, Right))
-        .goes(Way::Blocking),
+        .with_routing(CommandRouting::Blocking),
     writes("lmpop", -4, Keys::Counted(1), |call, words| pop_many(call, &words[1..], None)),
     writes("blmpop", -5, Keys::Counted(2), |call, words| {
         pop_many(call, &words[2..], Some(words[1]))
     })
-    .goes(Way::Blocking),
-    writes("rpoplpush", 3, TWO, |call, words| carry(call, words, (Right, Left), None)),
-    writes("brpoplpush", 4, TWO, |call, words| carry(call, words, (Right, Left), Some(words[3])))
-        .goes(Way::Blocking),
-    writes("lmove", 5, TWO, |call, words| carry(call, words, ends(words)?, None)),
-    writes("blmove", 6, TWO, |call, words| carry(call, words, ends(words)?, Some(words[5])))
-        .goes(Way::Blocking),
+    .with_routing(CommandRouting::Blocking),
+    writes("rpoplpush", 3, TWO, |call, words| move_element(call, words, (Right, Left), None)),
+    writes("brpoplpush", 4, TWO, |call, words| {
+        move_element(call, words, (Right, Left), Some(words[3]))
+    })
+    .with_routing(CommandRouting::Blocking),
+    writes("lmove", 5, TWO, |call, words| move_element(call, words, ends(words)?, None)),
+    writes("blmove", 6, TWO, |call, words| move_element(call, words, ends(words)?, Some(words[5])))
+        .with_routing(CommandRouting::Blocking),
     reads("llen", 2, FIRST, length),
     reads("lindex", 3, FIRST, get),
     reads("lrange", 4, FIRST, range),
@@ -50,7 +54,7 @@ enum End {
     Right,
 }
 
-fn end(word: &[u8]) -> Result<End, Refusal> {
+fn end(word: &[u8]) -> Result<End, CommandError> {
     match &*lower(word) {
         b"left" => Ok(Left),
         b"right" => Ok(Right),
@@ -58,29 +62,34 @@ fn end(word: &[u8]) -> Result<End, Refusal> {
     }
 }
 
-fn ends(words: Words<'_>) -> Result<(End, End), Refusal> {
+fn ends(words: Words<'_>) -> Result<(End, End), CommandError> {
     Ok((end(words[3])?, end(words[4])?))
 }
 
 /// Pushes values onto one end of a list. Returns the new length.
-fn add(call: &mut Call<'_>, key: &[u8], values: Words<'_>, end: End) -> Result<usize, Refusal> {
+fn add(
+    call: &mut CommandContext<'_>,
+    key: &[u8],
+    values: Words<'_>,
+    end: End,
+) -> Result<usize, CommandError> {
     let len = call.table.change::<Lists, _>(key, |list, log| {
         for value in values {
             list.insert(log, if end == Left { 0 } else { list.len() }, value);
         }
         list.len()
     })?;
-    call.tell(b'l', if end == Left { "lpush" } else { "rpush" }, key);
+    call.notify_key_event(b'l', if end == Left { "lpush" } else { "rpush" }, key);
     Ok(len)
 }
 
 /// Pops up to `count` elements from one end of a list. Returns `None` if the key does not exist.
 fn take(
-    call: &mut Call<'_>,
+    call: &mut CommandContext<'_>,
     key: &[u8],
     count: usize,
     end: End,
-) -> Result<Option<Vec<Box<[u8]>>>, Refusal> {
+) -> Result<Option<Vec<Box<[u8]>>>, CommandError> {
     let room = pop_room(call);
     let taken = call.table.change::<Lists, _>(key, |list, log| {
         let count = if end == Left {
@@ -93,21 +102,21 @@ fn take(
         is_there.then(|| (0..count).map(next).collect::<Vec<_>>())
     })?;
     if taken.is_some() && count > 0 {
-        call.tell(b'l', if end == Left { "lpop" } else { "rpop" }, key);
+        call.notify_key_event(b'l', if end == Left { "lpop" } else { "rpop" }, key);
     }
     Ok(taken)
 }
 
-fn push(call: &mut Call<'_>, words: Words<'_>, end: End, creates: bool) -> Done {
+fn push(call: &mut CommandContext<'_>, words: Words<'_>, end: End, creates: bool) -> CommandResult {
     let pushes = creates || call.table.view::<Lists>(words[1])?.is_some();
     let len = if pushes { add(call, words[1], &words[2..], end)? } else { 0 };
     call.out.integer(len);
     Ok(())
 }
 
-fn pop(call: &mut Call<'_>, words: Words<'_>, end: End) -> Done {
+fn pop(call: &mut CommandContext<'_>, words: Words<'_>, end: End) -> CommandResult {
     if words.len() > 3 {
-        return Err(Refusal::arity(if end == Left { "lpop" } else { "rpop" }));
+        return Err(CommandError::arity(if end == Left { "lpop" } else { "rpop" }));
     }
     let count = words.get(2).map(|word| at_least(word, 0, NEGATIVE)).transpose()?;
     match (take(call, words[1], count.unwrap_or(1), end)?, count) {
@@ -118,7 +127,7 @@ fn pop(call: &mut Call<'_>, words: Words<'_>, end: End) -> Done {
     Ok(())
 }
 
-fn pop_or_wait(call: &mut Call<'_>, words: Words<'_>, end: End) -> Done {
+fn pop_or_wait(call: &mut CommandContext<'_>, words: Words<'_>, end: End) -> CommandResult {
     let (keys, ms) = (&words[1..words.len() - 1], timeout(words[words.len() - 1])?);
     for key in keys {
         if let Some(taken) = take(call, key, 1, end)? {
@@ -133,7 +142,7 @@ fn pop_or_wait(call: &mut Call<'_>, words: Words<'_>, end: End) -> Done {
 
 /// Parses the arguments of a multi-key pop command, starting at `numkeys`. Returns the keys, the end to pop from, and
 /// the count.
-pub(super) fn many(words: Words<'_>) -> Result<(Words<'_>, &[u8], usize), Refusal> {
+pub(super) fn parse_multi_pop(words: Words<'_>) -> Result<(Words<'_>, &[u8], usize), CommandError> {
     let count = at_least(words[0], 1, "numkeys should be greater than 0")?;
     let (keys, rest) = words[1..].split_at_checked(count).ok_or(SYNTAX)?;
     let mut options = Options(rest);
@@ -147,8 +156,12 @@ pub(super) fn many(words: Words<'_>) -> Result<(Words<'_>, &[u8], usize), Refusa
     Ok((keys, end, count))
 }
 
-fn pop_many(call: &mut Call<'_>, words: Words<'_>, seconds: Option<&[u8]>) -> Done {
-    let (keys, from, count) = many(words)?;
+fn pop_many(
+    call: &mut CommandContext<'_>,
+    words: Words<'_>,
+    seconds: Option<&[u8]>,
+) -> CommandResult {
+    let (keys, from, count) = parse_multi_pop(words)?;
     let (from, ms) = (end(from)?, seconds.map(timeout).transpose()?);
     for key in keys {
         if let Some(taken) = take(call, key, count, from)? {
@@ -165,12 +178,12 @@ fn pop_many(call: &mut Call<'_>, words: Words<'_>, seconds: Option<&[u8]>) -> Do
     Ok(())
 }
 
-fn carry(
-    call: &mut Call<'_>,
+fn move_element(
+    call: &mut CommandContext<'_>,
     words: Words<'_>,
     (from, to): (End, End),
     seconds: Option<&[u8]>,
-) -> Done {
+) -> CommandResult {
     let ms = seconds.map(timeout).transpose()?;
     let list = call.table.view::<Lists>(words[1])?;
     let value = list
@@ -190,28 +203,28 @@ fn carry(
     Ok(())
 }
 
-fn length(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn length(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     call.out.integer(call.table.view::<Lists>(words[1])?.map_or(0, List::len));
     Ok(())
 }
 
 /// Resolves a list index, which counts from the end if it is negative.
-fn place(number: i64, len: usize) -> Option<usize> {
+fn resolve_index(number: i64, len: usize) -> Option<usize> {
     if number < 0 {
-        len.checked_sub(size(number))
+        len.checked_sub(magnitude(number))
     } else {
-        Some(size(number)).filter(|at| *at < len)
+        Some(magnitude(number)).filter(|at| *at < len)
     }
 }
 
-fn get(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn get(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let list = call.table.view::<Lists>(words[1])?;
-    let at = place(integer(words[2])?, list.map_or(0, List::len));
+    let at = resolve_index(integer(words[2])?, list.map_or(0, List::len));
     call.out.optional(at.and_then(|at| list?.range(at..at + 1).next()));
     Ok(())
 }
 
-fn range(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn range(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (start, stop) = (integer(words[2])?, integer(words[3])?);
     match call.table.view::<Lists>(words[1])? {
         Some(list) => call.out.bulks(list.range(span(start, stop, list.len()))),
@@ -221,7 +234,7 @@ fn range(call: &mut Call<'_>, words: Words<'_>) -> Done {
 }
 
 /// Returns the indexes of the elements that equal `value`, among the first `most` elements from one end.
-fn places<'l>(
+fn matching_indexes<'l>(
     list: &'l List,
     value: &'l [u8],
     from_end: bool,
@@ -237,7 +250,7 @@ fn or_all(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
 }
 
-fn find(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn find(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (mut options, mut rank, mut count, mut most) = (Options(&words[3..]), 1, None, 0);
     while let Some(name) = options.name() {
         match &*name {
@@ -259,8 +272,8 @@ fn find(call: &mut Call<'_>, words: Words<'_>) -> Done {
     let list = call.table.view::<Lists>(words[1])?;
     let mut found = list
         .into_iter()
-        .flat_map(|list| places(list, words[2], rank < 0, or_all(most)))
-        .skip(size(rank) - 1);
+        .flat_map(|list| matching_indexes(list, words[2], rank < 0, or_all(most)))
+        .skip(magnitude(rank) - 1);
     let Some(count) = count else {
         call.out.optional_integer(found.next());
         return Ok(());
@@ -273,49 +286,51 @@ fn find(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn set(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn set(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let len = call.table.view::<Lists>(words[1])?.ok_or(NO_KEY)?.len();
-    let at = place(integer(words[2])?, len).ok_or(Refusal::of("ERR index out of range"))?;
+    let at =
+        resolve_index(integer(words[2])?, len).ok_or(CommandError::of("ERR index out of range"))?;
     call.table.change::<Lists, _>(words[1], |list, log| list.set(log, at, words[3]))?;
-    call.tell(b'l', "lset", words[1]);
+    call.notify_key_event(b'l', "lset", words[1]);
     call.out.ok();
     Ok(())
 }
 
-fn insert(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn insert(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let behind =
         [&b"before"[..], b"after"].iter().position(|it| **it == *lower(words[2])).ok_or(SYNTAX)?;
     let len = call.table.change::<Lists, _>(words[1], |list, log| {
-        let Some(at) = places(list, words[3], false, usize::MAX).next() else {
+        let Some(at) = matching_indexes(list, words[3], false, usize::MAX).next() else {
             return (list.len() == 0).then_some(0);
         };
         list.insert(log, at + behind, words[4]);
         Some(list.len())
     })?;
     if len > Some(0) {
-        call.tell(b'l', "linsert", words[1]);
+        call.notify_key_event(b'l', "linsert", words[1]);
     }
     call.out.integer(len.map_or(-1, usize::cast_signed));
     Ok(())
 }
 
-fn remove(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn remove(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let count = integer(words[2])?;
     let removed = call.table.change::<Lists, _>(words[1], |list, log| {
-        let mut found: Vec<_> =
-            places(list, words[3], count < 0, usize::MAX).take(or_all(size(count))).collect();
+        let mut found: Vec<_> = matching_indexes(list, words[3], count < 0, usize::MAX)
+            .take(or_all(magnitude(count)))
+            .collect();
         found.sort_unstable();
         list.remove_all(log, &found);
         found.len()
     })?;
     if removed > 0 {
-        call.tell(b'l', "lrem", words[1]);
+        call.notify_key_event(b'l', "lrem", words[1]);
     }
     call.out.integer(removed);
     Ok(())
 }
 
-fn trim(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn trim(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (first, last) = (integer(words[2])?, integer(words[3])?);
     let is_there = call.table.change::<Lists, _>(words[1], |list, log| {
         let (len, kept) = (list.len(), span(first, last, list.len()));
@@ -325,7 +340,7 @@ fn trim(call: &mut Call<'_>, words: Words<'_>) -> Done {
         len > 0
     })?;
     if is_there {
-        call.tell(b'l', "ltrim", words[1]);
+        call.notify_key_event(b'l', "ltrim", words[1]);
     }
     call.out.ok();
     Ok(())

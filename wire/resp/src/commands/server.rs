@@ -4,23 +4,28 @@ use std::collections::BTreeMap;
 
 use pyralog_wire::message::Eviction;
 
-use super::{Command, Done, Keys, Merge, Way, reads};
-use crate::owner::Call;
-use crate::reply::Out;
+use super::{Command, CommandResult, CommandRouting, Keys, Merge, reads};
+use crate::owner::CommandContext;
+use crate::reply::ReplyWriter;
 use crate::request;
-use crate::words::{Refusal, Words, at_least, integer, lower, matches, refuse, shown};
+use crate::words::{
+    CommandError, Words, at_least, integer, lower, matches, printable_argument, refuse,
+};
 
 pub(super) const COMMANDS: &[Command] = &[
-    reads("ping", -1, Keys::None, |call, words| ping(call.out, words)).goes(Way::Session),
-    reads("echo", 2, Keys::None, |call, words| ping(call.out, words)).goes(Way::Session),
-    reads("unwatch", 1, Keys::None, |call, _| ping(call.out, &[]).map(drop)).goes(Way::Session),
+    reads("ping", -1, Keys::None, |call, words| ping(call.out, words))
+        .with_routing(CommandRouting::Session),
+    reads("echo", 2, Keys::None, |call, words| ping(call.out, words))
+        .with_routing(CommandRouting::Session),
+    reads("unwatch", 1, Keys::None, |call, _| ping(call.out, &[]).map(drop))
+        .with_routing(CommandRouting::Session),
     reads("time", 1, Keys::None, time),
-    reads("config", -2, Keys::None, config).goes(Way::Everywhere(Merge::Any)),
-    reads("stats", 1, Keys::None, stats).goes(Way::Internal),
-    reads("version", 2, super::FIRST, version).goes(Way::Internal),
-    reads("commit", -2, Keys::None, commit).goes(Way::Internal),
-    reads("unblock", -2, Keys::None, unblock).goes(Way::Internal),
-    reads("renew", 1, Keys::None, renew).goes(Way::Internal),
+    reads("config", -2, Keys::None, config).with_routing(CommandRouting::Everywhere(Merge::Any)),
+    reads("stats", 1, Keys::None, stats).with_routing(CommandRouting::Internal),
+    reads("version", 2, super::FIRST, version).with_routing(CommandRouting::Internal),
+    reads("commit", -2, Keys::None, commit).with_routing(CommandRouting::Internal),
+    reads("unblock", -2, Keys::None, unblock).with_routing(CommandRouting::Internal),
+    reads("renew", 1, Keys::None, renew).with_routing(CommandRouting::Internal),
 ];
 
 /// The keyspace event classes for which `A` is an alias.
@@ -57,23 +62,23 @@ pub(crate) fn policy(evict: Eviction) -> &'static str {
 }
 
 /// Writes the reply to `PING` or `ECHO`, or `OK` if `words` is empty.
-pub(crate) fn ping(out: &mut Out, words: Words<'_>) -> Done {
+pub(crate) fn ping(out: &mut ReplyWriter, words: Words<'_>) -> CommandResult {
     match words {
         [] => out.ok(),
         [_] => out.status("PONG"),
         [_, text] => out.bulk(text),
-        _ => return Err(Refusal::arity("ping")),
+        _ => return Err(CommandError::arity("ping")),
     }
     Ok(())
 }
 
-fn time(call: &mut Call<'_>, _: Words<'_>) -> Done {
+fn time(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
     let now = call.table.now();
     call.out.bulks([now / 1000, now % 1000 * 1000].iter().map(u64::to_string));
     Ok(())
 }
 
-fn config(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn config(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     match (&*lower(words[1]), words[2..].as_chunks()) {
         (b"get", _) if words.len() > 2 => {
             let Settings { events, stream_run, tunings } = &*call.settings;
@@ -84,7 +89,7 @@ fn config(call: &mut Call<'_>, words: Words<'_>) -> Done {
                 ("maxmemory-policy", policy(call.config.evict).to_owned()),
                 (
                     "appendonly",
-                    if call.table.journal.keeps == crate::table::Keeps::Everything {
+                    if call.table.journal.keeps == crate::table::JournalMode::Everything {
                         "yes"
                     } else {
                         "no"
@@ -104,7 +109,7 @@ fn config(call: &mut Call<'_>, words: Words<'_>) -> Done {
             });
             // A tuning setting that was never set has no stored value, so it is reported as 0.
             for name in words[2..].iter().filter(|name| is_tuning(name)) {
-                all.entry(shown(name).into_owned()).or_insert_with(|| "0".to_owned());
+                all.entry(printable_argument(name).into_owned()).or_insert_with(|| "0".to_owned());
             }
             call.out.map(all.len());
             for (name, value) in all {
@@ -113,7 +118,7 @@ fn config(call: &mut Call<'_>, words: Words<'_>) -> Done {
             return Ok(());
         }
         _ if !call.asked.may_write => {
-            return Err(Refusal::of(
+            return Err(CommandError::of(
                 "NOPERM this command modifies data, but the user has only read permission",
             ));
         }
@@ -121,7 +126,7 @@ fn config(call: &mut Call<'_>, words: Words<'_>) -> Done {
             pairs.iter().try_for_each(|[name, value]| set(call.settings, name, value))?;
         }
         (b"resetstat", ([], [])) => call.table.stats = pyralog_wire::message::SpaceStats::default(),
-        _ => return Err(Refusal::subcommand(words)),
+        _ => return Err(CommandError::subcommand(words)),
     }
     call.out.ok();
     Ok(())
@@ -133,11 +138,13 @@ fn is_tuning(name: &[u8]) -> bool {
         && TUNINGS.iter().any(|pattern| matches(pattern.as_bytes(), name))
 }
 
-fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> Done {
+fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> CommandResult {
     match &*lower(name) {
         b"notify-keyspace-events" => {
-            let (wanted, known) =
-                (shown(value).replace('A', USUAL_EVENTS), format!("{USUAL_EVENTS}nKEm"));
+            let (wanted, known) = (
+                printable_argument(value).replace('A', USUAL_EVENTS),
+                format!("{USUAL_EVENTS}nKEm"),
+            );
             if !wanted.chars().all(|letter| known.contains(letter)) {
                 return refuse(format_args!("Invalid event class character. Use 'A{known}'."));
             }
@@ -150,19 +157,22 @@ fn set(settings: &mut Settings, name: &[u8], value: &[u8]) -> Done {
             settings.stream_run = at_least(value, 0, "argument must be a number")?.max(1);
         }
         _ if is_tuning(name) && settings.tunings.len() < 64 => {
-            settings.tunings.insert(shown(name).into_owned(), shown(value).into_owned());
+            settings.tunings.insert(
+                printable_argument(name).into_owned(),
+                printable_argument(value).into_owned(),
+            );
         }
         _ => {
             return refuse(format_args!(
                 "CONFIG SET does not support '{}': see `pyralog kv alter` and `pyralog config`",
-                shown(name)
+                printable_argument(name)
             ));
         }
     }
     Ok(())
 }
 
-fn stats(call: &mut Call<'_>, _: Words<'_>) -> Done {
+fn stats(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
     let mut stats = call.table.stats();
     stats.blocked_clients = call.waiters.len() as u64;
     let named = stats.named();
@@ -173,7 +183,7 @@ fn stats(call: &mut Call<'_>, _: Words<'_>) -> Done {
     Ok(())
 }
 
-fn version(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn version(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let version = call.version(words[1]);
     call.out.integer(version);
     Ok(())
@@ -181,7 +191,7 @@ fn version(call: &mut Call<'_>, words: Words<'_>) -> Done {
 
 /// Handles `COMMIT commands [key version]…`. Executes all the commands, unless the version of one of the keys has
 /// changed.
-fn commit(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn commit(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     for [key, version] in words[2..].as_chunks().0 {
         if call.version(key).cast_signed() != integer(version)? {
             call.out.null_list();
@@ -195,20 +205,20 @@ fn commit(call: &mut Call<'_>, words: Words<'_>) -> Done {
         all.into_iter().find_map(|(of, _)| call.run(&inner[of], true)).map_or(Ok(()), Err)
     });
     call.wait = None;
-    done.map_err(|Refusal(limit, _)| {
-        Refusal::coded(format!("EXECABORT Transaction discarded because of: {limit}"))
+    done.map_err(|CommandError(limit, _)| {
+        CommandError::coded(format!("EXECABORT Transaction discarded because of: {limit}"))
     })
 }
 
 /// Handles `RENEW`, which confirms that the client of a blocking command is still connected.
-fn renew(call: &mut Call<'_>, _: Words<'_>) -> Done {
+fn renew(call: &mut CommandContext<'_>, _: Words<'_>) -> CommandResult {
     call.waiters.renew(call.asked.client, call.table.now());
     call.out.ok();
     Ok(())
 }
 
 /// Handles `UNBLOCK client [ERROR | GONE]`, which unblocks a client. `GONE` also ends its subscriptions.
-fn unblock(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn unblock(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (client, how) = (integer(words[1])?.unsigned_abs(), words.get(2).map(|word| lower(word)));
     let answer = call.waiters.end(client, |out| match how.as_deref() {
         Some(b"error") => out.error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),

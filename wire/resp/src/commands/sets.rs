@@ -3,10 +3,12 @@
 use indexmap::IndexSet;
 
 use super::hashes::{any, count, has, remove, sample, scan};
-use super::{ALL, Command, Done, FIRST, Keys, TWO, fitting, grows, pop_room, reads, writes};
-use crate::owner::Call;
+use super::{
+    ALL, Command, CommandResult, FIRST, Keys, TWO, fitting, grows, pop_room, reads, writes,
+};
+use crate::owner::CommandContext;
 use crate::table::{Fields, Sets, Table};
-use crate::words::{NEGATIVE, Options, Refusal, Words, at_least, check_names, refuse};
+use crate::words::{CommandError, NEGATIVE, Options, Words, at_least, check_names, refuse};
 
 pub(super) const COMMANDS: &[Command] = &[
     grows("sadd", -3, FIRST, add),
@@ -18,7 +20,7 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("srandmember", -2, FIRST, |call, words| any::<Sets>(call, words, "")),
     reads("sscan", -3, FIRST, |call, words| scan::<Sets>(call, words, b"")),
     writes("spop", -2, FIRST, pop),
-    writes("smove", 4, TWO, carry),
+    writes("smove", 4, TWO, move_member),
     reads("sinter", -2, ALL, |call, words| show(call, words, Combine::Common)),
     reads("sunion", -2, ALL, |call, words| show(call, words, Combine::All)),
     reads("sdiff", -2, ALL, |call, words| show(call, words, Combine::Rest)),
@@ -39,28 +41,28 @@ pub(super) enum Combine {
 
 /// Adds members to a set. Returns the number of members that are new.
 fn insert(
-    call: &mut Call<'_>,
+    call: &mut CommandContext<'_>,
     key: &[u8],
     members: &[impl AsRef<[u8]>],
     event: &str,
-) -> Result<usize, Refusal> {
+) -> Result<usize, CommandError> {
     let added = call.table.change::<Sets, _>(key, |set, log| {
         members.iter().map(AsRef::as_ref).filter(|it| !set.has(it) && set.set(log, it, &[])).count()
     })?;
     if added > 0 {
-        call.tell(b's', event, key);
+        call.notify_key_event(b's', event, key);
     }
     Ok(added)
 }
 
-fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     check_names(&words[2..])?;
     let added = insert(call, words[1], &words[2..], "sadd")?;
     call.out.integer(added);
     Ok(())
 }
 
-fn has_some(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn has_some(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let set = call.table.view::<Sets>(words[1])?;
     call.out.list(words.len() - 2);
     for member in &words[2..] {
@@ -69,7 +71,7 @@ fn has_some(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn pop(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn pop(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Options(words.get(3..).unwrap_or_default()).end()?;
     let count = words.get(2).map(|word| at_least(word, 0, NEGATIVE)).transpose()?;
     let (mut random, room) = (call.table.random.fork(), pop_room(call));
@@ -85,7 +87,7 @@ fn pop(call: &mut Call<'_>, words: Words<'_>) -> Done {
         members
     })?;
     if !popped.is_empty() {
-        call.tell(b's', "spop", words[1]);
+        call.notify_key_event(b's', "spop", words[1]);
     }
     if count.is_none() {
         call.out.optional(popped.first());
@@ -98,7 +100,7 @@ fn pop(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn carry(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn move_member(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (from, to, member) = (words[1], words[2], words[3]);
     let is_member = call.table.view::<Sets>(from)?.map(|set| set.has(member));
     if is_member.is_some() {
@@ -106,7 +108,7 @@ fn carry(call: &mut Call<'_>, words: Words<'_>) -> Done {
     }
     if is_member == Some(true) && from != to {
         call.table.change::<Sets, _>(from, |set, log| set.remove(log, member))?;
-        call.tell(b's', "srem", from);
+        call.notify_key_event(b's', "srem", from);
         insert(call, to, &[member], "sadd")?;
     }
     call.out.integer(is_member == Some(true));
@@ -119,7 +121,7 @@ fn combined<'t>(
     keys: Words<'_>,
     how: Combine,
     most: usize,
-) -> Result<Vec<&'t [u8]>, Refusal> {
+) -> Result<Vec<&'t [u8]>, CommandError> {
     let handles =
         keys.iter().map(|key| table.handle::<Sets>(key)).collect::<Result<Vec<_>, _>>()?;
     let table = &*table;
@@ -144,7 +146,7 @@ fn combined<'t>(
     Ok(members(sets[0]).filter(stays).take(most).collect())
 }
 
-fn show(call: &mut Call<'_>, words: Words<'_>, how: Combine) -> Done {
+fn show(call: &mut CommandContext<'_>, words: Words<'_>, how: Combine) -> CommandResult {
     let members = combined(call.table, &words[1..], how, usize::MAX)?;
     call.out.set(members.len());
     for member in &members {
@@ -153,7 +155,12 @@ fn show(call: &mut Call<'_>, words: Words<'_>, how: Combine) -> Done {
     Ok(())
 }
 
-fn store(call: &mut Call<'_>, words: Words<'_>, how: Combine, event: &str) -> Done {
+fn store(
+    call: &mut CommandContext<'_>,
+    words: Words<'_>,
+    how: Combine,
+    event: &str,
+) -> CommandResult {
     let members: Vec<_> = combined(call.table, &words[2..], how, usize::MAX)?
         .into_iter()
         .map(<[u8]>::to_vec)
@@ -162,7 +169,7 @@ fn store(call: &mut Call<'_>, words: Words<'_>, how: Combine, event: &str) -> Do
     call.replace(words[1], members.len(), |call| insert(call, words[1], &members, event).map(drop))
 }
 
-fn count_common(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn count_common(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let count = at_least(words[1], 1, "numkeys should be greater than 0")?;
     let Some((keys, rest)) = words[2..].split_at_checked(count) else {
         return refuse("Number of keys can't be greater than number of args");
@@ -173,7 +180,7 @@ fn count_common(call: &mut Call<'_>, words: Words<'_>) -> Done {
 }
 
 /// Parses the `LIMIT` option, which caps the count of common members.
-pub(super) fn limit(mut options: Options<'_>) -> Result<usize, Refusal> {
+pub(super) fn limit(mut options: Options<'_>) -> Result<usize, CommandError> {
     let mut most = 0;
     while options.take("limit") {
         most = at_least(options.value()?, 0, "LIMIT can't be negative")?;

@@ -7,19 +7,20 @@ use std::ops::Range;
 
 use super::hashes::{sample, sample_size};
 use super::keys::Scan;
-use super::lists::{WITH_TIMEOUT, many};
+use super::lists::{WITH_TIMEOUT, parse_multi_pop};
 use super::sets::Combine::{All, Common, Rest};
 use super::{
-    Command, Done, FIRST, Keys, TWO, Way, fitting, grows, pop_room, reads, timeout, writes,
+    Command, CommandResult, CommandRouting, FIRST, Keys, TWO, fitting, grows, pop_room, reads,
+    timeout, writes,
 };
-use crate::owner::Call;
-use crate::reply::Out;
-use crate::table::{Sorted, SortedSets, Type as _};
+use crate::owner::CommandContext;
+use crate::reply::ReplyWriter;
+use crate::table::{CollectionType as _, Sorted, SortedSets};
 use crate::words::{
-    NEGATIVE, NO_FLOAT, Options, Refusal, SYNTAX, Words, at_least, check_names, float, lower,
-    refuse,
+    CommandError, NEGATIVE, NOT_A_FLOAT, Options, SYNTAX, Words, at_least, check_names, float,
+    lower, refuse,
 };
-use range::By::{Name, Rank, Score};
+use range::RangeKind::{Name, Rank, Score};
 
 const STORING: Keys = Keys::FirstAndCounted;
 
@@ -39,22 +40,30 @@ pub(super) const COMMANDS: &[Command] = &[
     writes("zpopmin", -2, FIRST, |call, words| pop(call, words, false)),
     writes("zpopmax", -2, FIRST, |call, words| pop(call, words, true)),
     writes("bzpopmin", -3, WITH_TIMEOUT, |call, words| pop_or_wait(call, words, false))
-        .goes(Way::Blocking),
+        .with_routing(CommandRouting::Blocking),
     writes("bzpopmax", -3, WITH_TIMEOUT, |call, words| pop_or_wait(call, words, true))
-        .goes(Way::Blocking),
+        .with_routing(CommandRouting::Blocking),
     writes("zmpop", -4, Keys::Counted(1), |call, words| pop_many(call, &words[1..], None)),
     writes("bzmpop", -5, Keys::Counted(2), |call, words| {
         pop_many(call, &words[2..], Some(words[1]))
     })
-    .goes(Way::Blocking),
-    reads("zrange", -4, FIRST, |call, words| range::show(call, words, None)),
-    reads("zrevrange", -4, FIRST, |call, words| range::show(call, words, Some((Rank, true)))),
-    reads("zrangebyscore", -4, FIRST, |call, words| range::show(call, words, Some((Score, false)))),
-    reads("zrevrangebyscore", -4, FIRST, |call, words| {
-        range::show(call, words, Some((Score, true)))
+    .with_routing(CommandRouting::Blocking),
+    reads("zrange", -4, FIRST, |call, words| range::reply_with_range(call, words, None)),
+    reads("zrevrange", -4, FIRST, |call, words| {
+        range::reply_with_range(call, words, Some((Rank, true)))
     }),
-    reads("zrangebylex", -4, FIRST, |call, words| range::show(call, words, Some((Name, false)))),
-    reads("zrevrangebylex", -4, FIRST, |call, words| range::show(call, words, Some((Name, true)))),
+    reads("zrangebyscore", -4, FIRST, |call, words| {
+        range::reply_with_range(call, words, Some((Score, false)))
+    }),
+    reads("zrevrangebyscore", -4, FIRST, |call, words| {
+        range::reply_with_range(call, words, Some((Score, true)))
+    }),
+    reads("zrangebylex", -4, FIRST, |call, words| {
+        range::reply_with_range(call, words, Some((Name, false)))
+    }),
+    reads("zrevrangebylex", -4, FIRST, |call, words| {
+        range::reply_with_range(call, words, Some((Name, true)))
+    }),
     grows("zrangestore", -5, TWO, range::store),
     reads("zcount", 4, FIRST, |call, words| range::count(call, words, Score)),
     reads("zlexcount", 4, FIRST, |call, words| range::count(call, words, Name)),
@@ -87,8 +96,8 @@ fn owned<'m>(members: impl IntoIterator<Item = (&'m [u8], f64)>) -> Members {
     members.into_iter().map(|(member, score)| (member.to_vec(), score)).collect()
 }
 
-fn reply(out: &mut Out, members: &[(impl AsRef<[u8]>, f64)], with_scores: bool) {
-    out.things(members.len(), with_scores);
+fn reply(out: &mut ReplyWriter, members: &[(impl AsRef<[u8]>, f64)], with_scores: bool) {
+    out.item_list(members.len(), with_scores);
     for (member, score) in members {
         if with_scores {
             out.pair();
@@ -101,7 +110,12 @@ fn reply(out: &mut Out, members: &[(impl AsRef<[u8]>, f64)], with_scores: bool) 
 }
 
 /// Replaces the sorted set at `key` with `members`.
-fn replace(call: &mut Call<'_>, key: &[u8], members: &Members, event: &str) -> Done {
+fn replace(
+    call: &mut CommandContext<'_>,
+    key: &[u8],
+    members: &Members,
+    event: &str,
+) -> CommandResult {
     call.make_room(members.iter().map(|(member, _)| member.len()).sum())?;
     call.replace(key, members.len(), |call| {
         call.table.change::<SortedSets, _>(key, |set, log| {
@@ -109,18 +123,18 @@ fn replace(call: &mut Call<'_>, key: &[u8], members: &Members, event: &str) -> D
                 set.set(log, member, *score);
             }
         })?;
-        call.tell(b'z', event, key);
+        call.notify_key_event(b'z', event, key);
         Ok(())
     })
 }
 
 /// Removes the members in the rank range that `choose` returns. Returns them in ascending order.
 fn take(
-    call: &mut Call<'_>,
+    call: &mut CommandContext<'_>,
     key: &[u8],
     event: &str,
     choose: impl FnOnce(&Sorted) -> Range<usize>,
-) -> Result<Members, Refusal> {
+) -> Result<Members, CommandError> {
     let taken = call.table.change::<SortedSets, _>(key, |set, log| {
         let taken = owned(set.range(choose(set)));
         for (member, _) in &taken {
@@ -129,12 +143,12 @@ fn take(
         taken
     })?;
     if !taken.is_empty() {
-        call.tell(b'z', event, key);
+        call.notify_key_event(b'z', event, key);
     }
     Ok(taken)
 }
 
-fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (mut options, mut flags) = (Options(&words[2..]), [false; 6]);
     while let Some(flag) =
         ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|name| options.take(name))
@@ -154,7 +168,7 @@ fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
     }
     check_names(pairs.iter().map(|[_, member]| member))?;
     let scores: Vec<f64> =
-        pairs.iter().map(|[score, _]| float(score)).collect::<Option<_>>().ok_or(NO_FLOAT)?;
+        pairs.iter().map(|[score, _]| float(score)).collect::<Option<_>>().ok_or(NOT_A_FLOAT)?;
     let (mut added, mut changed, mut last) = (0, 0, None);
     call.table.change::<SortedSets, _>(words[1], |set, log| {
         for ([_, member], score) in pairs.iter().zip(scores) {
@@ -170,7 +184,7 @@ fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
         }
     })?;
     if added + changed > 0 {
-        call.tell(b'z', if adds { "zincr" } else { "zadd" }, words[1]);
+        call.notify_key_event(b'z', if adds { "zincr" } else { "zadd" }, words[1]);
     }
     match last {
         _ if !adds => call.out.integer(if counts_changed { added + changed } else { added }),
@@ -181,23 +195,23 @@ fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn remove(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn remove(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let removed = call.table.change::<SortedSets, _>(words[1], |set, log| {
         words[2..].iter().filter(|member| set.remove(log, member)).count()
     })?;
     if removed > 0 {
-        call.tell(b'z', "zrem", words[1]);
+        call.notify_key_event(b'z', "zrem", words[1]);
     }
     call.out.integer(removed);
     Ok(())
 }
 
-fn length(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn length(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     call.out.integer(call.table.view::<SortedSets>(words[1])?.map_or(0, Sorted::len));
     Ok(())
 }
 
-fn scores(call: &mut Call<'_>, words: Words<'_>, is_list: bool) -> Done {
+fn scores(call: &mut CommandContext<'_>, words: Words<'_>, is_list: bool) -> CommandResult {
     let set = call.table.view::<SortedSets>(words[1])?;
     if is_list {
         call.out.list(words.len() - 2);
@@ -211,7 +225,7 @@ fn scores(call: &mut Call<'_>, words: Words<'_>, is_list: bool) -> Done {
     Ok(())
 }
 
-fn rank(call: &mut Call<'_>, words: Words<'_>, from_top: bool) -> Done {
+fn rank(call: &mut CommandContext<'_>, words: Words<'_>, from_top: bool) -> CommandResult {
     let mut options = Options(&words[3..]);
     let with_score = options.take("withscore");
     options.end()?;
@@ -231,7 +245,7 @@ fn rank(call: &mut Call<'_>, words: Words<'_>, from_top: bool) -> Done {
     Ok(())
 }
 
-fn any(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn any(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let ((count, with_scores), mut random) =
         (sample_size(words, "withscores")?, call.table.random.fork());
     let set = call.table.view::<SortedSets>(words[1])?;
@@ -244,12 +258,12 @@ fn any(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn scan(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn scan(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let scan = Scan::read(&words[2..], b"noscores")?;
     let set = call.table.view::<SortedSets>(words[1])?;
     let step = scan.step(set.map_or(0, Sorted::len));
     call.out.list(2);
-    call.out.shown(step.start);
+    call.out.bulk_display(step.start);
     let found: Vec<_> =
         step.filter_map(|number| Some(set?.nth(number))).filter(|(it, _)| scan.wants(it)).collect();
     // The reply is a flat array with scores as strings, in both RESP2 and RESP3.
@@ -261,11 +275,11 @@ fn scan(call: &mut Call<'_>, words: Words<'_>) -> Done {
 
 /// Pops up to `count` members from one end, and returns them in the order popped.
 fn take_end(
-    call: &mut Call<'_>,
+    call: &mut CommandContext<'_>,
     key: &[u8],
     count: usize,
     is_top: bool,
-) -> Result<Members, Refusal> {
+) -> Result<Members, CommandError> {
     let room = pop_room(call);
     let mut taken = take(call, key, if is_top { "zpopmax" } else { "zpopmin" }, |set| {
         let (len, count) = (set.len(), count.min(set.len()));
@@ -282,7 +296,7 @@ fn take_end(
     Ok(taken)
 }
 
-fn pop(call: &mut Call<'_>, words: Words<'_>, is_top: bool) -> Done {
+fn pop(call: &mut CommandContext<'_>, words: Words<'_>, is_top: bool) -> CommandResult {
     Options(words.get(3..).unwrap_or_default()).end()?;
     let count = words.get(2).map(|word| at_least(word, 0, NEGATIVE)).transpose()?;
     match (&take_end(call, words[1], count.unwrap_or(1), is_top)?[..], count) {
@@ -296,7 +310,7 @@ fn pop(call: &mut Call<'_>, words: Words<'_>, is_top: bool) -> Done {
     Ok(())
 }
 
-fn pop_or_wait(call: &mut Call<'_>, words: Words<'_>, is_top: bool) -> Done {
+fn pop_or_wait(call: &mut CommandContext<'_>, words: Words<'_>, is_top: bool) -> CommandResult {
     let (keys, ms) = (&words[1..words.len() - 1], timeout(words[words.len() - 1])?);
     for key in keys {
         if let [(member, score)] = &take_end(call, key, 1, is_top)?[..] {
@@ -312,8 +326,12 @@ fn pop_or_wait(call: &mut Call<'_>, words: Words<'_>, is_top: bool) -> Done {
     Ok(())
 }
 
-fn pop_many(call: &mut Call<'_>, words: Words<'_>, seconds: Option<&[u8]>) -> Done {
-    let (keys, end, count) = many(words)?;
+fn pop_many(
+    call: &mut CommandContext<'_>,
+    words: Words<'_>,
+    seconds: Option<&[u8]>,
+) -> CommandResult {
+    let (keys, end, count) = parse_multi_pop(words)?;
     let is_top = [b"min", b"max"].iter().position(|it| **it == *lower(end)).ok_or(SYNTAX)? == 1;
     let ms = seconds.map(timeout).transpose()?;
     for key in keys {

@@ -7,15 +7,18 @@ use std::ops::RangeInclusive;
 
 use pyralog_wire::resp::write_command;
 
-use super::{Command, Done, FIRST, Keys, Way, grows, reads, writes};
-use crate::owner::Call;
-use crate::reply::Out;
+use super::{Command, CommandResult, CommandRouting, FIRST, Keys, grows, reads, writes};
+use crate::owner::CommandContext;
+use crate::reply::ReplyWriter;
 use crate::table::stream::{Counts, Id, Stream};
-use crate::table::{Elements, Streams, Type as _};
-use crate::words::{NO_KEY, Options, Refusal, SYNTAX, Words, check_value, integer, refuse, size};
+use crate::table::{CollectionType as _, ElementJournal, Streams};
+use crate::words::{
+    CommandError, NO_KEY, Options, SYNTAX, Words, check_value, integer, magnitude, refuse,
+};
 
-const BEHIND_SUBCOMMAND: Keys = Keys::At(2, 2, 1);
-const NO_ID: Refusal = Refusal::of("ERR Invalid stream ID specified as stream command argument");
+const KEY_AFTER_SUBCOMMAND: Keys = Keys::At(2, 2, 1);
+const INVALID_STREAM_ID: CommandError =
+    CommandError::of("ERR Invalid stream ID specified as stream command argument");
 
 pub(super) const COMMANDS: &[Command] = &[
     grows("xadd", -5, FIRST, add),
@@ -25,36 +28,36 @@ pub(super) const COMMANDS: &[Command] = &[
     writes("xdel", -3, FIRST, delete),
     writes("xtrim", -4, FIRST, trim),
     writes("xsetid", -3, FIRST, set_last),
-    reads("xread", -4, Keys::Streams, read).goes(Way::Blocking),
+    reads("xread", -4, Keys::Streams, read).with_routing(CommandRouting::Blocking),
     writes("xreadgroup", -7, Keys::Streams, |call, words| call.atomically(words, groups::read))
-        .goes(Way::Blocking),
-    writes("xgroup", -2, BEHIND_SUBCOMMAND, groups::manage),
+        .with_routing(CommandRouting::Blocking),
+    writes("xgroup", -2, KEY_AFTER_SUBCOMMAND, groups::manage),
     writes("xack", -4, FIRST, groups::acknowledge),
     writes("xclaim", -6, FIRST, |call, words| call.atomically(words, groups::claim)),
     writes("xautoclaim", -6, FIRST, |call, words| call.atomically(words, groups::claim_idle)),
     reads("xpending", -3, FIRST, describe::pending),
-    reads("xinfo", -2, BEHIND_SUBCOMMAND, describe::info),
+    reads("xinfo", -2, KEY_AFTER_SUBCOMMAND, describe::info),
 ];
 
-fn number(text: &str) -> Result<u64, Refusal> {
-    text.parse().ok().filter(|_| !text.starts_with('+')).ok_or(NO_ID)
+fn number(text: &str) -> Result<u64, CommandError> {
+    text.parse().ok().filter(|_| !text.starts_with('+')).ok_or(INVALID_STREAM_ID)
 }
 
 /// Parses an entry id. `missing` is the sequence number to use if the id has only milliseconds.
-fn id_or(word: &[u8], missing: u64) -> Result<Id, Refusal> {
-    let text = str::from_utf8(word).or(Err(NO_ID))?;
+fn id_or(word: &[u8], missing: u64) -> Result<Id, CommandError> {
+    let text = str::from_utf8(word).or(Err(INVALID_STREAM_ID))?;
     match text.split_once('-') {
         Some((ms, rest)) => Ok(Id::new(number(ms)?, number(rest)?)),
         None => Ok(Id::new(number(text)?, missing)),
     }
 }
 
-fn id(word: &[u8]) -> Result<Id, Refusal> {
+fn id(word: &[u8]) -> Result<Id, CommandError> {
     id_or(word, 0)
 }
 
 /// Parses the first or last id of a range. Also accepts `-`, `+`, and the prefix `(` for an exclusive bound.
-fn bound(word: &[u8], is_last: bool) -> Result<Id, Refusal> {
+fn bound(word: &[u8], is_last: bool) -> Result<Id, CommandError> {
     let missing = if is_last { u64::MAX } else { 0 };
     let open = match word {
         b"-" => return Ok(Id(0)),
@@ -64,8 +67,9 @@ fn bound(word: &[u8], is_last: bool) -> Result<Id, Refusal> {
     };
     let (next, which) =
         if is_last { (open.checked_sub(1), "end") } else { (open.checked_add(1), "start") };
-    next.map(Id)
-        .ok_or_else(|| Refusal::because(format_args!("invalid {which} ID for the interval")))
+    next.map(Id).ok_or_else(|| {
+        CommandError::with_err_code(format_args!("invalid {which} ID for the interval"))
+    })
 }
 
 /// Returns the ids from `first` to `last`, or `None` if `first > last`, because `BTreeMap::range` panics on such a
@@ -75,7 +79,7 @@ fn between(first: Id, last: Id) -> Option<RangeInclusive<Id>> {
 }
 
 /// Returns the range of all ids greater than `id`.
-fn behind(id: Id) -> Option<RangeInclusive<Id>> {
+fn ids_after(id: Id) -> Option<RangeInclusive<Id>> {
     id.0.checked_add(1).map(|next| Id(next)..=Id::MAX)
 }
 
@@ -88,16 +92,16 @@ fn entries(
 }
 
 /// Writes an entry to the reply. A deleted entry has null in place of its fields.
-fn reply_entry(out: &mut Out, (id, packed): (Id, Option<&[u8]>)) {
+fn reply_entry(out: &mut ReplyWriter, (id, packed): (Id, Option<&[u8]>)) {
     out.list(2);
-    out.shown(id);
+    out.bulk_display(id);
     match packed {
         Some(packed) => out.raw(packed),
         None => out.null_list(),
     }
 }
 
-fn reply<'s>(out: &mut Out, entries: impl Iterator<Item = (Id, Option<&'s [u8]>)>) {
+fn reply<'s>(out: &mut ReplyWriter, entries: impl Iterator<Item = (Id, Option<&'s [u8]>)>) {
     let entries: Vec<_> = entries.collect();
     out.list(entries.len());
     for entry in entries {
@@ -117,7 +121,7 @@ struct Trim {
 
 impl Trim {
     /// Consumes the next option if it is a trimming option. Returns whether it was.
-    fn take(&mut self, options: &mut Options<'_>) -> Result<bool, Refusal> {
+    fn take(&mut self, options: &mut Options<'_>) -> Result<bool, CommandError> {
         let positive = |word, name| {
             usize::try_from(integer(word)?)
                 .or_else(|_| refuse(format_args!("The {name} argument must be >= 0.")))
@@ -148,7 +152,7 @@ impl Trim {
         self.len_max.is_some() || self.id_min.is_some()
     }
 
-    fn check(&self) -> Done {
+    fn check(&self) -> CommandResult {
         match self.limit {
             Some(_) if !self.is_wanted() => {
                 refuse("syntax error, LIMIT cannot be used without specifying a trimming strategy")
@@ -161,7 +165,7 @@ impl Trim {
     }
 
     /// Trims the stream, and returns the number of removed entries.
-    fn apply(&self, stream: &mut Stream, log: &mut Elements<'_>, run: usize) -> usize {
+    fn apply(&self, stream: &mut Stream, log: &mut ElementJournal<'_>, run: usize) -> usize {
         let (ids, len) = (stream.entries().keys().copied(), stream.entries().len());
         let most = match self.limit {
             None if self.is_rough => run.saturating_mul(100),
@@ -183,7 +187,7 @@ impl Trim {
 }
 
 /// Returns the id of a new entry, given the id argument of `XADD`.
-fn next_id(word: &[u8], last: Id, now: u64) -> Result<Id, Refusal> {
+fn next_id(word: &[u8], last: Id, now: u64) -> Result<Id, CommandError> {
     let following = last.0.checked_add(1).map(Id);
     let id = match word {
         b"*" => Id::new(now, 0).max(following.unwrap_or(last)),
@@ -203,7 +207,7 @@ fn next_id(word: &[u8], last: Id, now: u64) -> Result<Id, Refusal> {
     }
 }
 
-fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn add(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (key, mut options, mut trim, mut creates) =
         (words[1], Options(&words[2..]), Trim::default(), true);
     loop {
@@ -214,12 +218,12 @@ fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
         }
     }
     trim.check()?;
-    let [wanted, fields @ ..] = options.0 else { return Err(Refusal::arity("xadd")) };
+    let [wanted, fields @ ..] = options.0 else { return Err(CommandError::arity("xadd")) };
     let (now, last) =
         (call.table.now(), call.table.view::<Streams>(key)?.map(|it| it.counts().last));
     let id = next_id(wanted, last.unwrap_or_default(), now)?;
     if fields.is_empty() || fields.len() % 2 == 1 {
-        return Err(Refusal::arity("xadd"));
+        return Err(CommandError::arity("xadd"));
     }
     if last.is_none() && !creates {
         call.out.null();
@@ -233,15 +237,15 @@ fn add(call: &mut Call<'_>, words: Words<'_>) -> Done {
         stream.add(log, id, fields, packed);
         trim.apply(stream, log, run)
     })?;
-    call.tell(b't', "xadd", key);
+    call.notify_key_event(b't', "xadd", key);
     if trimmed > 0 {
-        call.tell(b't', "xtrim", key);
+        call.notify_key_event(b't', "xtrim", key);
     }
-    call.out.shown(id);
+    call.out.bulk_display(id);
     Ok(())
 }
 
-fn trim(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn trim(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (mut options, mut trim, run) =
         (Options(&words[2..]), Trim::default(), call.settings.stream_run);
     while trim.take(&mut options)? {}
@@ -250,23 +254,26 @@ fn trim(call: &mut Call<'_>, words: Words<'_>) -> Done {
     let trimmed =
         call.table.change::<Streams, _>(words[1], |stream, log| trim.apply(stream, log, run))?;
     if trimmed > 0 {
-        call.tell(b't', "xtrim", words[1]);
+        call.notify_key_event(b't', "xtrim", words[1]);
     }
     call.out.integer(trimmed);
     Ok(())
 }
 
-fn length(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn length(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     call.out.integer(call.table.view::<Streams>(words[1])?.map_or(0, |it| it.entries().len()));
     Ok(())
 }
 
-fn range(call: &mut Call<'_>, words: Words<'_>, from_end: bool) -> Done {
+fn range(call: &mut CommandContext<'_>, words: Words<'_>, from_end: bool) -> CommandResult {
     let (first, last) = if from_end { (words[3], words[2]) } else { (words[2], words[3]) };
     let (ids, mut options) =
         (between(bound(first, false)?, bound(last, true)?), Options(&words[4..]));
-    let count =
-        if options.take("count") { size(integer(options.value()?)?.max(0)) } else { usize::MAX };
+    let count = if options.take("count") {
+        magnitude(integer(options.value()?)?.max(0))
+    } else {
+        usize::MAX
+    };
     options.end()?;
     match call.table.view::<Streams>(words[1])? {
         None => call.out.list(0),
@@ -277,11 +284,11 @@ fn range(call: &mut Call<'_>, words: Words<'_>, from_end: bool) -> Done {
     Ok(())
 }
 
-fn ids(words: Words<'_>) -> Result<Vec<Id>, Refusal> {
+fn ids(words: Words<'_>) -> Result<Vec<Id>, CommandError> {
     words.iter().map(|word| id(word)).collect()
 }
 
-fn delete(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn delete(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let mut ids = ids(&words[2..])?;
     call.table.change::<Streams, _>(words[1], |stream, log| {
         ids.retain(|id| stream.remove(log, *id));
@@ -292,13 +299,13 @@ fn delete(call: &mut Call<'_>, words: Words<'_>) -> Done {
         }
     })?;
     if !ids.is_empty() {
-        call.tell(b't', "xdel", words[1]);
+        call.notify_key_event(b't', "xdel", words[1]);
     }
     call.out.integer(ids.len());
     Ok(())
 }
 
-fn set_last(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn set_last(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let smaller =
         |than: &str| refuse(format_args!("The ID specified in XSETID is smaller than {than}"));
     let (last, mut options, mut added, mut deleted) =
@@ -337,13 +344,13 @@ fn set_last(call: &mut Call<'_>, words: Words<'_>) -> Done {
         added: added.unwrap_or(old.added),
     };
     call.table.change::<Streams, _>(words[1], |stream, log| stream.set_counts(log, counts))?;
-    call.tell(b't', "xsetid", words[1]);
+    call.notify_key_event(b't', "xsetid", words[1]);
     call.out.ok();
     Ok(())
 }
 
 /// The parsed arguments of `XREAD` or `XREADGROUP`.
-struct Reading<'w> {
+struct StreamReadOptions<'w> {
     count: usize,
     wait_ms: Option<u64>,
     /// The names of the consumer group and the consumer.
@@ -353,8 +360,8 @@ struct Reading<'w> {
     ids: Words<'w>,
 }
 
-impl<'w> Reading<'w> {
-    fn read(words: Words<'w>, is_in_group: bool) -> Result<Self, Refusal> {
+impl<'w> StreamReadOptions<'w> {
+    fn read(words: Words<'w>, is_in_group: bool) -> Result<Self, CommandError> {
         let (mut options, mut count, mut wait_ms) = (Options(&words[1..]), usize::MAX, None);
         let (mut member, mut needs_acknowledgement) = (None, true);
         loop {
@@ -393,9 +400,9 @@ impl<'w> Reading<'w> {
 }
 
 /// The reply to `XREAD` or `XREADGROUP` while it is built: the encoded entries per stream, and the number of streams.
-struct Found(Out, usize);
+struct StreamReadReply(ReplyWriter, usize);
 
-impl Found {
+impl StreamReadReply {
     fn add<'s>(&mut self, key: &[u8], entries: impl Iterator<Item = (Id, Option<&'s [u8]>)>) {
         if !self.0.is_resp3 {
             self.0.list(2);
@@ -405,7 +412,7 @@ impl Found {
         self.1 += 1;
     }
 
-    fn reply(&self, out: &mut Out) {
+    fn reply(&self, out: &mut ReplyWriter) {
         match self.1 {
             0 => out.null_list(),
             streams if out.is_resp3 => out.map(streams),
@@ -415,9 +422,11 @@ impl Found {
     }
 }
 
-fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
-    let Reading { count, wait_ms, keys, ids, .. } = Reading::read(words, false)?;
-    let (mut found, mut seen) = (Found(Out::new(call.out.is_resp3), 0), Vec::new());
+fn read(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+    let StreamReadOptions { count, wait_ms, keys, ids, .. } =
+        StreamReadOptions::read(words, false)?;
+    let (mut found, mut seen) =
+        (StreamReadReply(ReplyWriter::new(call.out.is_resp3), 0), Vec::new());
     for (key, word) in keys.iter().zip(ids) {
         let stream = call.table.view::<Streams>(key)?;
         let last = stream.map_or(Id(0), |stream| stream.counts().last);
@@ -435,7 +444,7 @@ fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
         };
         let mut new = stream
             .into_iter()
-            .flat_map(|stream| entries(stream, behind(after)))
+            .flat_map(|stream| entries(stream, ids_after(after)))
             .take(count)
             .peekable();
         if new.peek().is_some() {

@@ -3,12 +3,14 @@
 use std::ops::Range;
 
 use super::keys::{Unit, deadline};
-use super::{ALL, Command, Done, FIRST, Keys, Merge, TWO, Way, grows, reads, writes};
-use crate::owner::Call;
+use super::{
+    ALL, Command, CommandResult, CommandRouting, FIRST, Keys, Merge, TWO, grows, reads, writes,
+};
+use crate::owner::CommandContext;
 use crate::table::Expiry;
 use crate::words::{
-    NO_FLOAT, Options, Refusal, SYNTAX, Words, at_least, check_value, decimal_sum, exceed, float,
-    integer, refuse, size, span,
+    CommandError, NOT_A_FLOAT, Options, SYNTAX, Words, at_least, check_value, decimal_sum, exceed,
+    float, integer, magnitude, refuse, span,
 };
 
 const PAIRS: Keys = Keys::At(1, -1, 2);
@@ -24,8 +26,8 @@ pub(super) const COMMANDS: &[Command] = &[
     grows("getset", 3, FIRST, |call, words| set(call, &[words[0], words[1], words[2], b"get"])),
     writes("getdel", 2, FIRST, get_and_delete),
     writes("getex", -2, FIRST, get_and_expire),
-    reads("mget", -2, ALL, get_all).goes(Way::Split(Merge::Join)),
-    grows("mset", -3, PAIRS, set_all).goes(Way::Split(Merge::Any)),
+    reads("mget", -2, ALL, get_all).with_routing(CommandRouting::Split(Merge::Join)),
+    grows("mset", -3, PAIRS, set_all).with_routing(CommandRouting::Split(Merge::Any)),
     grows("msetnx", -3, PAIRS, set_all_new),
     reads("getver", 2, FIRST, get_version),
     grows("setver", -4, FIRST, set_version),
@@ -39,35 +41,35 @@ pub(super) const COMMANDS: &[Command] = &[
     grows("incrby", 3, FIRST, |call, words| add(call, words[1], integer(words[2])?)),
     grows("decrby", 3, FIRST, |call, words| {
         let by = integer(words[2])?.checked_neg();
-        add(call, words[1], by.ok_or(Refusal::of("ERR decrement would overflow"))?)
+        add(call, words[1], by.ok_or(CommandError::of("ERR decrement would overflow"))?)
     }),
     grows("incrbyfloat", 3, FIRST, add_float),
     reads("getbit", 3, FIRST, get_bit),
     grows("setbit", 4, FIRST, set_bit),
     reads("bitcount", -2, FIRST, count_bits),
-    reads("lcs", -3, TWO, common_part),
+    reads("lcs", -3, TWO, longest_common_subsequence),
 ];
 
-fn get(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn get(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     call.out.optional(call.table.text(words[1])?);
     Ok(())
 }
 
-fn store(call: &mut Call<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
+fn store(call: &mut CommandContext<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
     call.table.set(key, value, expiry);
-    call.tell(b'$', "set", key);
+    call.notify_key_event(b'$', "set", key);
     if matches!(expiry, Expiry::At(_)) {
-        call.tell(b'g', "expire", key);
+        call.notify_key_event(b'g', "expire", key);
     }
 }
 
 /// Parses the time after the option `name`, which must be `EX`, `PX`, `EXAT` or `PXAT`.
 fn expiry(
-    call: &Call<'_>,
+    call: &CommandContext<'_>,
     name: &[u8],
     options: &mut Options<'_>,
     command: &[u8],
-) -> Result<Expiry, Refusal> {
+) -> Result<Expiry, CommandError> {
     let unit = match name {
         b"ex" => Unit::Seconds,
         b"px" => Unit::Milliseconds,
@@ -82,7 +84,7 @@ fn expiry(
     Ok(Expiry::At(deadline(call, time, unit, command)?.unsigned_abs()))
 }
 
-fn set(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn set(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (key, mut options) = (words[1], Options(&words[3..]));
     let (mut must_exist, mut gets, mut expires) = (None, false, Expiry::Usual);
     while let Some(name) = options.name() {
@@ -112,18 +114,18 @@ fn set(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn set_expiring(call: &mut Call<'_>, words: Words<'_>, unit: Unit) -> Done {
+fn set_expiring(call: &mut CommandContext<'_>, words: Words<'_>, unit: Unit) -> CommandResult {
     let option: &[u8] = if unit == Unit::Seconds { b"ex" } else { b"px" };
     set(call, &[words[0], words[1], words[3], option, words[2]])
 }
 
-fn get_and_delete(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn get_and_delete(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     get(call, words)?;
     call.delete(words[1]);
     Ok(())
 }
 
-fn get_and_expire(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn get_and_expire(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (key, mut options) = (words[1], Options(&words[2..]));
     let expires = match options.name().as_deref() {
         None => Expiry::Kept,
@@ -140,7 +142,7 @@ fn get_and_expire(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn get_all(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn get_all(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     call.out.list(words.len() - 1);
     for key in &words[1..] {
         call.out.optional(call.table.text(key).unwrap_or(None));
@@ -149,14 +151,14 @@ fn get_all(call: &mut Call<'_>, words: Words<'_>) -> Done {
 }
 
 /// Returns the key-value pairs that follow the command name.
-fn pairs<'w>(words: Words<'w>, name: &str) -> Result<&'w [[&'w [u8]; 2]], Refusal> {
+fn pairs<'w>(words: Words<'w>, name: &str) -> Result<&'w [[&'w [u8]; 2]], CommandError> {
     match words[1..].as_chunks() {
         (pairs, []) => Ok(pairs),
-        _ => Err(Refusal::arity(name)),
+        _ => Err(CommandError::arity(name)),
     }
 }
 
-fn set_all(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn set_all(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     for [key, value] in pairs(words, "mset")? {
         store(call, key, value, Expiry::Usual);
     }
@@ -164,7 +166,7 @@ fn set_all(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn set_all_new(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn set_all_new(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let pairs = pairs(words, "msetnx")?;
     let are_new = !pairs.iter().any(|[key, _]| call.table.has(key));
     for [key, value] in pairs.iter().filter(|_| are_new) {
@@ -175,7 +177,7 @@ fn set_all_new(call: &mut Call<'_>, words: Words<'_>) -> Done {
 }
 
 /// Executes `GETVER key`, which replies with the value and its version, or with null and 0 if the key does not exist.
-fn get_version(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn get_version(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     call.out.list(2);
     get(call, words)?;
     let version = call.version(words[1]);
@@ -185,7 +187,7 @@ fn get_version(call: &mut Call<'_>, words: Words<'_>) -> Done {
 
 /// Executes `SETVER key version value [EX seconds | PX ms | …]`. If the key still has `version`, sets it and replies
 /// with the new version. Otherwise replies with null.
-fn set_version(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn set_version(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (key, version, mut options) = (words[1], integer(words[2])?, Options(&words[4..]));
     let expires =
         options.name().map(|name| expiry(call, &name, &mut options, words[0])).transpose()?;
@@ -199,13 +201,13 @@ fn set_version(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn length(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn length(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     call.out.integer(call.table.text(words[1])?.unwrap_or_default().len());
     Ok(())
 }
 
 /// Returns the string at `key`, padded with zeros to at least `len` bytes.
-fn padded(call: &mut Call<'_>, key: &[u8], len: usize) -> Result<Vec<u8>, Refusal> {
+fn padded(call: &mut CommandContext<'_>, key: &[u8], len: usize) -> Result<Vec<u8>, CommandError> {
     let mut text = call.table.text(key)?.unwrap_or_default().to_vec();
     check_value(len)?;
     call.make_room(len.saturating_sub(text.len()))?;
@@ -213,12 +215,12 @@ fn padded(call: &mut Call<'_>, key: &[u8], len: usize) -> Result<Vec<u8>, Refusa
     Ok(text)
 }
 
-fn change(call: &mut Call<'_>, event: &str, key: &[u8], value: &[u8]) {
+fn change(call: &mut CommandContext<'_>, event: &str, key: &[u8], value: &[u8]) {
     call.table.set(key, value, Expiry::Kept);
-    call.tell(b'$', event, key);
+    call.notify_key_event(b'$', event, key);
 }
 
-fn append(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn append(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let text = [call.table.text(words[1])?.unwrap_or_default(), words[2]].concat();
     check_value(text.len())?;
     change(call, "append", words[1], &text);
@@ -228,19 +230,19 @@ fn append(call: &mut Call<'_>, words: Words<'_>) -> Done {
 
 /// Converts inclusive indexes to a range. Unlike for lists, an end index before the start of the string is clamped
 /// to 0.
-fn part(first: i64, last: i64, len: usize) -> Range<usize> {
-    let is_before = last < 0 && size(last) > len && (first >= 0 || first <= last);
+fn substring_range(first: i64, last: i64, len: usize) -> Range<usize> {
+    let is_before = last < 0 && magnitude(last) > len && (first >= 0 || first <= last);
     span(first, if is_before { 0 } else { last }, len)
 }
 
-fn get_range(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn get_range(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (first, last) = (integer(words[2])?, integer(words[3])?);
     let text = call.table.text(words[1])?.unwrap_or_default();
-    call.out.bulk(&text[part(first, last, text.len())]);
+    call.out.bulk(&text[substring_range(first, last, text.len())]);
     Ok(())
 }
 
-fn set_range(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn set_range(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let start = usize::try_from(integer(words[2])?).or(refuse("offset is out of range"))?;
     if words[3].is_empty() {
         return length(call, words);
@@ -252,25 +254,26 @@ fn set_range(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-pub(super) const OVERFLOW: Refusal = Refusal::of("ERR increment or decrement would overflow");
+pub(super) const OVERFLOW: CommandError =
+    CommandError::of("ERR increment or decrement would overflow");
 
-fn add(call: &mut Call<'_>, key: &[u8], by: i64) -> Done {
+fn add(call: &mut CommandContext<'_>, key: &[u8], by: i64) -> CommandResult {
     let sum = call.table.text(key)?.map_or(Ok(0), integer)?.checked_add(by).ok_or(OVERFLOW)?;
     change(call, "incrby", key, sum.to_string().as_bytes());
     call.out.integer(sum);
     Ok(())
 }
 
-fn add_float(call: &mut Call<'_>, words: Words<'_>) -> Done {
-    let old = call.table.text(words[1])?.map_or(Some(0.0), float).ok_or(NO_FLOAT)?;
-    let sum = decimal_sum(old, float(words[2]).ok_or(NO_FLOAT)?)?;
+fn add_float(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+    let old = call.table.text(words[1])?.map_or(Some(0.0), float).ok_or(NOT_A_FLOAT)?;
+    let sum = decimal_sum(old, float(words[2]).ok_or(NOT_A_FLOAT)?)?;
     change(call, "incrbyfloat", words[1], sum.as_bytes());
     call.out.bulk(sum);
     Ok(())
 }
 
 /// Parses a bit offset. Returns the index of the byte that contains the bit, and the bit's mask.
-fn bit(word: &[u8]) -> Result<(usize, u8), Refusal> {
+fn bit(word: &[u8]) -> Result<(usize, u8), CommandError> {
     let problem = "bit offset is not an integer or out of range";
     match at_least(word, 0, problem)? {
         number @ ..0x1_0000_0000 => Ok((number / 8, 0x80 >> (number % 8))),
@@ -278,14 +281,14 @@ fn bit(word: &[u8]) -> Result<(usize, u8), Refusal> {
     }
 }
 
-fn get_bit(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn get_bit(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (at, mask) = bit(words[2])?;
     let byte = call.table.text(words[1])?.and_then(|text| text.get(at));
     call.out.integer(byte.is_some_and(|byte| byte & mask > 0));
     Ok(())
 }
 
-fn set_bit(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn set_bit(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (at, mask) = bit(words[2])?;
     let [value @ (b'0' | b'1')] = words[3] else {
         return refuse("bit is not an integer or out of range");
@@ -301,7 +304,7 @@ fn set_bit(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn count_bits(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn count_bits(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let mut options = Options(&words[2..]);
     let (first, last) = if options.0.is_empty() {
         (0, -1)
@@ -312,17 +315,20 @@ fn count_bits(call: &mut Call<'_>, words: Words<'_>) -> Done {
     options.end()?;
     let text = call.table.text(words[1])?.unwrap_or_default();
     call.out.integer(if counts_bits {
-        part(first, last, 8 * text.len())
+        substring_range(first, last, 8 * text.len())
             .filter(|bit| text[bit / 8] & 0x80 >> (bit % 8) > 0)
             .count()
     } else {
-        text[part(first, last, text.len())].iter().map(|byte| byte.count_ones() as usize).sum()
+        text[substring_range(first, last, text.len())]
+            .iter()
+            .map(|byte| byte.count_ones() as usize)
+            .sum()
     });
     Ok(())
 }
 
 /// Executes `LCS`, which finds the longest common subsequence of two strings.
-fn common_part(call: &mut Call<'_>, words: Words<'_>) -> Done {
+fn longest_common_subsequence(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (mut options, mut least) = (Options(&words[3..]), 0);
     let (mut wants_len, mut wants_places, mut wants_lens) = (false, false, false);
     while let Some(name) = options.name() {
@@ -330,11 +336,11 @@ fn common_part(call: &mut Call<'_>, words: Words<'_>) -> Done {
             b"len" => wants_len = true,
             b"idx" => wants_places = true,
             b"withmatchlen" => wants_lens = true,
-            b"minmatchlen" => least = size(integer(options.value()?)?.max(0)),
+            b"minmatchlen" => least = magnitude(integer(options.value()?)?.max(0)),
             _ => return Err(SYNTAX),
         }
     }
-    let no_string = |_| Refusal::of("ERR The specified keys must contain string values");
+    let no_string = |_| CommandError::of("ERR The specified keys must contain string values");
     let first = call.table.text(words[1]).map_err(no_string)?.unwrap_or_default().to_vec();
     let runs =
         common_runs(&first, call.table.text(words[2]).map_err(no_string)?.unwrap_or_default())?;
@@ -374,7 +380,7 @@ fn common_part(call: &mut Call<'_>, words: Words<'_>) -> Done {
 
 /// Returns the contiguous runs of the longest common subsequence, from last to first. Each run is its start in `first`,
 /// its start in `second`, and its length.
-fn common_runs(first: &[u8], second: &[u8]) -> Result<Vec<(usize, usize, usize)>, Refusal> {
+fn common_runs(first: &[u8], second: &[u8]) -> Result<Vec<(usize, usize, usize)>, CommandError> {
     let width = second.len() + 1;
     if (first.len() + 1) * width > COMPARISON_MAX {
         return exceed(format_args!(

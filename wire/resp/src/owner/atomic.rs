@@ -1,29 +1,29 @@
 //! Makes transactions and scripts all-or-nothing with respect to the limits of this server.
 
-use super::Call;
+use super::CommandContext;
 use crate::channels::Deferred;
-use crate::commands::{Done, Run};
+use crate::commands::{CommandResult, Run};
 use crate::limits::{REPLY_BYTES_MAX, TRANSACTION_BYTES_MAX};
-use crate::words::{Cause, Refusal, Words, exceed};
+use crate::words::{Cause, CommandError, Words, exceed};
 
-impl Call<'_> {
+impl CommandContext<'_> {
     /// Executes `run`, and rolls back its changes and messages if it exceeds a [limit](Cause::Limit). After any other
     /// error they are kept, as in Redis. A nested call is part of the outer call, so if it exceeds a limit, the caller
     /// must fail the outer call with the same limit.
-    pub(crate) fn atomically(&mut self, words: Words<'_>, run: Run) -> Done {
+    pub(crate) fn atomically(&mut self, words: Words<'_>, run: Run) -> CommandResult {
         if self.table.is_in_transaction() {
             return run(self, words);
         }
-        self.tell_fates();
+        self.notify_implicit_events();
         let settings = self.settings.clone();
         self.table.begin();
         self.channels.deferred = Some(Deferred::default());
         let done = run(self, words);
         match self.check_limits(done) {
-            Err(Refusal(text, Cause::Limit)) => {
+            Err(CommandError(text, Cause::Limit)) => {
                 self.table.roll_back();
                 (*self.settings, self.channels.deferred, self.wait) = (settings, None, None);
-                Err(Refusal(format!("{text}; nothing was changed").into(), Cause::Limit))
+                Err(CommandError(format!("{text}; nothing was changed").into(), Cause::Limit))
             }
             done => {
                 self.table.commit();
@@ -35,8 +35,8 @@ impl Call<'_> {
 
     /// Returns the outcome of a command, or the limit that its reply or its changes exceed.
     #[inline]
-    pub(super) fn check_limits(&self, done: Done) -> Done {
-        if done.as_ref().is_err_and(Refusal::is_limit) {
+    pub(super) fn check_limits(&self, done: CommandResult) -> CommandResult {
+        if done.as_ref().is_err_and(CommandError::is_limit) {
             return done;
         }
         if self.out.is_too_long() {

@@ -3,15 +3,15 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use crate::commands::Done;
+use crate::commands::CommandResult;
 use crate::limits::{SCRIPT_BYTES_MAX, SCRIPT_TIME_MAX};
-use crate::words::Refusal;
+use crate::words::CommandError;
 
 /// The remaining time for the scripts of the current command or transaction, and the first limit that they exceeded.
 pub(crate) struct ScriptBudget {
     pub(crate) clock: fn() -> Duration,
     deadline: Cell<Option<Duration>>,
-    exceeded: RefCell<Option<Refusal>>,
+    exceeded: RefCell<Option<CommandError>>,
 }
 
 impl ScriptBudget {
@@ -33,7 +33,7 @@ impl ScriptBudget {
     }
 
     /// Records an exceeded limit, and returns an error that unwinds the script.
-    pub(super) fn exceed(&self, limit: Refusal) -> mlua::Error {
+    pub(super) fn exceed(&self, limit: CommandError) -> mlua::Error {
         self.exceeded.borrow_mut().get_or_insert(limit);
         mlua::Error::runtime("a limit was exceeded")
     }
@@ -45,13 +45,13 @@ impl ScriptBudget {
             let text = format_args!(
                 "the script was ended after reaching its time limit of {SCRIPT_TIME_MAX:?}"
             );
-            return Err(self.exceed(Refusal::exceeded(text)));
+            return Err(self.exceed(CommandError::exceeded(text)));
         }
         Ok(())
     }
 
     /// Returns the limit that was exceeded, if any.
-    pub(super) fn outcome(&self) -> Done {
+    pub(super) fn outcome(&self) -> CommandResult {
         self.exceeded.borrow().clone().map_or(Ok(()), Err)
     }
 
@@ -78,6 +78,8 @@ pub(super) fn is_out_of_memory(error: &mlua::Error) -> bool {
     }
 }
 
-pub(super) fn out_of_memory() -> Refusal {
-    Refusal::exceeded(format_args!("the script needs more than {SCRIPT_BYTES_MAX} bytes of memory"))
+pub(super) fn out_of_memory() -> CommandError {
+    CommandError::exceeded(format_args!(
+        "the script needs more than {SCRIPT_BYTES_MAX} bytes of memory"
+    ))
 }

@@ -11,7 +11,7 @@ use serde_json::Value as Json;
 
 use super::budget::ScriptBudget;
 use crate::limits::{SCRIPT_VALUES_MAX, VALUE_BYTES_MAX};
-use crate::words::Refusal;
+use crate::words::CommandError;
 
 /// The maximum number of values that one call can return. It is the size of Lua's C stack in Redis.
 const UNPACKED_MAX: usize = 8000;
@@ -19,13 +19,13 @@ const UNPACKED_MAX: usize = 8000;
 type Fold = fn(i32, i32) -> i32;
 
 /// The remaining budget of one conversion. The interpreter's memory limit does not cover the value tree.
-struct Allowance<'b> {
+struct ConversionBudget<'b> {
     budget: &'b ScriptBudget,
     bytes: usize,
     values: usize,
 }
 
-impl<'b> Allowance<'b> {
+impl<'b> ConversionBudget<'b> {
     fn new(budget: &'b ScriptBudget) -> Self {
         Self { budget, bytes: VALUE_BYTES_MAX, values: SCRIPT_VALUES_MAX }
     }
@@ -37,7 +37,7 @@ impl<'b> Allowance<'b> {
     }
 
     fn exceed(&self) -> Error {
-        self.budget.exceed(Refusal::exceeded(format_args!(
+        self.budget.exceed(CommandError::exceeded(format_args!(
             "cjson and cmsgpack accept at most {VALUE_BYTES_MAX} bytes, {SCRIPT_VALUES_MAX} \
              values and {DEPTH_MAX} levels of nesting"
         )))
@@ -46,7 +46,7 @@ impl<'b> Allowance<'b> {
 
 /// The input of the `MessagePack` decoder. The decoder reads each value's type as a single byte, so one-byte reads
 /// count the values.
-struct Packed<'p, 'b>(&'p [u8], Allowance<'b>);
+struct Packed<'p, 'b>(&'p [u8], ConversionBudget<'b>);
 
 impl Read for Packed<'_, '_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
@@ -57,7 +57,7 @@ impl Read for Packed<'_, '_> {
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "the fraction is truncated, as in Redis")]
-pub(super) fn whole(number: f64) -> i64 {
+pub(super) fn truncate_to_integer(number: f64) -> i64 {
     number as i64
 }
 
@@ -67,7 +67,7 @@ pub(super) fn all(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table> {
     cjson.set("null", Value::NULL)?;
     let [encoding, decoding, packing, unpacking] = [budget; 4].map(Rc::clone);
     let encode = move |_: &Lua, value: Value| {
-        Ok(json(tree(&value, DEPTH_MAX, &mut Allowance::new(&encoding))?)?.to_string())
+        Ok(json(tree(&value, DEPTH_MAX, &mut ConversionBudget::new(&encoding))?)?.to_string())
     };
     cjson.set("encode", lua.create_function(encode)?)?;
     cjson.set("decode", lua.create_function(move |lua, text| decode(lua, &text, &decoding))?)?;
@@ -76,7 +76,10 @@ pub(super) fn all(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table> {
         .set("unpack", lua.create_function(move |lua, text| unpack(lua, &text, &unpacking))?)?;
     let word = |number: f64| {
         i32::from_le_bytes(
-            *whole(number).to_le_bytes().first_chunk().expect("an i64 has eight bytes"),
+            *truncate_to_integer(number)
+                .to_le_bytes()
+                .first_chunk()
+                .expect("an i64 has eight bytes"),
         )
     };
     let folds: [(&str, Fold); 7] = [
@@ -101,7 +104,7 @@ pub(super) fn all(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table> {
 }
 
 fn decode(lua: &Lua, text: &LuaString, budget: &ScriptBudget) -> Result<Value> {
-    let (text, mut allowance) = (text.as_bytes(), Allowance::new(budget));
+    let (text, mut allowance) = (text.as_bytes(), ConversionBudget::new(budget));
     allowance.spend(1, text.len())?;
     // Counts the values before the parser allocates them.
     let (mut is_quoted, mut is_escaped) = (false, false);
@@ -122,7 +125,7 @@ fn decode(lua: &Lua, text: &LuaString, budget: &ScriptBudget) -> Result<Value> {
 }
 
 fn pack(lua: &Lua, values: Variadic<Value>, budget: &ScriptBudget) -> Result<LuaString> {
-    let (mut packed, mut allowance) = (Vec::new(), Allowance::new(budget));
+    let (mut packed, mut allowance) = (Vec::new(), ConversionBudget::new(budget));
     for value in values {
         rmpv::encode::write_value(&mut packed, &tree(&value, DEPTH_MAX, &mut allowance)?)
             .map_err(Error::runtime)?;
@@ -132,7 +135,7 @@ fn pack(lua: &Lua, values: Variadic<Value>, budget: &ScriptBudget) -> Result<Lua
 
 fn unpack(lua: &Lua, packed: &LuaString, budget: &ScriptBudget) -> Result<Variadic<Value>> {
     let (packed, mut values) = (packed.as_bytes(), Variadic::new());
-    let mut rest = Packed(&packed, Allowance::new(budget));
+    let mut rest = Packed(&packed, ConversionBudget::new(budget));
     rest.1.spend(1, packed.len())?;
     while !rest.0.is_empty() {
         let tree = match rmpv::decode::read_value_with_max_depth(&mut rest, 2 * DEPTH_MAX) {
@@ -149,7 +152,7 @@ fn unpack(lua: &Lua, packed: &LuaString, budget: &ScriptBudget) -> Result<Variad
 
 /// Converts a Lua value to a value tree. The conversion is limited, because a table may contain itself, or contain
 /// another table many times.
-fn tree(value: &Value, depth: usize, room: &mut Allowance<'_>) -> Result<Tree> {
+fn tree(value: &Value, depth: usize, room: &mut ConversionBudget<'_>) -> Result<Tree> {
     room.spend(1, value.as_string().map_or(1, |text| text.as_bytes().len() + 1))?;
     let depth = depth.checked_sub(1).ok_or_else(|| room.exceed())?;
     Ok(match value {

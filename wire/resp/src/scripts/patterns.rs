@@ -8,7 +8,7 @@ const STEPS_MAX: u64 = 50_000_000;
 const STEPS_PER_CHECK: u64 = 1 << 16;
 
 /// The error for a search that takes too long.
-struct Endless;
+struct SearchTooLong;
 
 /// One element of a pattern. Captures cost no steps, so they are omitted.
 #[derive(Clone, Copy)]
@@ -113,18 +113,18 @@ struct Search<'t> {
 }
 
 impl Search<'_> {
-    fn spend(&mut self, steps: usize) -> Result<(), Endless> {
+    fn spend(&mut self, steps: usize) -> Result<(), SearchTooLong> {
         let before = self.steps;
-        self.steps = before.checked_sub(steps as u64).ok_or(Endless)?;
+        self.steps = before.checked_sub(steps as u64).ok_or(SearchTooLong)?;
         if before / STEPS_PER_CHECK != self.steps / STEPS_PER_CHECK && (self.is_late)() {
-            Err(Endless)
+            Err(SearchTooLong)
         } else {
             Ok(())
         }
     }
 
     /// Matches `items` starting at offset `at`. Returns the end offset of the match, if there is one.
-    fn end(&mut self, items: &[Item<'_>], at: usize) -> Result<Option<usize>, Endless> {
+    fn end(&mut self, items: &[Item<'_>], at: usize) -> Result<Option<usize>, SearchTooLong> {
         let (Some((item, others)), rest) = (items.split_first(), &self.text[at..]) else {
             return Ok(Some(at));
         };
@@ -204,7 +204,7 @@ pub(super) fn ends_soon(
     at = at.min(text.len());
     while at <= text.len() {
         match search.end(&items, at) {
-            Err(Endless) => return false,
+            Err(SearchTooLong) => return false,
             Ok(end) if anchored.is_some() || end.is_some() && !is_repeated => break,
             Ok(end) => at = end.unwrap_or(at).max(at + 1),
         }

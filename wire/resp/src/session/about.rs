@@ -5,16 +5,22 @@ use std::fmt::Write as _;
 use pyralog_wire::message::SpaceStats;
 use pyralog_wire::resp::Reply;
 
-use super::Session;
-use crate::commands::{self, Command, Done, Effect, Keys, server};
-use crate::reply::Out;
-use crate::words::{Options, Refusal, SYNTAX, Words, integer, lower, refuse, shown};
+use super::RedisConnection;
+use crate::commands::{self, Command, CommandResult, Effect, Keys, server};
+use crate::reply::ReplyWriter;
+use crate::words::{
+    CommandError, Options, SYNTAX, Words, integer, lower, printable_argument, refuse,
+};
 
 /// The Redis version whose commands are implemented. Client libraries use it to choose which commands to send.
 const REDIS_VERSION: &str = "7.2.0";
 
-impl Session {
-    pub(super) async fn about(&mut self, name: &str, words: Words<'_>) -> Done {
+impl RedisConnection {
+    pub(super) async fn run_introspection_command(
+        &mut self,
+        name: &str,
+        words: Words<'_>,
+    ) -> CommandResult {
         let sub = lower(words.get(1).unwrap_or(&&[][..]));
         match (name, &*sub, words.get(2..).unwrap_or_default()) {
             ("hello", ..) => return self.hello(Options(&words[1..])).await,
@@ -32,8 +38,12 @@ impl Session {
                 self.out.ok();
             }
             ("client", b"info" | b"list", _) => {
-                let line =
-                    format!("id={} name={} db={}\n", self.id, shown(&self.name), self.selected);
+                let line = format!(
+                    "id={} name={} db={}\n",
+                    self.id,
+                    printable_argument(&self.name),
+                    self.selected
+                );
                 self.out.verbatim(&line);
             }
             ("client", b"unblock", [id, how @ ..]) => return self.unblock(id, how).await,
@@ -67,7 +77,7 @@ impl Session {
                 self.out.bulks(keys.into_iter());
             }
             ("cluster", ..) => return self.cluster(words),
-            _ => return Err(Refusal::subcommand(words)),
+            _ => return Err(CommandError::subcommand(words)),
         }
         Ok(())
     }
@@ -76,7 +86,7 @@ impl Session {
         if self.core.is_cluster() { "cluster" } else { "standalone" }
     }
 
-    fn set_name(&mut self, name: &[u8]) -> Done {
+    fn set_name(&mut self, name: &[u8]) -> CommandResult {
         if name.len() > pyralog_wire::limits::CLIENT_TEXT_BYTES_MAX
             || !name.iter().all(u8::is_ascii_graphic)
         {
@@ -86,11 +96,11 @@ impl Session {
         Ok(())
     }
 
-    async fn hello(&mut self, mut options: Options<'_>) -> Done {
+    async fn hello(&mut self, mut options: Options<'_>) -> CommandResult {
         let is_resp3 = match options.value().ok() {
             None => self.out.is_resp3,
             Some([version @ (b'2' | b'3')]) => *version == b'3',
-            Some(_) => return Err(Refusal::of("NOPROTO unsupported protocol version")),
+            Some(_) => return Err(CommandError::of("NOPROTO unsupported protocol version")),
         };
         while let Some(name) = options.name() {
             match &*name {
@@ -115,7 +125,7 @@ impl Session {
 
     /// Sends a command to every partition of the selected space, and returns the replies. Returns no replies if the
     /// space does not exist or the client may not read it.
-    async fn ask_all(&mut self, words: Words<'_>) -> Result<Vec<Reply>, Refusal> {
+    async fn query_all_partitions(&mut self, words: Words<'_>) -> Result<Vec<Reply>, CommandError> {
         self.open(&*self.core.rights()?);
         let mut replies = Vec::new();
         for partition in 0..self.space.as_ref().map_or(0, |(space, _)| space.partitions) {
@@ -124,22 +134,22 @@ impl Session {
         Ok(replies)
     }
 
-    async fn unblock(&mut self, id: &[u8], how: Words<'_>) -> Done {
+    async fn unblock(&mut self, id: &[u8], how: Words<'_>) -> CommandResult {
         integer(id)?;
         if !matches!(how, [] | [_])
             || how.iter().any(|it| !matches!(&*lower(it), b"timeout" | b"error"))
         {
             return refuse("CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
         }
-        let replies = self.ask_all(&[&[b"unblock", id], how].concat()).await?;
+        let replies = self.query_all_partitions(&[&[b"unblock", id], how].concat()).await?;
         self.out.integer(replies.contains(&Reply::Integer(1)));
         Ok(())
     }
 
     /// Executes `INFO`, which reports the statistics of the selected space.
-    async fn info(&mut self) -> Done {
+    async fn info(&mut self) -> CommandResult {
         let mut stats = SpaceStats::default();
-        let replies = self.ask_all(&[b"stats"]).await?;
+        let replies = self.query_all_partitions(&[b"stats"]).await?;
         for reply in &replies {
             stats.add(reply);
         }
@@ -179,10 +189,10 @@ impl Session {
 }
 
 fn listed() -> impl Iterator<Item = &'static Command> {
-    commands::all().filter(|command| command.way != commands::Way::Internal)
+    commands::all().filter(|command| command.way != commands::CommandRouting::Internal)
 }
 
-fn describe(out: &mut Out, command: &Command) {
+fn describe(out: &mut ReplyWriter, command: &Command) {
     let (first, last, step, moves) = match command.keys {
         Keys::None => (0, 0, 0, false),
         Keys::At(first, last, step) => (first, last, step, false),

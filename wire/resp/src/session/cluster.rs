@@ -7,10 +7,10 @@ use std::fmt::Write as _;
 
 use pyralog_wire::resp::{SLOTS, slot};
 
-use super::Session;
-use crate::commands::Done;
-use crate::reply::Out;
-use crate::words::{Refusal, Words, lower};
+use super::RedisConnection;
+use crate::commands::CommandResult;
+use crate::reply::ReplyWriter;
+use crate::words::{CommandError, Words, lower};
 
 /// The servers of a key-value space, presented as the nodes of a Redis Cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Topology {
         (0..self.nodes.len()).filter(|node| self.master_of(*node).is_none())
     }
 
-    fn write_info(&self, out: &mut Out) {
+    fn write_info(&self, out: &mut ReplyWriter) {
         let size = self.masters().filter(|node| self.led_by(*node).next().is_some()).count();
         out.verbatim(&format!(
             "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\ncluster_slots_pfail:0\r\n\
@@ -78,7 +78,7 @@ impl Topology {
         ));
     }
 
-    fn write_slots(&self, out: &mut Out) {
+    fn write_slots(&self, out: &mut ReplyWriter) {
         out.list(self.partitions.len());
         for ([first, last], nodes) in self.ranges() {
             let live: Vec<_> =
@@ -95,7 +95,7 @@ impl Topology {
         }
     }
 
-    fn write_nodes(&self, out: &mut Out) {
+    fn write_nodes(&self, out: &mut ReplyWriter) {
         let mut text = String::new();
         for (at, node) in self.nodes.iter().enumerate() {
             let own = if at == self.myself { "myself," } else { "" };
@@ -116,7 +116,7 @@ impl Topology {
     }
 
     /// Writes one shard per master: its slots, and the nodes that replicate all of these slots.
-    fn write_shards(&self, out: &mut Out) {
+    fn write_shards(&self, out: &mut ReplyWriter) {
         out.list(self.masters().count());
         for master in self.masters() {
             let led: Vec<_> = self.led_by(master).collect();
@@ -145,8 +145,8 @@ impl Topology {
     }
 }
 
-impl Session {
-    pub(super) fn cluster(&mut self, words: Words<'_>) -> Done {
+impl RedisConnection {
+    pub(super) fn cluster(&mut self, words: Words<'_>) -> CommandResult {
         let (space, _) = self.space.as_ref().expect("the command was admitted");
         let (topology, out) = (|| self.core.topology(space), &mut self.out);
         match (&*lower(words[1]), &words[2..]) {
@@ -159,7 +159,7 @@ impl Session {
                 let Topology { nodes, myself, .. } = topology();
                 out.bulk(nodes[myself].id());
             }
-            _ => return Err(Refusal::subcommand(words)),
+            _ => return Err(CommandError::subcommand(words)),
         }
         Ok(())
     }
@@ -181,8 +181,8 @@ mod tests {
         let nodes: Vec<_> = (1..=3).map(node).collect();
         let topology =
             Topology { nodes, myself: 1, partitions: vec![vec![0, 1, 2], vec![1, 2, 0]] };
-        let written = |write: fn(&Topology, &mut Out)| {
-            let mut out = Out::default();
+        let written = |write: fn(&Topology, &mut ReplyWriter)| {
+            let mut out = ReplyWriter::default();
             write(&topology, &mut out);
             assert!(pyralog_wire::resp::Reply::read(&mut &out.bytes[..]).is_some());
             let text = String::from_utf8(out.bytes).unwrap();

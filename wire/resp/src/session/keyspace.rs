@@ -5,15 +5,15 @@
 
 use pyralog_wire::resp::{Reply, partition_of_cursor};
 
-use super::Session;
-use crate::commands::Done;
+use super::RedisConnection;
+use crate::commands::CommandResult;
 use crate::commands::keys::Scan;
 use crate::limits::STEP_KEYS_MAX;
-use crate::reply::Out;
+use crate::reply::ReplyWriter;
 use crate::table::HASH_BITS;
-use crate::words::{Refusal, Words, integer, refuse};
+use crate::words::{CommandError, Words, integer, refuse};
 
-impl Session {
+impl RedisConnection {
     /// Returns the partitions that the commands of this connection cover, in ascending order.
     pub(super) fn covered_partitions(&self) -> Vec<u32> {
         let mut covered: Vec<u32> = (0..self.partitions()).collect();
@@ -24,16 +24,18 @@ impl Session {
         covered
     }
 
-    pub(super) fn scan(&mut self, bytes: &[u8], words: Words<'_>) -> Done {
+    pub(super) fn scan(&mut self, bytes: &[u8], words: Words<'_>) -> CommandResult {
         let partition = partition_of_cursor(Scan::read(&words[1..], b"type")?.cursor);
         if partition >= self.partitions() {
-            return Err(Refusal::of("ERR invalid cursor"));
+            return Err(CommandError::of("ERR invalid cursor"));
         }
         match self.covered_partitions().into_iter().find(|it| *it >= partition) {
-            Some(next) if next == partition => self.round.there(self.asked(partition), bytes),
-            next => self.round.here(self.out.is_resp3, |out| {
+            Some(next) if next == partition => {
+                self.round.push_command(self.partition_request(partition), bytes)
+            }
+            next => self.round.push_local_reply(self.out.is_resp3, |out| {
                 out.list(2);
-                out.shown(next.map_or(0, first_cursor));
+                out.bulk_display(next.map_or(0, first_cursor));
                 out.list(0);
             }),
         }
@@ -41,8 +43,8 @@ impl Session {
     }
 
     /// Executes `KEYS` as a scan in steps, so that it does not block a core.
-    pub(super) async fn keys(&mut self, pattern: &[u8]) -> Done {
-        let (mut found, mut count, step) = (Out::default(), 0, STEP_KEYS_MAX.to_string());
+    pub(super) async fn keys(&mut self, pattern: &[u8]) -> CommandResult {
+        let (mut found, mut count, step) = (ReplyWriter::default(), 0, STEP_KEYS_MAX.to_string());
         for partition in self.covered_partitions() {
             let mut cursor = first_cursor(partition);
             loop {

@@ -10,14 +10,14 @@ use pyralog_wire::resp::{integer, read_line};
 
 use super::{Core, OUTPUT_BYTES, send};
 use crate::commands::Merge;
-use crate::reply::{Out, split_off};
-use crate::words::Refusal;
+use crate::reply::{ReplyWriter, split_off};
+use crate::words::CommandError;
 
 /// The maximum capacity of the buffers that are kept for reuse in the next round.
 const KEPT_BYTES: usize = 16 << 10;
 
 /// The source of the next replies, in command order.
-enum Turn {
+enum ReplySource {
     Here(Vec<u8>),
     /// The given number of replies from one partition.
     There(u32, usize),
@@ -26,7 +26,7 @@ enum Turn {
 }
 
 /// The queued commands and received replies of one partition.
-struct Group {
+struct PartitionQueue {
     asked: AskSpace,
     /// The encoded commands that have not been executed yet. `unsent` is their number.
     commands: Rc<Vec<u8>>,
@@ -38,13 +38,13 @@ struct Group {
 }
 
 #[derive(Default)]
-pub(super) struct Round {
-    turns: VecDeque<Turn>,
-    groups: BTreeMap<u32, Group>,
+pub(super) struct PipelineBatch {
+    turns: VecDeque<ReplySource>,
+    groups: BTreeMap<u32, PartitionQueue>,
     len: usize,
 }
 
-impl Group {
+impl PartitionQueue {
     /// Sends the remaining commands for execution, unless received replies are still waiting to be passed on.
     async fn fill(&mut self, core: &Rc<dyn Core>) {
         if self.ready > 0 || self.unsent == 0 {
@@ -56,8 +56,8 @@ impl Group {
                 commands.drain(..commands.len().min(answered.bytes as usize));
                 (self.unsent.min(answered.commands as usize), replies)
             }
-            Err(Refusal(text, _)) => {
-                let mut error = Out::default();
+            Err(CommandError(text, _)) => {
+                let mut error = ReplyWriter::default();
                 error.error(&text);
                 self.commands = Rc::default();
                 (self.unsent, error.bytes.repeat(self.unsent))
@@ -82,23 +82,27 @@ impl Group {
     }
 }
 
-impl Round {
+impl PipelineBatch {
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
     /// Queues a reply that is produced locally, without a request to a partition.
-    pub(super) fn here(&mut self, is_resp3: bool, write: impl FnOnce(&mut Out)) {
-        let mut out = Out::new(is_resp3);
+    pub(super) fn push_local_reply(
+        &mut self,
+        is_resp3: bool,
+        write: impl FnOnce(&mut ReplyWriter),
+    ) {
+        let mut out = ReplyWriter::new(is_resp3);
         write(&mut out);
         self.len += 1;
-        self.turns.push_back(Turn::Here(out.bytes));
+        self.turns.push_back(ReplySource::Here(out.bytes));
     }
 
     fn add(&mut self, asked: AskSpace, command: &[u8]) -> u32 {
         let group = self.groups.entry(asked.partition.get()).or_insert_with(|| {
             let (commands, replies) = Default::default();
-            Group { asked, commands, unsent: 0, replies, taken: 0, ready: 0 }
+            PartitionQueue { asked, commands, unsent: 0, replies, taken: 0, ready: 0 }
         });
         group.asked = asked;
         Rc::make_mut(&mut group.commands).extend_from_slice(command);
@@ -107,23 +111,23 @@ impl Round {
         asked.partition.get()
     }
 
-    pub(super) fn there(&mut self, asked: AskSpace, command: &[u8]) {
+    pub(super) fn push_command(&mut self, asked: AskSpace, command: &[u8]) {
         let partition = self.add(asked, command);
         match self.turns.back_mut() {
-            Some(Turn::There(last, count)) if *last == partition => *count += 1,
-            _ => self.turns.push_back(Turn::There(partition, 1)),
+            Some(ReplySource::There(last, count)) if *last == partition => *count += 1,
+            _ => self.turns.push_back(ReplySource::There(partition, 1)),
         }
     }
 
-    pub(super) fn merged(&mut self, merge: Merge, parts: Vec<(AskSpace, Rc<Vec<u8>>)>) {
+    pub(super) fn push_split_command(&mut self, merge: Merge, parts: Vec<(AskSpace, Rc<Vec<u8>>)>) {
         let partitions =
             parts.into_iter().map(|(asked, command)| self.add(asked, &command)).collect();
-        self.turns.push_back(Turn::Merged(merge, partitions));
+        self.turns.push_back(ReplySource::Merged(merge, partitions));
     }
 
     /// Writes the replies to `out`. Returns `false` if `out` is full and must be sent before the remaining replies are
     /// written.
-    pub(super) async fn finish(&mut self, core: &Rc<dyn Core>, out: &mut Out) -> bool {
+    pub(super) async fn finish(&mut self, core: &Rc<dyn Core>, out: &mut ReplyWriter) -> bool {
         if self.groups.len() > 1 {
             Box::pin(join_all(self.groups.values_mut().map(|group| group.fill(core)))).await;
         }
@@ -131,18 +135,18 @@ impl Round {
             && let Some(turn) = self.turns.pop_front()
         {
             match turn {
-                Turn::Here(reply) => out.bytes.extend_from_slice(&reply),
-                Turn::There(partition, count) => {
+                ReplySource::Here(reply) => out.bytes.extend_from_slice(&reply),
+                ReplySource::There(partition, count) => {
                     let group =
                         self.groups.get_mut(&partition).expect("the partition has queued commands");
                     group.fill(core).await;
                     let (replies, taken) = group.take(count);
                     out.bytes.extend_from_slice(replies);
                     if taken < count {
-                        self.turns.push_front(Turn::There(partition, count - taken));
+                        self.turns.push_front(ReplySource::There(partition, count - taken));
                     }
                 }
-                Turn::Merged(merge, partitions) => {
+                ReplySource::Merged(merge, partitions) => {
                     Box::pin(self.merge(core, out, (merge, &partitions))).await;
                 }
             }
@@ -150,7 +154,7 @@ impl Round {
         if self.turns.is_empty() {
             // Most connections use the same partition repeatedly, so its buffers are kept if they are small.
             let is_small =
-                |it: &Group| it.commands.capacity() + it.replies.capacity() <= KEPT_BYTES;
+                |it: &PartitionQueue| it.commands.capacity() + it.replies.capacity() <= KEPT_BYTES;
             if self.groups.len() > 1 || !self.groups.values().all(is_small) {
                 self.groups.clear();
             }
@@ -162,10 +166,10 @@ impl Round {
     async fn merge(
         &mut self,
         core: &Rc<dyn Core>,
-        out: &mut Out,
+        out: &mut ReplyWriter,
         (merge, partitions): (Merge, &[u32]),
     ) {
-        let (mut merged, mut sum, mut error) = (Out::default(), 0, None);
+        let (mut merged, mut sum, mut error) = (ReplyWriter::default(), 0, None);
         let mut has_success = false;
         for partition in partitions {
             let group = self.groups.get_mut(partition).expect("the partition has queued commands");

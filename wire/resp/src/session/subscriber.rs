@@ -7,9 +7,9 @@ use futures_util::future::LocalBoxFuture;
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::Reply;
 
-use super::{Replies, Session, command, send};
+use super::{RedisConnection, Replies, command, send};
 use crate::channels::{self, KINDS};
-use crate::commands::Done;
+use crate::commands::CommandResult;
 use crate::limits::SUBSCRIPTION_BYTES_MAX;
 use crate::words::{Words, refuse};
 
@@ -29,7 +29,7 @@ impl Subscriber {
 
     /// Rejects most commands while a RESP2 connection is subscribed, because the client could not distinguish a reply
     /// from a message.
-    pub(super) fn permit(&self, name: &str, is_resp3: bool) -> Done {
+    pub(super) fn permit(&self, name: &str, is_resp3: bool) -> CommandResult {
         if !self.is_active()
             || is_resp3
             || name.ends_with("subscribe")
@@ -43,9 +43,9 @@ impl Subscriber {
     }
 }
 
-impl Session {
+impl RedisConnection {
     /// Forwards messages to the client. A subscriber that may have missed messages is disconnected.
-    fn pass_on(&mut self, replies: Replies) {
+    fn forward_messages(&mut self, replies: Replies) {
         match replies.ok().and_then(|(_, replies)| Reply::read(&mut &replies[..])) {
             Some(Reply::Bytes(mail)) => self.out.bytes.extend(mail),
             _ => self.is_over = true,
@@ -53,18 +53,18 @@ impl Session {
     }
 
     /// Returns `Ready` once messages have been forwarded. Always returns `Pending` if there is no subscription.
-    pub(super) fn poll_mail(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll_messages(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(hub) = self.subscriber.hub else { return Poll::Pending };
         let ask = || Box::pin(send(&self.core, hub, command(&["listen"]))) as _;
         let replies =
             ready!(self.subscriber.listening.get_or_insert_with(ask).as_mut().poll(context));
         self.subscriber.listening = None;
-        self.pass_on(replies);
+        self.forward_messages(replies);
         Poll::Ready(())
     }
 
     /// Executes any of the subscribe and unsubscribe commands.
-    pub(super) async fn subscribe(&mut self, name: &str, wanted: Words<'_>) -> Done {
+    pub(super) async fn subscribe(&mut self, name: &str, wanted: Words<'_>) -> CommandResult {
         let joins = !name.ends_with("unsubscribe");
         let prefix = name.trim_end_matches("unsubscribe").trim_end_matches("subscribe");
         let kind = KINDS
@@ -82,7 +82,7 @@ impl Session {
             return refuse("this connection has too many subscriptions");
         }
         channels::check(kind, wanted)?;
-        let first = AskSpace { client: self.id, may_write: false, ..self.asked(0) };
+        let first = AskSpace { client: self.id, may_write: false, ..self.partition_request(0) };
         let hub = self.subscriber.hub.unwrap_or(first);
         let head = [
             if joins { "join" } else { "leave" },
@@ -93,9 +93,9 @@ impl Session {
         let (answered, mail) = send(&self.core, hub, command(&words)).await?;
         if let Some(listening) = self.subscriber.listening.take() {
             let earlier = listening.await;
-            self.pass_on(earlier);
+            self.forward_messages(earlier);
         }
-        self.pass_on(Ok((answered, mail)));
+        self.forward_messages(Ok((answered, mail)));
         let Subscriber { names: own, bytes, .. } = &mut self.subscriber;
         for changed in names.iter().map(Some).chain(names.is_empty().then_some(None)) {
             match changed {

@@ -2,10 +2,10 @@
 
 use pyralog_wire::resp::{Reply, partition_of};
 
-use super::{Session, command};
-use crate::commands::{Command, Done, SPREAD};
+use super::{RedisConnection, command};
+use crate::commands::{CROSS_SLOT_ERROR, Command, CommandResult};
 use crate::limits::COMMAND_BYTES_MAX;
-use crate::words::{Refusal, Words, refuse};
+use crate::words::{CommandError, Words, refuse};
 
 /// The commands queued between `MULTI` and `EXEC`.
 #[derive(Default)]
@@ -15,8 +15,13 @@ pub(super) struct Transaction {
     pub(super) has_failed: bool,
 }
 
-impl Session {
-    pub(super) fn queue(&mut self, command: &Command, bytes: &[u8], words: Words<'_>) -> Done {
+impl RedisConnection {
+    pub(super) fn queue(
+        &mut self,
+        command: &Command,
+        bytes: &[u8],
+        words: Words<'_>,
+    ) -> CommandResult {
         let partition = command.partition(words, self.partitions())?;
         let transaction = self.transaction.as_mut().expect("a transaction is open");
         if command.run.is_none() {
@@ -25,7 +30,7 @@ impl Session {
         if partition
             .is_some_and(|partition| *transaction.partition.get_or_insert(partition) != partition)
         {
-            return Err(SPREAD);
+            return Err(CROSS_SLOT_ERROR);
         }
         if transaction.commands.len() + bytes.len() > COMMAND_BYTES_MAX / 2 {
             return refuse(format_args!(
@@ -34,15 +39,18 @@ impl Session {
             ));
         }
         transaction.commands.extend_from_slice(bytes);
-        self.round.here(self.out.is_resp3, |out| out.status("QUEUED"));
+        self.round.push_local_reply(self.out.is_resp3, |out| out.status("QUEUED"));
         Ok(())
     }
 
-    pub(super) fn commit(&mut self) -> Done {
-        let transaction = self.transaction.take().ok_or(Refusal::of("ERR EXEC without MULTI"))?;
+    pub(super) fn commit(&mut self) -> CommandResult {
+        let transaction =
+            self.transaction.take().ok_or(CommandError::of("ERR EXEC without MULTI"))?;
         let watched = std::mem::take(&mut self.watched);
         if transaction.has_failed {
-            return Err(Refusal::of("EXECABORT Transaction discarded because of previous errors."));
+            return Err(CommandError::of(
+                "EXECABORT Transaction discarded because of previous errors.",
+            ));
         }
         let mut partitions = watched
             .iter()
@@ -51,14 +59,14 @@ impl Session {
             .chain(transaction.partition);
         let partition = partitions.next().unwrap_or(0);
         if partitions.any(|other| other != partition) {
-            return Err(SPREAD);
+            return Err(CROSS_SLOT_ERROR);
         }
         let words = [&[b"commit".to_vec(), transaction.commands][..], &watched].concat();
-        self.round.there(self.asked(partition), &command(&words));
+        self.round.push_command(self.partition_request(partition), &command(&words));
         Ok(())
     }
 
-    pub(super) async fn watch(&mut self, keys: Words<'_>) -> Done {
+    pub(super) async fn watch(&mut self, keys: Words<'_>) -> CommandResult {
         for key in keys {
             if self.watched.iter().map(|word| word.len() + 64).sum::<usize>()
                 > COMMAND_BYTES_MAX / 32

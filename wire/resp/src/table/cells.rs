@@ -25,11 +25,11 @@ const NUMBER_BITS: u32 = KEYS_MAX.count_ones();
 
 /// The address of a cell. It is valid until a cell of the same size class is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place(u32);
+pub(super) struct CellAddress(u32);
 
 /// The header of a cell, which holds the metadata of its key.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Head {
+pub(super) struct CellHeader {
     pub(super) version: u64,
     pub(super) expiry: u64,
     pub(super) last_use: u32,
@@ -45,7 +45,7 @@ pub(super) enum Content<'c> {
 
 /// The cells of one size class.
 #[derive(Debug)]
-struct Class {
+struct SizeClass {
     size: usize,
     per_page: usize,
     /// 2^40 divided by `per_page`, rounded up. It replaces a division, which would take longer than the rest of a
@@ -57,12 +57,12 @@ struct Class {
 
 #[derive(Debug)]
 pub(super) struct Cells {
-    classes: Vec<Class>,
+    classes: Vec<SizeClass>,
     len: usize,
     bytes: usize,
 }
 
-impl Place {
+impl CellAddress {
     fn new(class: usize, number: usize) -> Self {
         Self(
             u32::try_from(class << NUMBER_BITS | number)
@@ -92,7 +92,7 @@ impl Content<'_> {
     }
 }
 
-impl Class {
+impl SizeClass {
     /// Returns the page that contains a cell, and the cell's byte range in that page.
     fn locate(&self, number: usize) -> (usize, Range<usize>) {
         let page = (number * self.inverse) >> 40;
@@ -113,7 +113,7 @@ impl Default for Cells {
         let class = |size| {
             let per_page = PAGE_BYTES / size;
             let inverse = (1_usize << 40).div_ceil(per_page);
-            Class { size, per_page, inverse, len: 0, pages: Vec::new() }
+            SizeClass { size, per_page, inverse, len: 0, pages: Vec::new() }
         };
         Self { classes: sizes.map(class).collect(), len: 0, bytes: 0 }
     }
@@ -130,46 +130,46 @@ impl Cells {
     }
 
     /// Returns the cell at index `number` across all size classes. `number` must be less than the number of cells.
-    pub(super) fn nth(&self, mut number: usize) -> Place {
+    pub(super) fn nth(&self, mut number: usize) -> CellAddress {
         for (index, class) in self.classes.iter().enumerate() {
             if number < class.len {
-                return Place::new(index, number);
+                return CellAddress::new(index, number);
             }
             number -= class.len;
         }
         unreachable!("the index is less than the number of cells")
     }
 
-    pub(super) fn size(&self, place: Place) -> usize {
+    pub(super) fn size(&self, place: CellAddress) -> usize {
         self.classes[place.parts().0].size
     }
 
-    fn cell(&self, place: Place) -> &[u8] {
+    fn cell(&self, place: CellAddress) -> &[u8] {
         let (class, number) = place.parts();
         let (page, bytes) = self.classes[class].locate(number);
         &self.classes[class].pages[page][bytes]
     }
 
-    fn cell_mut(&mut self, place: Place) -> &mut [u8] {
+    fn cell_mut(&mut self, place: CellAddress) -> &mut [u8] {
         let (class, number) = place.parts();
         let (page, bytes) = self.classes[class].locate(number);
         &mut self.classes[class].pages[page][bytes]
     }
 
     /// Prefetches the start of a cell into the CPU cache.
-    pub(super) fn warm(&self, place: Place) {
+    pub(super) fn prefetch_cell(&self, place: CellAddress) {
         let cell = self.cell(place);
         std::hint::black_box([0, 64, 128].map(|at| cell[at.min(cell.len() - 1)]));
     }
 
-    pub(super) fn head(&self, place: Place) -> Head {
+    pub(super) fn head(&self, place: CellAddress) -> CellHeader {
         let cell = self.cell(place);
         let word = |at: usize| {
             u64::from_le_bytes(
                 *cell[at..].first_chunk().expect("the field is within the cell header"),
             )
         };
-        Head {
+        CellHeader {
             version: word(0) & u64::MAX >> 8,
             expiry: word(7) & EXPIRY_MAX,
             last_use: u32::from_le_bytes([cell[13], cell[14], cell[15], 0]),
@@ -177,7 +177,7 @@ impl Cells {
         }
     }
 
-    pub(super) fn set_head(&mut self, place: Place, head: Head) {
+    pub(super) fn set_head(&mut self, place: CellAddress, head: CellHeader) {
         let cell = self.cell_mut(place);
         cell[..7].copy_from_slice(&head.version.to_le_bytes()[..7]);
         cell[7..13].copy_from_slice(&head.expiry.min(EXPIRY_MAX).to_le_bytes()[..6]);
@@ -185,7 +185,7 @@ impl Cells {
         cell[16] = head.uses;
     }
 
-    pub(super) fn content(&self, place: Place) -> Content<'_> {
+    pub(super) fn content(&self, place: CellAddress) -> Content<'_> {
         let cell = self.cell(place);
         let lengths = u32::from_le_bytes([cell[17], cell[18], cell[19], 0]) as usize;
         let (key_len, value_len, rest) = (lengths >> 12, lengths & 0xFFF, &cell[HEAD_BYTES..]);
@@ -198,7 +198,7 @@ impl Cells {
     }
 
     /// Replaces the content of a cell. Returns `false` if the new content needs a different size class.
-    pub(super) fn overwrite(&mut self, place: Place, content: Content<'_>) -> bool {
+    pub(super) fn overwrite(&mut self, place: CellAddress, content: Content<'_>) -> bool {
         if content.class() != place.parts().0 {
             return false;
         }
@@ -219,12 +219,12 @@ impl Cells {
     }
 
     /// Adds a cell. The caller must then set its header.
-    pub(super) fn add(&mut self, content: Content<'_>) -> Place {
+    pub(super) fn add(&mut self, content: Content<'_>) -> CellAddress {
         let class = &mut self.classes[content.class()];
         if class.len == class.pages.len() * class.per_page {
             class.pages.push(vec![0; PAGE_BYTES].into());
         }
-        let place = Place::new(content.class(), class.len);
+        let place = CellAddress::new(content.class(), class.len);
         class.len += 1;
         self.len += 1;
         self.bytes += class.cost();
@@ -233,9 +233,9 @@ impl Cells {
     }
 
     /// Removes a cell. If another cell was moved into the gap, returns that cell's previous address.
-    pub(super) fn remove(&mut self, place: Place) -> Option<Place> {
+    pub(super) fn remove(&mut self, place: CellAddress) -> Option<CellAddress> {
         let index = place.parts().0;
-        let last = Place::new(index, self.classes[index].len - 1);
+        let last = CellAddress::new(index, self.classes[index].len - 1);
         if last != place {
             let (mut copy, size) = ([0; HEAD_BYTES + CONTENT_BYTES_MAX], self.size(place));
             copy[..size].copy_from_slice(self.cell(last));
@@ -250,7 +250,7 @@ impl Cells {
     }
 
     /// Frees up to `most` pages of a discarded set of cells. Returns `false` if no pages were left.
-    pub(super) fn shed(&mut self, most: usize) -> bool {
+    pub(super) fn free_pages(&mut self, most: usize) -> bool {
         let Some(class) = self.classes.iter_mut().find(|class| !class.pages.is_empty()) else {
             return false;
         };

@@ -2,8 +2,8 @@
 
 use indexmap::IndexMap;
 
-use super::journal::Elements;
-use super::value::{Collection, Each, Stored, allocated};
+use super::journal::ElementJournal;
+use super::value::{Collection, ElementCallback, StoredElements, allocated};
 
 /// The number of fields up to which a hash keeps insertion order. Applications rely on this order.
 pub(crate) const ORDERED_MAX: usize = 128;
@@ -40,7 +40,7 @@ impl Fields {
     }
 
     /// Sets a field. Returns whether the field is new.
-    pub(crate) fn set(&mut self, log: &mut Elements<'_>, field: &[u8], value: &[u8]) -> bool {
+    pub(crate) fn set(&mut self, log: &mut ElementJournal<'_>, field: &[u8], value: &[u8]) -> bool {
         log.set(&[field], Some(value));
         if let Some(inverses) = log.inverses() {
             let (field, old) = (field.to_vec(), self.map.get(field).cloned());
@@ -65,7 +65,7 @@ impl Fields {
     }
 
     /// Removes a field. Returns whether it existed.
-    pub(crate) fn remove(&mut self, log: &mut Elements<'_>, field: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, log: &mut ElementJournal<'_>, field: &[u8]) -> bool {
         let map = &mut self.map;
         let (len, is_ordered) = (map.len(), map.len() <= ORDERED_MAX);
         let removed =
@@ -99,14 +99,14 @@ impl Collection for Fields {
         self.map.is_empty()
     }
 
-    fn shed(&mut self, each: Each<'_>) -> bool {
+    fn shed(&mut self, each: ElementCallback<'_>) -> bool {
         let Some((field, value)) = self.map.pop() else { return false };
         self.bytes -= allocated(field.len()) + allocated(value.len());
         each(&[&field], &value);
         true
     }
 
-    fn restore(elements: Stored) -> Option<Self> {
+    fn restore(elements: StoredElements) -> Option<Self> {
         let mut fields = Self::default();
         for (field, value) in elements {
             fields.insert(&field, &value);

@@ -6,7 +6,7 @@
 
 use hashbrown::HashTable;
 
-use super::cells::Place;
+use super::cells::CellAddress;
 
 /// The number of bits in a hash. A scan cursor is a hash value.
 pub(crate) const HASH_BITS: u32 = pyralog_wire::resp::CURSOR_BITS;
@@ -16,7 +16,7 @@ const TABLE_BITS: u32 = HASH_BITS - 32;
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     low: u32,
-    place: Place,
+    place: CellAddress,
 }
 
 #[derive(Debug)]
@@ -47,13 +47,17 @@ impl Index {
         self.bytes
     }
 
-    pub(super) fn find(&self, hash: u64, is_it: impl Fn(Place) -> bool) -> Option<Place> {
+    pub(super) fn find(
+        &self,
+        hash: u64,
+        is_it: impl Fn(CellAddress) -> bool,
+    ) -> Option<CellAddress> {
         let (table, low) = split(hash);
         let found = self.tables[table].find(widen(low), |it| it.low == low && is_it(it.place));
         found.map(|slot| slot.place)
     }
 
-    pub(super) fn add(&mut self, hash: u64, place: Place) {
+    pub(super) fn add(&mut self, hash: u64, place: CellAddress) {
         let (table, low) = split(hash);
         if self.tables[table].len() == self.tables[table].capacity() {
             self.rebuild(table);
@@ -62,7 +66,7 @@ impl Index {
     }
 
     /// Updates the entry of a key that has moved from cell `from` to cell `to`. Removes the entry if `to` is `None`.
-    pub(super) fn change(&mut self, hash: u64, from: Place, to: Option<Place>) {
+    pub(super) fn change(&mut self, hash: u64, from: CellAddress, to: Option<CellAddress>) {
         let (index, low) = split(hash);
         let table = &mut self.tables[index];
         let found = table.find_entry(widen(low), |slot| slot.place == from);
@@ -90,7 +94,7 @@ impl Index {
     }
 
     /// Returns about `count` cells whose hashes are at least `cursor`, and the next cursor if the scan is not finished.
-    pub(super) fn scan(&self, mut cursor: u64, count: usize) -> (Vec<Place>, Option<u64>) {
+    pub(super) fn scan(&self, mut cursor: u64, count: usize) -> (Vec<CellAddress>, Option<u64>) {
         let mut found = Vec::new();
         while cursor < 1 << HASH_BITS && found.len() < count {
             let (table, low) = split(cursor);
@@ -105,7 +109,7 @@ impl Index {
     }
 
     /// Frees one table of a discarded index. Returns `false` if no table was left.
-    pub(super) fn shed(&mut self) -> bool {
+    pub(super) fn free_one_table(&mut self) -> bool {
         self.tables.pop().inspect(|table| self.bytes -= table.allocation_size()).is_some()
     }
 }

@@ -40,7 +40,7 @@ type Headers<'h> = &'h [(&'static str, Option<&'h [u8]>)];
 
 /// The level of detail that the journal records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Keeps {
+pub(crate) enum JournalMode {
     Nothing,
     /// Only the names of changed keys, for clients that watch an in-memory space.
     Keys,
@@ -71,7 +71,7 @@ impl Changes {
 }
 
 pub(crate) struct Journal {
-    pub(crate) keeps: Keeps,
+    pub(crate) keeps: JournalMode,
     /// The version of the latest change.
     pub(crate) version: u64,
     /// The version at the end of the last completed command.
@@ -93,7 +93,7 @@ pub(crate) struct Journal {
 }
 
 /// The journal writer through which a collection records changes to its elements.
-pub(crate) struct Elements<'j> {
+pub(crate) struct ElementJournal<'j> {
     journal: &'j mut Journal,
     key: &'j [u8],
     id: u64,
@@ -101,7 +101,7 @@ pub(crate) struct Elements<'j> {
 }
 
 impl Journal {
-    pub(super) fn new(keeps: Keeps, version: u64, session: u64) -> Self {
+    pub(super) fn new(keeps: JournalMode, version: u64, session: u64) -> Self {
         let config = BuilderConfig { batch_bytes_max: BATCH_BYTES_MAX, ..BuilderConfig::default() };
         let (builder, full) = (RowsBuilder::new(config), VecDeque::new());
         Self {
@@ -129,12 +129,13 @@ impl Journal {
         expiry: u64,
     ) -> u64 {
         self.version += 1;
-        if self.keeps != Keeps::Nothing {
+        if self.keeps != JournalMode::Nothing {
             let expiry = (expiry > 0).then(|| expiry.to_string());
             let headers = [(TYPE, value.and_then(|it| it.1)), (EXPIRES, expiry.as_deref())];
             let headers = headers.into_iter().filter(|(_, value)| value.is_some());
             let headers: Vec<_> = headers.map(|(name, it)| (name, it.map(str::as_bytes))).collect();
-            let value = value.map(|(value, _)| if self.keeps == Keeps::Keys { &[] } else { value });
+            let value =
+                value.map(|(value, _)| if self.keeps == JournalMode::Keys { &[] } else { value });
             if let Some(staged) = &mut self.staged {
                 staged.supersede(key, value.map_or(0, <[u8]>::len));
             }
@@ -146,14 +147,14 @@ impl Journal {
     /// Records that all keys were deleted. Returns the version of the change.
     pub(super) fn flush(&mut self) -> u64 {
         self.version += 1;
-        if self.keeps != Keeps::Nothing {
+        if self.keeps != JournalMode::Nothing {
             self.push(FLUSH_KEY, Some(&[]), &[]);
         }
         self.version
     }
 
-    pub(super) fn elements<'j>(&'j mut self, key: &'j [u8], id: u64) -> Elements<'j> {
-        Elements { journal: self, key, id, has_changed: false }
+    pub(super) fn elements<'j>(&'j mut self, key: &'j [u8], id: u64) -> ElementJournal<'j> {
+        ElementJournal { journal: self, key, id, has_changed: false }
     }
 
     pub(super) fn push(&mut self, key: &[u8], value: Option<&[u8]>, headers: Headers<'_>) {
@@ -161,19 +162,19 @@ impl Journal {
             return staged.push(key, value, headers);
         }
         let record = Record { key: Some(key), value, create_time: self.now, headers };
-        if self.keeps == Keeps::Keys && self.builder.bytes() >= KEYS_BATCH_BYTES {
-            self.cut();
+        if self.keeps == JournalMode::Keys && self.builder.bytes() >= KEYS_BATCH_BYTES {
+            self.close_batch();
         }
         if self.builder.is_empty() {
             self.builder.reserve(SMALL_BATCH_BYTES);
         }
         let mut pushed = self.builder.push(&record);
         if pushed == Err(PushError::Full) {
-            self.cut_within_command();
+            self.close_batch_within_command();
             pushed = self.builder.push(&record);
         }
         pushed.expect("commands reject data that does not fit into a record");
-        self.has_flush |= key == FLUSH_KEY && self.keeps == Keeps::Everything;
+        self.has_flush |= key == FLUSH_KEY && self.keeps == JournalMode::Everything;
     }
 
     fn queue(&mut self, changes: Changes) {
@@ -181,7 +182,7 @@ impl Journal {
         self.full.push_back(changes);
     }
 
-    fn cut(&mut self) {
+    fn close_batch(&mut self) {
         if let Ok(batch) = self.builder.finish(None) {
             let has_flush = std::mem::take(&mut self.has_flush);
             self.queue(Changes { batch, version: self.settled, has_flush, is_marker: false });
@@ -190,9 +191,9 @@ impl Journal {
 
     /// Closes a batch that must not take effect without the rest of the current command. Earlier commands in the batch
     /// also wait for the commit marker.
-    fn cut_within_command(&mut self) {
-        if !self.may_use_markers || self.keeps != Keeps::Everything {
-            return self.cut();
+    fn close_batch_within_command(&mut self) {
+        if !self.may_use_markers || self.keeps != JournalMode::Everything {
+            return self.close_batch();
         }
         let records = self.builder.len() as u64;
         if let Ok(mut batch) = self.builder.finish(Some(self.session)) {
@@ -205,16 +206,16 @@ impl Journal {
 
     /// Marks the end of a command. Batches are closed here if possible, because a crash preserves either all of a batch
     /// or none of it.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn end_command(&mut self) {
         self.settled = self.version;
         if self.needs_marker {
-            self.cut_within_command();
+            self.close_batch_within_command();
             self.needs_marker = false;
             let marker = Changes::marker(self.session.id, Outcome::Committed, self.now);
             let has_flush = std::mem::take(&mut self.has_flush);
             self.queue(Changes { version: self.version, has_flush, ..marker });
         } else if self.builder.bytes() >= BATCH_BYTES_DEFAULT {
-            self.cut();
+            self.close_batch();
         }
     }
 
@@ -223,21 +224,21 @@ impl Journal {
     }
 
     /// Returns whether closed batches are queued, so that the next append cannot write all waiting changes.
-    pub(crate) fn is_behind(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         !self.full.is_empty()
     }
 
     /// Removes and returns the oldest batch. It must be called between commands.
     pub(crate) fn take(&mut self) -> Option<Changes> {
-        self.settle();
+        self.end_command();
         if self.full.is_empty() {
-            self.cut();
+            self.close_batch();
         }
         self.full.pop_front().inspect(|changes| self.waiting_bytes -= changes.batch.len())
     }
 }
 
-impl Elements<'_> {
+impl ElementJournal<'_> {
     /// Records the new value of an element, or its deletion if `value` is `None`. The element's name is the
     /// concatenation of `name`.
     pub(crate) fn set(&mut self, name: &[&[u8]], value: Option<&[u8]>) {
@@ -255,7 +256,7 @@ impl Elements<'_> {
         let is_full =
             self.journal.builder.bytes() + value.len() + SMALL_BATCH_BYTES > BATCH_BYTES_MAX;
         if is_full && self.journal.staged.is_none() {
-            self.journal.cut_within_command();
+            self.journal.close_batch_within_command();
         }
         self.set(&[new], Some(value));
         self.set(&[old], None);
@@ -263,7 +264,7 @@ impl Elements<'_> {
 
     /// Records a new stream entry. `readable` returns the entry's id as text, and its record value.
     pub(super) fn entry(&mut self, name: &[&[u8]], readable: impl FnOnce() -> (String, Vec<u8>)) {
-        if self.journal.keeps == Keeps::Everything {
+        if self.journal.keeps == JournalMode::Everything {
             let (id, value) = readable();
             let headers = [("stream", Some(self.key)), ("id", Some(id.as_bytes()))];
             self.write(name, Some(&value), &headers);
@@ -278,7 +279,7 @@ impl Elements<'_> {
             let parts = name.iter().copied().chain(value);
             staged.bytes += parts.map(<[u8]>::len).sum::<usize>() + CHANGE_OVERHEAD_BYTES;
         }
-        if self.journal.keeps == Keeps::Everything {
+        if self.journal.keeps == JournalMode::Everything {
             let mut key = Vec::with_capacity(64);
             for part in [ELEMENT, &self.id.to_be_bytes()].iter().chain(name) {
                 key.extend_from_slice(part);

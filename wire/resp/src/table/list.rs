@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::journal::Elements;
-use super::value::{Collection, Each, Stored, allocated};
+use super::journal::ElementJournal;
+use super::value::{Collection, ElementCallback, StoredElements, allocated};
 
 /// The gap between the labels of adjacent elements. It allows 16 insertions at one position, and 2^47 at each end.
 const GAP: u64 = 1 << 16;
@@ -38,9 +38,9 @@ impl List {
     }
 
     /// Inserts an element before index `at`, or at the end if `at` is the length.
-    pub(crate) fn insert(&mut self, log: &mut Elements<'_>, at: usize, value: &[u8]) {
+    pub(crate) fn insert(&mut self, log: &mut ElementJournal<'_>, at: usize, value: &[u8]) {
         let label = self.free_label(at).unwrap_or_else(|| {
-            self.make_way(log, at);
+            self.relabel_for_insert(log, at);
             self.free_label(at).expect("relabeling has freed a label")
         });
         log.set(&[&label.to_be_bytes()], Some(value));
@@ -63,7 +63,7 @@ impl List {
 
     /// Frees a label at index `at` by raising the labels of as many following elements as necessary. If the list has
     /// reached either end of the label range, relabels it from the middle of the range.
-    fn make_way(&mut self, log: &mut Elements<'_>, at: usize) {
+    fn relabel_for_insert(&mut self, log: &mut ElementJournal<'_>, at: usize) {
         let before = at.checked_sub(1).map(|before| self.elements[before].0);
         let has_room = self.elements.back().is_some_and(|(last, _)| *last < u64::MAX - ROOM_ABOVE);
         let (from, labels): (_, Vec<_>) = match before.filter(|_| has_room) {
@@ -91,7 +91,7 @@ impl List {
         }
     }
 
-    pub(crate) fn set(&mut self, log: &mut Elements<'_>, at: usize, value: &[u8]) {
+    pub(crate) fn set(&mut self, log: &mut ElementJournal<'_>, at: usize, value: &[u8]) {
         let (label, old) = &mut self.elements[at];
         self.bytes = self.bytes + allocated(value.len()) - allocated(old.len());
         let old = std::mem::replace(old, value.into());
@@ -101,7 +101,7 @@ impl List {
         }
     }
 
-    pub(crate) fn remove(&mut self, log: &mut Elements<'_>, at: usize) -> Box<[u8]> {
+    pub(crate) fn remove(&mut self, log: &mut ElementJournal<'_>, at: usize) -> Box<[u8]> {
         let (label, value) = self.elements.remove(at).expect("the index is in range");
         if self.len() * 8 + 16 < self.elements.capacity() {
             self.elements.shrink_to(self.len() * 2);
@@ -119,7 +119,7 @@ impl List {
     }
 
     /// Removes the elements at the indexes `numbers` in one pass. The indexes must be in ascending order.
-    pub(crate) fn remove_all(&mut self, log: &mut Elements<'_>, numbers: &[usize]) {
+    pub(crate) fn remove_all(&mut self, log: &mut ElementJournal<'_>, numbers: &[usize]) {
         if let [only] = numbers {
             return drop(self.remove(log, *only));
         }
@@ -155,14 +155,14 @@ impl Collection for List {
         self.elements.is_empty()
     }
 
-    fn shed(&mut self, each: Each<'_>) -> bool {
+    fn shed(&mut self, each: ElementCallback<'_>) -> bool {
         let Some((label, value)) = self.elements.pop_back() else { return false };
         self.bytes -= allocated(value.len());
         each(&[&label.to_be_bytes()], &value);
         true
     }
 
-    fn restore(elements: Stored) -> Option<Self> {
+    fn restore(elements: StoredElements) -> Option<Self> {
         let mut list = Self::default();
         for (label, value) in elements {
             list.bytes += allocated(value.len());

@@ -12,17 +12,17 @@ use pyralog_formats::ids::Offset;
 use pyralog_wire::resp::{ELEMENT, integer, key_of_record};
 
 use super::Table;
-use super::cells::Head;
+use super::cells::CellHeader;
 use super::fields::Fields;
 use super::journal::{EXPIRES, TYPE};
-use super::store::{New, Object};
-use super::value::{Collection as _, Stored, Value};
+use super::store::{NewValue, Object};
+use super::value::{Collection as _, StoredElements, Value};
 
 /// The error for a log that contains data which this release never writes for a key-value space.
 #[derive(Debug)]
-pub struct Foreign(Option<Offset>);
+pub struct UnrecognizedRecordError(Option<Offset>);
 
-impl fmt::Display for Foreign {
+impl fmt::Display for UnrecognizedRecordError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(offset) => {
@@ -34,14 +34,14 @@ impl fmt::Display for Foreign {
     }
 }
 
-impl std::error::Error for Foreign {}
+impl std::error::Error for UnrecognizedRecordError {}
 
 pub(super) struct Loading {
     /// The version assigned to every loaded key.
     version: u64,
     settled: BTreeSet<Box<[u8]>>,
     /// The elements replayed so far, by collection id.
-    elements: BTreeMap<u64, Stored>,
+    elements: BTreeMap<u64, StoredElements>,
     /// The number of objects whose elements have been restored.
     filled: usize,
 }
@@ -64,11 +64,11 @@ impl Table {
 
     /// Loads a key ahead of the replay from its newest record, or from `None` if it has no record. Does nothing if the
     /// key holds a collection.
-    pub(crate) fn settle(
+    pub(crate) fn load_key_from_newest(
         &mut self,
         key: &[u8],
         newest: Option<&RecordView<'_>>,
-    ) -> Result<(), Foreign> {
+    ) -> Result<(), UnrecognizedRecordError> {
         if self.is_settled(key) || newest.is_some_and(|record| record.headers.first(TYPE).is_some())
         {
             return Ok(());
@@ -85,8 +85,11 @@ impl Table {
     }
 
     /// Applies the next record of the log.
-    pub(crate) fn replay(&mut self, record: &RecordView<'_>) -> Result<(), Foreign> {
-        self.try_replay(record).ok_or(Foreign(Some(record.offset)))
+    pub(crate) fn replay(
+        &mut self,
+        record: &RecordView<'_>,
+    ) -> Result<(), UnrecognizedRecordError> {
+        self.try_replay(record).ok_or(UnrecognizedRecordError(Some(record.offset)))
     }
 
     fn try_replay(&mut self, record: &RecordView<'_>) -> Option<()> {
@@ -114,25 +117,25 @@ impl Table {
             return Some(());
         };
         let new = match record.headers.first(TYPE) {
-            None => New::Text(value),
+            None => NewValue::Text(value),
             Some(kind) => {
                 let id = u64::from_str_radix(str::from_utf8(value).ok()?, 16).ok()?;
-                New::Collection(id, Value::restore(kind?, Stored::new())?)
+                NewValue::Collection(id, Value::restore(kind?, StoredElements::new())?)
             }
         };
         let expiry = match record.headers.first(EXPIRES) {
             Some(time) => u64::try_from(integer(time?)?).ok()?,
             None => 0,
         };
-        let head = Head { version: loading.version, expiry, ..Head::default() };
-        let head = self.used(head);
+        let head = CellHeader { version: loading.version, expiry, ..CellHeader::default() };
+        let head = self.record_access(head);
         self.store.put(old, key, new, head);
         Some(())
     }
 
     /// Restores the elements of one collection, after the last record has been replayed. Returns whether more work
     /// remains.
-    pub(crate) fn finish_loading(&mut self) -> Result<bool, Foreign> {
+    pub(crate) fn finish_loading(&mut self) -> Result<bool, UnrecognizedRecordError> {
         let Some(loading) = &mut self.loading else { return Ok(false) };
         let number = loading.filled;
         let Some(object) = self.store.nth_object(number) else {
@@ -141,14 +144,16 @@ impl Table {
                 self.loading = None;
                 return Ok(false);
             };
-            let value = Value::Hashes(Fields::restore(elements).ok_or(Foreign(None))?);
+            let value =
+                Value::Hashes(Fields::restore(elements).ok_or(UnrecognizedRecordError(None))?);
             self.discard(Some(Box::new(Object { key: Box::default(), id, value })));
             return Ok(true);
         };
         loading.filled += 1;
         let Ok(Object { key, id, value }) = object else { return Ok(true) };
         if let Some(elements) = loading.elements.remove(id) {
-            let whole = Value::restore(value.name().as_bytes(), elements).ok_or(Foreign(None))?;
+            let whole = Value::restore(value.name().as_bytes(), elements)
+                .ok_or(UnrecognizedRecordError(None))?;
             self.store.change_object(number, |object| object.value = whole);
         } else if value.is_gone() {
             // A crash occurred between the batches of a command that removed all elements of this collection.

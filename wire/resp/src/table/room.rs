@@ -2,10 +2,10 @@
 
 use pyralog_wire::message::Eviction;
 
-use super::cells::{Head, Place};
+use super::cells::{CellAddress, CellHeader};
 use super::store::{Object, Store};
 use super::value::Value;
-use super::{Fate, Table};
+use super::{ImplicitKeyEvent, Table};
 use crate::limits::{KEYS_MAX, STEP_KEYS_MAX};
 
 /// The number of keys sampled per eviction. The least valuable of them is evicted.
@@ -18,7 +18,7 @@ const TICK_MASK: u32 = (1 << 24) - 1;
 const HALF_LIFE_USES: usize = 8;
 
 #[derive(Default)]
-pub(super) struct Room {
+pub(super) struct ReclamationState {
     uses: u32,
     /// The position of the expiry sweep, as a cell index.
     swept: usize,
@@ -38,12 +38,12 @@ impl Table {
         self.bytes() > self.budget
     }
 
-    fn age(&self, head: Head) -> u32 {
+    fn age(&self, head: CellHeader) -> u32 {
         (self.room.uses / USES_PER_TICK).wrapping_sub(head.last_use) & TICK_MASK
     }
 
     /// Returns the access count of a key, decayed by its age.
-    fn uses(&self, head: Head) -> u8 {
+    fn uses(&self, head: CellHeader) -> u8 {
         let half_life = self.store.cells.len() * HALF_LIFE_USES / USES_PER_TICK as usize + 1;
         // Count the half-life boundaries of the table's clock, so that the count of an occasionally used key also
         // decays.
@@ -53,15 +53,19 @@ impl Table {
     }
 
     /// Returns `head` updated for an access to its key.
-    pub(super) fn used(&mut self, head: Head) -> Head {
+    pub(super) fn record_access(&mut self, head: CellHeader) -> CellHeader {
         let uses = if self.evict == Eviction::Lfu { self.uses(head).saturating_add(1) } else { 0 };
         self.room.uses = self.room.uses.wrapping_add(1);
-        Head { last_use: self.room.uses / USES_PER_TICK, uses, ..head }
+        CellHeader { last_use: self.room.uses / USES_PER_TICK, uses, ..head }
     }
 
-    pub(super) fn let_go(&mut self, place: Place, fate: Fate) {
+    pub(super) fn expire_or_evict(&mut self, place: CellAddress, fate: ImplicitKeyEvent) {
         let stats = &mut self.stats;
-        *if fate == Fate::Expired { &mut stats.expired_keys } else { &mut stats.evicted_keys } += 1;
+        *if fate == ImplicitKeyEvent::Expired {
+            &mut stats.expired_keys
+        } else {
+            &mut stats.evicted_keys
+        } += 1;
         if let Some(fates) = &mut self.fates {
             fates.push((fate, self.store.key(place).into()));
         }
@@ -77,19 +81,19 @@ impl Table {
         }
         self.room.bytes += object.bytes();
         self.room.orphans.push(*object);
-        self.shed_orphan();
+        self.free_orphan_elements();
     }
 
     /// Frees a discarded store incrementally.
     pub(super) fn discard_store(&mut self, store: Store) {
         self.room.bytes += store.bytes();
         self.room.flushed.push(store);
-        self.shed();
+        self.free_discarded();
     }
 
     /// Frees some elements of an orphaned collection, and writes their tombstones. Returns `false` if there is no
     /// orphan.
-    fn shed_orphan(&mut self) -> bool {
+    fn free_orphan_elements(&mut self) -> bool {
         let Some(mut object) = self.room.orphans.pop() else { return false };
         self.room.bytes -= object.bytes();
         // An orphan predates any open transaction, so its tombstones are not part of the transaction.
@@ -104,10 +108,10 @@ impl Table {
     }
 
     /// Frees part of a flushed store or an orphaned collection. Returns `false` if there was nothing to free.
-    fn shed(&mut self) -> bool {
-        let Some(mut store) = self.room.flushed.pop() else { return self.shed_orphan() };
+    fn free_discarded(&mut self) -> bool {
+        let Some(mut store) = self.room.flushed.pop() else { return self.free_orphan_elements() };
         self.room.bytes -= store.bytes();
-        if store.shed() {
+        if store.free_incrementally() {
             self.room.bytes += store.bytes();
             self.room.flushed.push(store);
         }
@@ -131,7 +135,7 @@ impl Table {
         let enough =
             self.budget.saturating_sub(wanted).max(self.bytes().saturating_sub(2 * wanted + 4096));
         while self.bytes() > enough || self.store.cells.len() + wanted / 8 >= KEYS_MAX {
-            if wanted > self.budget || !(self.shed() || self.evict_one()) {
+            if wanted > self.budget || !(self.free_discarded() || self.evict_one()) {
                 return false;
             }
         }
@@ -148,7 +152,7 @@ impl Table {
         let numbers: [usize; SAMPLES] = std::array::from_fn(|_| self.random.usize(..len));
         let heads =
             numbers.map(|it| self.store.cells.nth(it)).map(|it| (it, self.store.cells.head(it)));
-        let worth = |head: Head| match self.evict {
+        let worth = |head: CellHeader| match self.evict {
             _ if self.is_expired(head) => 0,
             Eviction::Lfu => u64::from(self.uses(head)) + 1,
             Eviction::Ttl if head.expiry > 0 => head.expiry,
@@ -156,16 +160,23 @@ impl Table {
         };
         let worst = heads.into_iter().min_by_key(|(_, head)| (worth(*head), !self.age(*head)));
         let (place, head) = worst.expect("the sample is not empty");
-        self.let_go(place, if self.is_expired(head) { Fate::Expired } else { Fate::Evicted });
+        self.expire_or_evict(
+            place,
+            if self.is_expired(head) {
+                ImplicitKeyEvent::Expired
+            } else {
+                ImplicitKeyEvent::Evicted
+            },
+        );
         true
     }
 
     /// Runs one step of background freeing, eviction or expiry. Returns whether the next step should run soon.
-    pub(crate) fn tidy(&mut self) -> bool {
+    pub(crate) fn reclaim_memory(&mut self) -> bool {
         if self.is_frozen || self.is_loading() {
             return false;
         }
-        self.shed()
+        self.free_discarded()
             || (0..STEP_KEYS_MAX / 4).all(|_| self.is_over_budget() && self.evict_one())
             || self.sweep()
     }
@@ -182,7 +193,7 @@ impl Table {
             self.room.swept = self.room.swept.min(len).checked_sub(1).unwrap_or(len - 1);
             let place = self.store.cells.nth(self.room.swept);
             if self.is_expired(self.store.cells.head(place)) {
-                self.let_go(place, Fate::Expired);
+                self.expire_or_evict(place, ImplicitKeyEvent::Expired);
                 expired += 1;
             }
         }

@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use indexmap::IndexMap;
 
-use super::journal::Elements;
-use super::value::{Collection, Each, Stored, allocated};
+use super::journal::ElementJournal;
+use super::value::{Collection, ElementCallback, StoredElements, allocated};
 
 /// The maximum number of members in a block. A longer block is split.
 const BLOCK_MAX: usize = 256;
@@ -80,7 +80,7 @@ impl Sorted {
         parts.into_iter().flatten().map(|(score, member)| (&**member, *score))
     }
 
-    pub(crate) fn set(&mut self, log: &mut Elements<'_>, member: &[u8], score: f64) {
+    pub(crate) fn set(&mut self, log: &mut ElementJournal<'_>, member: &[u8], score: f64) {
         log.set(&[member], Some(&score.to_le_bytes()));
         if let Some(inverses) = log.inverses() {
             let (member, old) = (member.to_vec(), self.score(member));
@@ -126,7 +126,7 @@ impl Sorted {
     }
 
     /// Removes a member. Returns whether it existed.
-    pub(crate) fn remove(&mut self, log: &mut Elements<'_>, member: &[u8]) -> bool {
+    pub(crate) fn remove(&mut self, log: &mut ElementJournal<'_>, member: &[u8]) -> bool {
         let Some((index, name, score)) = self.scores.swap_remove_full(member) else { return false };
         if self.len() * 8 + 16 < self.scores.capacity() {
             self.scores.shrink_to(self.len() * 2);
@@ -153,7 +153,7 @@ impl Collection for Sorted {
         self.scores.is_empty()
     }
 
-    fn shed(&mut self, each: Each<'_>) -> bool {
+    fn shed(&mut self, each: ElementCallback<'_>) -> bool {
         let Some((member, score)) = self.scores.pop() else { return false };
         // This may remove a different member. That is harmless, because a set that is being freed gets no rank queries.
         self.blocks.last_mut().and_then(Vec::pop);
@@ -163,7 +163,7 @@ impl Collection for Sorted {
         true
     }
 
-    fn restore(elements: Stored) -> Option<Self> {
+    fn restore(elements: StoredElements) -> Option<Self> {
         let mut sorted = Self::default();
         for (member, score) in elements {
             let score = f64::from_le_bytes(score.try_into().ok()?);

@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::cells::{CONTENT_BYTES_MAX, Cells, Content, Head, Place};
+use super::cells::{CONTENT_BYTES_MAX, CellAddress, CellHeader, Cells, Content};
 use super::index::{HASH_BITS, Index};
 use super::value::{Value, allocated};
 use crate::limits::STEP_KEYS_MAX;
@@ -16,7 +16,7 @@ pub(super) struct Object {
 }
 
 /// A new value for a key.
-pub(super) enum New<'n> {
+pub(super) enum NewValue<'n> {
     Text(&'n [u8]),
     Collection(u64, Value),
 }
@@ -55,24 +55,24 @@ impl Store {
         xxh3_64_with_seed(key, self.seed) >> (64 - HASH_BITS)
     }
 
-    pub(super) fn find(&self, key: &[u8]) -> Option<Place> {
+    pub(super) fn find(&self, key: &[u8]) -> Option<CellAddress> {
         self.index.find(self.hash(key), |place| self.key(place) == key)
     }
 
     /// Prefetches the index entries and cells of `keys` into the CPU cache. Fetching them together overlaps the memory
     /// latencies.
-    pub(super) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(super) fn prefetch_cells<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let hashes: Vec<_> = keys.map(|key| self.hash(key)).collect();
         for hashes in hashes.chunks(16) {
             let mut places = [None; 16];
             for (place, hash) in places.iter_mut().zip(hashes) {
                 *place = self.index.find(*hash, |_| true);
             }
-            places.into_iter().flatten().for_each(|place| self.cells.warm(place));
+            places.into_iter().flatten().for_each(|place| self.cells.prefetch_cell(place));
         }
     }
 
-    pub(super) fn key(&self, place: Place) -> &[u8] {
+    pub(super) fn key(&self, place: CellAddress) -> &[u8] {
         match self.cells.content(place) {
             Content::Text { key, .. } => key,
             Content::Object(number) => &self.object(number).key,
@@ -80,7 +80,7 @@ impl Store {
     }
 
     /// Returns the string value of a cell, or `Err` with the object number if the value is a collection.
-    pub(super) fn value(&self, place: Place) -> Result<&[u8], usize> {
+    pub(super) fn value(&self, place: CellAddress) -> Result<&[u8], usize> {
         match self.cells.content(place) {
             Content::Text { value, .. } => Ok(value),
             Content::Object(number) => match &self.object(number).value {
@@ -111,7 +111,7 @@ impl Store {
         result
     }
 
-    pub(super) fn set_head(&mut self, place: Place, head: Head) {
+    pub(super) fn set_head(&mut self, place: CellAddress, head: CellHeader) {
         self.expiring -= usize::from(self.cells.head(place).expiry > 0);
         self.expiring += usize::from(head.expiry > 0);
         self.cells.set_head(place, head);
@@ -120,19 +120,20 @@ impl Store {
     /// Sets the value of a key. `old` is the key's current cell, if any. Returns the key's previous object, if any.
     pub(super) fn put(
         &mut self,
-        old: Option<Place>,
+        old: Option<CellAddress>,
         key: &[u8],
-        new: New<'_>,
-        head: Head,
+        new: NewValue<'_>,
+        head: CellHeader,
     ) -> Option<Box<Object>> {
         let content = match new {
-            New::Text(value) if key.len() + value.len() <= CONTENT_BYTES_MAX => {
+            NewValue::Text(value) if key.len() + value.len() <= CONTENT_BYTES_MAX => {
                 Content::Text { key, value }
             }
-            New::Text(value) => self.add_object(key, 0, Value::Text(value.into())),
-            New::Collection(id, value) => self.add_object(key, id, value),
+            NewValue::Text(value) => self.add_object(key, 0, Value::Text(value.into())),
+            NewValue::Collection(id, value) => self.add_object(key, id, value),
         };
-        let is_text = |place: &Place| matches!(self.cells.content(*place), Content::Text { .. });
+        let is_text =
+            |place: &CellAddress| matches!(self.cells.content(*place), Content::Text { .. });
         if let Some(place) = old.filter(is_text)
             && self.cells.overwrite(place, content)
         {
@@ -159,7 +160,7 @@ impl Store {
     }
 
     /// Removes a key, and returns its object if it has one. The cells of other keys may move.
-    pub(super) fn remove(&mut self, place: Place) -> Option<Box<Object>> {
+    pub(super) fn remove(&mut self, place: CellAddress) -> Option<Box<Object>> {
         self.index.change(self.hash(self.key(place)), place, None);
         self.expiring -= usize::from(self.cells.head(place).expiry > 0);
         let object = match self.cells.content(place) {
@@ -177,9 +178,9 @@ impl Store {
     }
 
     /// Frees part of a discarded store. Returns `false` if nothing was left.
-    pub(super) fn shed(&mut self) -> bool {
+    pub(super) fn free_incrementally(&mut self) -> bool {
         if self.objects.is_empty() {
-            return self.cells.shed(32) || (0..16).all(|_| self.index.shed());
+            return self.cells.free_pages(32) || (0..16).all(|_| self.index.free_one_table());
         }
         for _ in 0..STEP_KEYS_MAX {
             let Some(last) = self.objects.len().checked_sub(1) else { break };

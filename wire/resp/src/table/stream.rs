@@ -18,8 +18,8 @@ use pyralog_wire::resp::{Reply, write_command};
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde::ser::Serializer as _;
 
-use super::journal::Elements;
-use super::value::{Collection, Each, Stored, allocated};
+use super::journal::ElementJournal;
+use super::value::{Collection, ElementCallback, StoredElements, allocated};
 use crate::limits::VALUE_BYTES_MAX;
 
 /// The approximate memory, in half-full B-trees, of an entry, a pending entry, and a consumer group or consumer.
@@ -144,7 +144,7 @@ impl Stream {
         self.counts
     }
 
-    pub(crate) fn set_counts(&mut self, log: &mut Elements<'_>, counts: Counts) {
+    pub(crate) fn set_counts(&mut self, log: &mut ElementJournal<'_>, counts: Counts) {
         let old = std::mem::replace(&mut self.counts, counts);
         if let Some(inverses) = log.inverses() {
             inverses.push(move |stream: &mut Self, _| stream.counts = old);
@@ -155,7 +155,7 @@ impl Stream {
     /// Appends an entry. `packed` is `fields`, the field names and values, encoded as a RESP array.
     pub(crate) fn add(
         &mut self,
-        log: &mut Elements<'_>,
+        log: &mut ElementJournal<'_>,
         id: Id,
         fields: &[&[u8]],
         packed: Vec<u8>,
@@ -176,7 +176,7 @@ impl Stream {
     }
 
     /// Removes an entry. Returns whether it existed.
-    pub(crate) fn remove(&mut self, log: &mut Elements<'_>, id: Id) -> bool {
+    pub(crate) fn remove(&mut self, log: &mut ElementJournal<'_>, id: Id) -> bool {
         let Some(packed) = self.entries.remove(&id) else { return false };
         self.bytes -= ENTRY_COST + allocated(packed.len());
         log.set(&[b"e", &id.bytes()], None);
@@ -195,9 +195,9 @@ impl Stream {
     }
 
     /// Sets the last delivered id and the read count of a consumer group. Creates the group if necessary.
-    pub(crate) fn position(
+    pub(crate) fn set_group_progress(
         &mut self,
-        log: &mut Elements<'_>,
+        log: &mut ElementJournal<'_>,
         group: &[u8],
         last: Id,
         read: Option<u64>,
@@ -206,7 +206,7 @@ impl Stream {
             let (old, group) =
                 (self.groups.get(group).map(|it| (it.last, it.read)), group.to_vec());
             inverses.push(move |stream: &mut Self, log| match old {
-                Some((last, read)) => stream.position(log, &group, last, read),
+                Some((last, read)) => stream.set_group_progress(log, &group, last, read),
                 None => drop(stream.remove_group(log, &group)),
             });
         }
@@ -216,7 +216,7 @@ impl Stream {
     }
 
     /// Removes a consumer group. Returns whether it existed.
-    pub(crate) fn remove_group(&mut self, log: &mut Elements<'_>, group: &[u8]) -> bool {
+    pub(crate) fn remove_group(&mut self, log: &mut ElementJournal<'_>, group: &[u8]) -> bool {
         let was_there = self.groups.contains_key(group);
         if let (Some(inverses), Some(old)) = (log.inverses(), self.groups.get(group)) {
             let (group, old, bytes) = (Box::from(group), old.clone(), self.bytes);
@@ -225,11 +225,11 @@ impl Stream {
                 stream.bytes = bytes;
             });
         }
-        while self.shed_of(group, &mut |name, _| log.set(name, None)) {}
+        while self.remove_group_element(group, &mut |name, _| log.set(name, None)) {}
         was_there
     }
 
-    fn shed_of(&mut self, group: &[u8], each: Each<'_>) -> bool {
+    fn remove_group_element(&mut self, group: &[u8], each: ElementCallback<'_>) -> bool {
         let Some(found) = self.groups.get_mut(group) else { return false };
         if let Some((id, pending)) = found.pending.pop_last() {
             self.bytes -= PENDING_COST;
@@ -247,9 +247,9 @@ impl Stream {
 
     /// Records that a consumer made a request at `now`, and whether it received entries. Returns whether the consumer
     /// is new. If an existing consumer received nothing, no record is written.
-    pub(crate) fn meet(
+    pub(crate) fn touch_consumer(
         &mut self,
-        log: &mut Elements<'_>,
+        log: &mut ElementJournal<'_>,
         (group, consumer): (&[u8], &[u8]),
         now: u64,
         has_got: bool,
@@ -270,7 +270,7 @@ impl Stream {
     /// Registers an inverse that restores a consumer's `seen` and `active` times on rollback, or removes the consumer
     /// if `old` is `None`.
     fn save_consumer(
-        log: &mut Elements<'_>,
+        log: &mut ElementJournal<'_>,
         (group, consumer): (&[u8], &[u8]),
         old: Option<(u64, u64)>,
     ) {
@@ -278,15 +278,15 @@ impl Stream {
         let (group, consumer) = (group.to_vec(), consumer.to_vec());
         inverses.push(move |stream: &mut Self, log| match old {
             Some((seen, active)) => {
-                stream.meet(log, (&group, &consumer), active, true);
-                stream.meet(log, (&group, &consumer), seen, false);
+                stream.touch_consumer(log, (&group, &consumer), active, true);
+                stream.touch_consumer(log, (&group, &consumer), seen, false);
             }
             None => drop(stream.remove_consumer(log, (&group, &consumer))),
         });
     }
 
     /// Registers an inverse that restores an entry's pending state and consumer on rollback.
-    fn save_pending(&self, log: &mut Elements<'_>, group: &[u8], id: Id) {
+    fn save_pending(&self, log: &mut ElementJournal<'_>, group: &[u8], id: Id) {
         let Some(inverses) = log.inverses() else { return };
         let old = self.groups.get(group).and_then(|it| it.pending.get(&id)).cloned();
         let group = group.to_vec();
@@ -299,7 +299,7 @@ impl Stream {
     /// Removes a consumer. Returns the number of entries that were pending for it, or `None` if it did not exist.
     pub(crate) fn remove_consumer(
         &mut self,
-        log: &mut Elements<'_>,
+        log: &mut ElementJournal<'_>,
         (group, consumer): (&[u8], &[u8]),
     ) -> Option<usize> {
         let Consumer { pending, seen, active } = self.group(group).consumers.remove(consumer)?;
@@ -312,10 +312,10 @@ impl Stream {
         Some(pending.len())
     }
 
-    /// Marks an entry as pending for a consumer, which must already be [registered](Self::meet).
+    /// Marks an entry as pending for a consumer, which must already be [registered](Self::touch_consumer).
     pub(crate) fn assign(
         &mut self,
-        log: &mut Elements<'_>,
+        log: &mut ElementJournal<'_>,
         group: &[u8],
         id: Id,
         pending: Pending,
@@ -328,7 +328,12 @@ impl Stream {
     }
 
     /// Acknowledges an entry. Returns whether it was pending.
-    pub(crate) fn acknowledge(&mut self, log: &mut Elements<'_>, group: &[u8], id: Id) -> bool {
+    pub(crate) fn acknowledge(
+        &mut self,
+        log: &mut ElementJournal<'_>,
+        group: &[u8],
+        id: Id,
+    ) -> bool {
         self.save_pending(log, group, id);
         let was_pending = self.groups.get_mut(group).is_some_and(|group| group.release(id));
         if was_pending {
@@ -339,7 +344,7 @@ impl Stream {
     }
 
     /// Restores one stored element of a consumer group: the group itself, a consumer or a pending entry.
-    fn restore_of_group(&mut self, kind: u8, mut name: &[u8], mut value: &[u8]) -> Option<()> {
+    fn restore_group_element(&mut self, kind: u8, mut name: &[u8], mut value: &[u8]) -> Option<()> {
         let len = u16::from_le_bytes(take(&mut name)?);
         let group = self.group(name.split_off(..usize::from(len))?);
         let first = u128::from_be_bytes(take(&mut value)?);
@@ -383,20 +388,20 @@ impl Collection for Stream {
         false
     }
 
-    fn shed(&mut self, each: Each<'_>) -> bool {
+    fn shed(&mut self, each: ElementCallback<'_>) -> bool {
         if let Some((id, packed)) = self.entries.pop_last() {
             self.bytes -= ENTRY_COST + allocated(packed.len());
             each(&[b"e", &id.bytes()], &packed);
             return true;
         }
         if let Some(group) = self.groups.keys().next().cloned() {
-            return self.shed_of(&group, each);
+            return self.remove_group_element(&group, each);
         }
         each(&[b"m"], &self.counts.value());
         false
     }
 
-    fn restore(elements: Stored) -> Option<Self> {
+    fn restore(elements: StoredElements) -> Option<Self> {
         let mut stream = Self::default();
         for (name, value) in elements {
             let (kind, mut name) = name.split_first()?;
@@ -408,7 +413,7 @@ impl Collection for Stream {
                     stream.counts =
                         Counts { last, last_deleted, added: u64::from_be_bytes(take(value)?) };
                 }
-                _ => stream.restore_of_group(*kind, name, &value)?,
+                _ => stream.restore_group_element(*kind, name, &value)?,
             }
         }
         Some(stream)

@@ -9,9 +9,9 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Table;
-use super::cells::Head;
-use super::journal::{Elements, Keeps};
-use super::store::{New, Object, Store};
+use super::cells::CellHeader;
+use super::journal::{ElementJournal, JournalMode};
+use super::store::{NewValue, Object, Store};
 use super::value::Value;
 
 /// Approximate memory that a staged record or an inverse needs in addition to its payload.
@@ -21,12 +21,12 @@ pub(super) const CHANGE_OVERHEAD_BYTES: usize = 128;
 /// rewrites the whole string.
 const COALESCED_BYTES_MIN: usize = 1 << 10;
 
-type Inverse = Box<dyn FnOnce(&mut dyn Any, &mut Elements<'_>)>;
+type Inverse = Box<dyn FnOnce(&mut dyn Any, &mut ElementJournal<'_>)>;
 
 /// The state that a table returns to on rollback.
 pub(super) struct UndoLog {
     /// The original state of each changed key, or `None` for a key that did not exist.
-    keys: BTreeMap<Box<[u8]>, Option<(Head, SavedValue)>>,
+    keys: BTreeMap<Box<[u8]>, Option<(CellHeader, SavedValue)>>,
     /// Collections that were deleted or replaced.
     pub(super) detached: Vec<Object>,
     /// The store as it was before the first flush. Later changes need no undo, because a rollback discards the new
@@ -65,7 +65,10 @@ pub(super) struct Inverses<'s>(pub(super) &'s mut Staged, pub(super) u64);
 
 impl Inverses<'_> {
     /// Registers the inverse of a change. A rollback runs the inverses from last to first.
-    pub(super) fn push<C: Any>(self, inverse: impl FnOnce(&mut C, &mut Elements<'_>) + 'static) {
+    pub(super) fn push<C: Any>(
+        self,
+        inverse: impl FnOnce(&mut C, &mut ElementJournal<'_>) + 'static,
+    ) {
         let erased: Inverse = Box::new(|collection, log| {
             inverse(collection.downcast_mut().expect("a collection keeps its type"), log);
         });
@@ -177,7 +180,7 @@ impl Table {
         });
         let mut collections: BTreeMap<u64, Value> =
             current.chain(undo.detached).map(|object| (object.id, object.value)).collect();
-        let keeps = std::mem::replace(&mut self.journal.keeps, Keeps::Nothing);
+        let keeps = std::mem::replace(&mut self.journal.keeps, JournalMode::Nothing);
         for (id, inverse) in staged.inverses.into_iter().rev() {
             let collection = collections
                 .get_mut(&id)
@@ -188,8 +191,8 @@ impl Table {
         for (key, saved) in undo.keys {
             let Some((head, value)) = saved else { continue };
             let new = match &value {
-                SavedValue::Text(text) => New::Text(text),
-                SavedValue::Collection(id) => New::Collection(
+                SavedValue::Text(text) => NewValue::Text(text),
+                SavedValue::Collection(id) => NewValue::Collection(
                     *id,
                     collections.remove(id).expect("each collection belonged to exactly one key"),
                 ),

@@ -9,10 +9,10 @@ use super::sorted::Sorted;
 use super::stream::Stream;
 
 /// The element names and values of a collection, as stored in its records.
-pub(super) type Stored = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(super) type StoredElements = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// A callback that receives an element as stored in its record: the parts of its name, and its value.
-pub(super) type Each<'e> = &'e mut dyn FnMut(&[&[u8]], &[u8]);
+pub(super) type ElementCallback<'e> = &'e mut dyn FnMut(&[&[u8]], &[u8]);
 
 /// Returns the memory that the allocator uses for an allocation of `len` bytes.
 pub(super) fn allocated(len: usize) -> usize {
@@ -28,14 +28,14 @@ pub(crate) trait Collection: Default {
     fn is_gone(&self) -> bool;
 
     /// Permanently removes one element and passes it to `each`. Returns `false` if no element was left.
-    fn shed(&mut self, each: Each<'_>) -> bool;
+    fn shed(&mut self, each: ElementCallback<'_>) -> bool;
 
     /// Builds a collection from stored elements. Returns `None` if they are not valid for this type.
-    fn restore(elements: Stored) -> Option<Self>;
+    fn restore(elements: StoredElements) -> Option<Self>;
 }
 
 /// A marker type by which commands request a specific kind of collection.
-pub(crate) trait Type {
+pub(crate) trait CollectionType {
     type Of: Collection;
     const NAME: &'static str;
     fn wrap(collection: Self::Of) -> Value;
@@ -66,12 +66,12 @@ macro_rules! types {
                 match self { Self::Text(_) => false, $(Self::$type(it) => it.is_gone(),)+ }
             }
 
-            pub(super) fn shed(&mut self, each: Each<'_>) -> bool {
+            pub(super) fn shed(&mut self, each: ElementCallback<'_>) -> bool {
                 match self { Self::Text(_) => false, $(Self::$type(it) => it.shed(each),)+ }
             }
 
             /// Builds a collection of the type called `name` from stored elements.
-            pub(super) fn restore(name: &[u8], elements: Stored) -> Option<Self> {
+            pub(super) fn restore(name: &[u8], elements: StoredElements) -> Option<Self> {
                 match str::from_utf8(name).ok()? { $($name => $of::restore(elements).map(Self::$type),)+ _ => None }
             }
         }
@@ -79,7 +79,7 @@ macro_rules! types {
         $(
             pub(crate) struct $type;
 
-            impl Type for $type {
+            impl CollectionType for $type {
                 type Of = $of;
                 const NAME: &'static str = $name;
 

@@ -190,7 +190,7 @@ fn messages_are_published_only_at_the_commit() {
         let asked =
             AskSpace { log, partition: 0.into(), client: 7, may_write: false, is_resp3: false };
         partition.owner.run(0, asked, &command, &|_| false);
-        String::from_utf8(partition.owner.answers().remove(0).replies).unwrap()
+        String::from_utf8(partition.owner.take_responses().remove(0).replies).unwrap()
     };
     join(&mut partition);
     exec(&mut partition, &["publish news aborted", "pfadd k v"].map(split));
@@ -229,7 +229,7 @@ fn nothing_is_popped_for_a_client_whose_lease_has_lapsed() {
         write_command(&mut command, &split(line));
         let asked = AskSpace { log, partition: 0.into(), client, may_write: true, is_resp3: false };
         partition.owner.run(client, asked, &command, &|_| false);
-        partition.owner.answers().into_iter().map(|it| it.ticket).collect::<Vec<_>>()
+        partition.owner.take_responses().into_iter().map(|it| it.ticket).collect::<Vec<_>>()
     };
     for client in [1, 2] {
         send(&mut partition, client, "blpop jobs 0");
@@ -240,6 +240,6 @@ fn nothing_is_popped_for_a_client_whose_lease_has_lapsed() {
     partition.pass(1500);
     assert_eq!(send(&mut partition, 3, "rpush jobs a b"), [2, 3]);
     partition.tidy();
-    assert_eq!(partition.owner.answers().remove(0).replies, pyralog_resp::LEASE_LAPSED);
+    assert_eq!(partition.owner.take_responses().remove(0).replies, pyralog_resp::LEASE_LAPSED);
     assert_eq!(partition.line("llen jobs"), Reply::Integer(1));
 }

@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use pyralog_formats::ids::Timestamp;
-use pyralog_resp::{Owner, Place};
+use pyralog_resp::{Owner, PartitionPosition};
 use pyralog_wire::message::{AskSpace, SpaceConfig};
 use pyralog_wire::resp::{Reply, write_command};
 
@@ -39,7 +39,8 @@ impl Partition {
     }
 
     fn with_log(config: SpaceConfig, is_lasting: bool, ms: i64, log: Vec<Vec<u8>>) -> Self {
-        let (place, now) = (Place { partition: 0, partitions: 1 }, Timestamp::new(ms * 1000));
+        let (place, now) =
+            (PartitionPosition { partition: 0, partitions: 1 }, Timestamp::new(ms * 1000));
         // Each start needs a different seed, because collection ids are derived from it.
         let mut owner = Owner::new(place, is_lasting, (now, log.len() as u64), clock);
         owner.prepare(config, now, false);
@@ -53,7 +54,7 @@ impl Partition {
 
     /// Runs one step of background maintenance. Returns whether another step is due.
     fn tidy(&mut self) -> bool {
-        let next = self.owner.tidy(|_| false);
+        let next = self.owner.run_maintenance(|_| false);
         self.append();
         next.is_some()
     }
@@ -68,7 +69,7 @@ impl Partition {
         let asked = AskSpace { log, partition, client: 0, may_write: true, is_resp3: false };
         self.owner.run(0, asked, &command, &|_| false);
         self.append();
-        let [answer] = self.owner.answers().try_into().unwrap();
+        let [answer] = self.owner.take_responses().try_into().unwrap();
         let mut rest = &answer.replies[..];
         let reply = Reply::read(&mut rest).filter(|_| rest.is_empty());
         reply.unwrap_or_else(|| {

@@ -40,12 +40,12 @@ pub(super) fn command(rng: &mut Rng, step: usize) -> Vec<Vec<u8>> {
 }
 
 /// Removes `seen-time` values from a reply. A read that delivers nothing updates this time without writing a record.
-fn forget_when_seen(reply: &mut Reply) {
+fn remove_seen_times(reply: &mut Reply) {
     let Reply::List(all) = reply else { return };
     if let Some(at) = all.iter().position(|it| *it == Reply::Bytes(b"seen-time".to_vec())) {
         all.remove(at + 1);
     }
-    all.iter_mut().for_each(forget_when_seen);
+    all.iter_mut().for_each(remove_seen_times);
 }
 
 /// Returns all state of the keys that commands can observe.
@@ -56,7 +56,7 @@ pub(super) fn contents(partition: &mut Partition) -> Vec<Reply> {
     {
         let words = question.split(' ').map(|word| if word == "K" { key } else { word.as_bytes() });
         let mut reply = partition.run(&words.collect::<Vec<_>>());
-        forget_when_seen(&mut reply);
+        remove_seen_times(&mut reply);
         if let Reply::List(all) = &mut reply {
             // Hashes and sets are unordered, so their elements are sorted for the comparison.
             let width =
@@ -193,9 +193,11 @@ fn a_string_is_served_while_the_log_is_read_and_older_records_do_not_undo_that()
         before.line(line);
     }
     let mut loading = Partition::new(before.config, true, NOW_MS + 1);
-    records(&before.log[1..2], |_, record| loading.owner.settle_key(b"a", Some(record)).unwrap());
+    records(&before.log[1..2], |_, record| {
+        loading.owner.load_key_early(b"a", Some(record)).unwrap()
+    });
     assert_eq!(
-        loading.owner.unsettled(b"*3\r\n$4\r\nmget\r\n$1\r\na\r\n$4\r\nlist\r\n"),
+        loading.owner.keys_to_load(b"*3\r\n$4\r\nmget\r\n$1\r\na\r\n$4\r\nlist\r\n"),
         Some(vec![&b"list"[..]])
     );
     assert_eq!(loading.line("incr a"), Reply::Integer(3));

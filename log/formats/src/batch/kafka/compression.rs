@@ -27,7 +27,7 @@ impl Compression {
         all.get(usize::try_from(number).ok()?).copied()
     }
 
-    pub(super) fn ours(self) -> Codec {
+    pub(super) fn closest_native_codec(self) -> Codec {
         match self {
             Self::None => Codec::None,
             Self::Snappy | Self::Lz4 => Codec::Lz4,

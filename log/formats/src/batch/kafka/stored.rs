@@ -10,7 +10,7 @@
 use std::mem;
 
 use super::{ATTRIBUTES_AT, BadRecords, CODEC, KafkaBatch, TRANSACTIONAL};
-use crate::batch::builder::{EMPTY_BYTES, most_growth};
+use crate::batch::builder::{EMPTY_BYTES, max_size_increase};
 use crate::batch::{
     Batch, BatchError, BatchHeader, BodyKind, BuilderConfig, Codec, Flags, HEADER_BYTES, Owner,
     PushError, RowsBuilder, Session, header, seal_behind_gap,
@@ -40,15 +40,15 @@ impl KafkaBatch<'_> {
             return Err(BadRecords::Invalid("only the server writes control batches".to_owned()));
         }
         let flags = if self.is_transactional() { Flags::TRANSACTIONAL } else { Flags::NONE };
-        let Some(header) = self.describe(flags, session)? else {
+        let Some(header) = self.validate_as_body(flags, session)? else {
             return self.columns(self.codec(), flags, session);
         };
         header.check_producer().map_err(invalid)?;
         let mut line = [0; HEADER_BYTES];
         header.write(&mut line);
         let (front, summed) = self.0.split_at(ATTRIBUTES_AT);
-        header::sign_with(&mut line, |before| {
-            concatenated(crc32c::crc32c_append(before, front), crc, summed.len())
+        header::write_body_crc_with(&mut line, |before| {
+            combine_crc32c(crc32c::crc32c_append(before, front), crc, summed.len())
         });
         let mut batch = Vec::with_capacity(header.total_len());
         batch.extend_from_slice(&line);
@@ -58,7 +58,7 @@ impl KafkaBatch<'_> {
     }
 
     /// Validates every record. Returns the Pyralog header, or `None` if the batch cannot be stored unchanged as a body.
-    fn describe(
+    fn validate_as_body(
         &self,
         flags: Flags,
         session: Option<Session>,
@@ -67,7 +67,7 @@ impl KafkaBatch<'_> {
         let (mut first, mut last) = (Timestamp::new(i64::MAX), Timestamp::new(i64::MIN));
         self.each(BATCH_BYTES_MAX, |delta, record| {
             let record = record?;
-            bytes += most_growth(record).map_err(too_large)?;
+            bytes += max_size_increase(record).map_err(too_large)?;
             is_in_order &= delta == i64::from(count);
             count += 1;
             (first, last) = (first.min(record.create_time), last.max(record.create_time));
@@ -171,7 +171,7 @@ fn too_large(error: PushError) -> BadRecords {
 /// Returns the CRC32C of two concatenated byte strings, given the CRC of each and the length of the second. The result
 /// is `first * x^(8 * second_len) + second`. The `crc32c` crate's function for this squares matrices, which takes
 /// longer than checksumming most batches.
-fn concatenated(first: u32, second: u32, second_len: usize) -> u32 {
+fn combine_crc32c(first: u32, second: u32, second_len: usize) -> u32 {
     /// `x^(8 * n)` for lengths of n = 1, 2, 4, … bytes.
     const POWERS: [u32; 32] = {
         let (mut powers, mut at) = ([1 << (31 - 8); 32], 1);
@@ -207,7 +207,11 @@ mod tests {
         for cut in [0, 1, 81, 4464, 69_999, 70_000] {
             let (first, second) = bytes.split_at(cut);
             let sums = (crc32c::crc32c(first), crc32c::crc32c(second));
-            assert_eq!(concatenated(sums.0, sums.1, second.len()), crc32c::crc32c(&bytes), "{cut}");
+            assert_eq!(
+                combine_crc32c(sums.0, sums.1, second.len()),
+                crc32c::crc32c(&bytes),
+                "{cut}"
+            );
         }
     }
 }

@@ -126,7 +126,7 @@ fn auditor() -> Auditor {
 }
 
 /// Returns an auditor that has audited the unmodified log.
-fn informed() -> Auditor {
+fn auditor_after_first_round() -> Auditor {
     let mut auditor = auditor();
     auditor.round(&mut Server::of(&LOG)).unwrap();
     assert_eq!(auditor.alarms, []);
@@ -135,7 +135,7 @@ fn informed() -> Auditor {
 }
 
 /// Returns the kind name and offsets of each alarm.
-fn told(auditor: &Auditor) -> Vec<(&'static str, Range<u64>)> {
+fn alarm_summaries(auditor: &Auditor) -> Vec<(&'static str, Range<u64>)> {
     let tell =
         |alarm: &Alarm| (alarm.kind.word(), alarm.offsets.start.get()..alarm.offsets.end.get());
     auditor.alarms.iter().map(tell).collect()
@@ -143,15 +143,15 @@ fn told(auditor: &Auditor) -> Vec<(&'static str, Range<u64>)> {
 
 #[test]
 fn an_honest_log_that_grows_raises_nothing_and_is_read_once() {
-    let mut auditor = informed();
+    let mut auditor = auditor_after_first_round();
     let mut server = Server::of(&LOG);
     server.append(&["i", "j"]);
     server.sign();
     auditor.round(&mut server).unwrap();
     auditor.round(&mut server).unwrap();
-    assert_eq!((told(&auditor), auditor.coverage.batches), (vec![], 5));
+    assert_eq!((alarm_summaries(&auditor), auditor.coverage.batches), (vec![], 5));
     auditor.reread(&mut server).unwrap();
-    assert_eq!((told(&auditor), auditor.coverage.batches), (vec![], 10));
+    assert_eq!((alarm_summaries(&auditor), auditor.coverage.batches), (vec![], 10));
     // Simulate a restart of the auditor from its stored state.
     let mut trust = auditor.trust.clone();
     trust.resume(*auditor.last().unwrap()).unwrap();
@@ -159,7 +159,7 @@ fn an_honest_log_that_grows_raises_nothing_and_is_read_once() {
     server.append(&["k"]);
     server.sign();
     next.round(&mut server).unwrap();
-    assert_eq!((told(&next), next.coverage.batches), (vec![], 1));
+    assert_eq!((alarm_summaries(&next), next.coverage.batches), (vec![], 1));
 }
 
 #[test]
@@ -168,9 +168,9 @@ fn records_that_were_removed_before_the_first_audit_are_in_the_root_all_the_same
     server.low = Offset::new(5);
     let mut auditor = auditor();
     auditor.round(&mut server).unwrap();
-    assert_eq!((told(&auditor), auditor.coverage.batches), (vec![], 2));
+    assert_eq!((alarm_summaries(&auditor), auditor.coverage.batches), (vec![], 2));
     auditor.reread(&mut server).unwrap();
-    assert_eq!(told(&auditor), []);
+    assert_eq!(alarm_summaries(&auditor), []);
 }
 
 #[test]
@@ -179,13 +179,13 @@ fn a_record_that_was_altered_is_found_by_who_reads_it_first_and_by_who_reads_it_
     server.batches[1] = batch(2, &["c", "X", "e"]);
     let mut first = auditor();
     first.round(&mut server).unwrap();
-    assert_eq!(told(&first), [("altered_record", 2..5)]);
+    assert_eq!(alarm_summaries(&first), [("altered_record", 2..5)]);
     assert!(first.last().is_none() && first.entries().is_empty(), "nothing was believed");
-    let mut again = informed();
+    let mut again = auditor_after_first_round();
     again.round(&mut server).unwrap();
-    assert_eq!(told(&again), [], "a round does not read audited records again");
+    assert_eq!(alarm_summaries(&again), [], "a round does not read audited records again");
     again.reread(&mut server).unwrap();
-    assert_eq!(told(&again), [("altered_record", 2..5)]);
+    assert_eq!(alarm_summaries(&again), [("altered_record", 2..5)]);
 }
 
 #[test]
@@ -193,9 +193,9 @@ fn a_flipped_byte_without_a_checksum_is_an_alteration_too() {
     let mut server = Server::of(&LOG);
     let last = server.batches[2].len() - 70;
     server.batches[2][last] ^= 1;
-    let mut again = informed();
+    let mut again = auditor_after_first_round();
     again.reread(&mut server).unwrap();
-    assert_eq!(told(&again)[0], ("altered_record", 5..7));
+    assert_eq!(alarm_summaries(&again)[0], ("altered_record", 5..7));
 }
 
 #[test]
@@ -204,37 +204,37 @@ fn a_record_replaced_and_a_tree_computed_again_is_a_fork_with_evidence() {
     server.batches[1] = batch(2, &["c", "X", "e"]);
     server.time = 10;
     server.sign();
-    let mut same_size = informed();
+    let mut same_size = auditor_after_first_round();
     same_size.round(&mut server).unwrap();
-    assert_eq!(told(&same_size), [("forked_history", 2..5)]);
+    assert_eq!(alarm_summaries(&same_size), [("forked_history", 2..5)]);
     let evidence = same_size.alarms[0].evidence.as_ref().unwrap();
     assert_eq!(evidence.verify(), Ok(Misdeed::Fork));
     // The fork is also detected when new records follow it.
     server.append(&["i"]);
     server.sign();
-    let mut grown = informed();
+    let mut grown = auditor_after_first_round();
     grown.round(&mut server).unwrap();
-    assert_eq!(told(&grown), [("forked_history", 2..5)]);
+    assert_eq!(alarm_summaries(&grown), [("forked_history", 2..5)]);
     let evidence = grown.alarms[0].evidence.as_ref().unwrap();
     assert_eq!(Equivocation::decode(&evidence.encode()).unwrap().verify(), Ok(Misdeed::Fork));
     grown.alarms.clear();
     grown.reread(&mut server).unwrap();
-    assert_eq!(told(&grown), [("altered_record", 2..5)]);
+    assert_eq!(alarm_summaries(&grown), [("altered_record", 2..5)]);
 }
 
 #[test]
 fn records_that_were_swapped_are_reordered_within_a_batch_and_between_batches() {
     let mut server = Server::of(&LOG);
     server.batches[1] = batch(2, &["c", "e", "d"]);
-    let mut auditor = informed();
+    let mut auditor = auditor_after_first_round();
     auditor.reread(&mut server).unwrap();
-    assert_eq!(told(&auditor), [("reordered_records", 2..5)]);
+    assert_eq!(alarm_summaries(&auditor), [("reordered_records", 2..5)]);
     let mut server = Server::of(&LOG);
     server.batches[1] = batch(2, &["c", "f", "e"]);
     server.batches[2] = batch(5, &["d", "g"]);
-    let mut auditor = informed();
+    let mut auditor = auditor_after_first_round();
     auditor.reread(&mut server).unwrap();
-    assert_eq!(told(&auditor), [("reordered_records", 2..7)]);
+    assert_eq!(alarm_summaries(&auditor), [("reordered_records", 2..7)]);
 }
 
 #[test]
@@ -244,39 +244,39 @@ fn a_tail_that_was_cut_off_behind_a_signed_checkpoint_is_found() {
     server.batches.truncate(2);
     let mut first = auditor();
     first.round(&mut server).unwrap();
-    assert_eq!(told(&first), [("dropped_record", 5..8)]);
-    let mut again = informed();
+    assert_eq!(alarm_summaries(&first), [("dropped_record", 5..8)]);
+    let mut again = auditor_after_first_round();
     again.reread(&mut server).unwrap();
-    assert_eq!(told(&again), [("dropped_record", 5..8)]);
+    assert_eq!(alarm_summaries(&again), [("dropped_record", 5..8)]);
     // The server signs a new checkpoint, so the log is reported as rolled back.
     server.time = 10;
     server.sign();
-    let mut again = informed();
+    let mut again = auditor_after_first_round();
     again.round(&mut server).unwrap();
-    assert_eq!(told(&again), [("rolled_back_log", 5..8)]);
+    assert_eq!(alarm_summaries(&again), [("rolled_back_log", 5..8)]);
     let evidence = again.alarms[0].evidence.as_ref().unwrap();
     assert_eq!(evidence.verify(), Ok(Misdeed::Rollback));
     // The server has no checkpoint at all.
     server.signed = None;
-    let mut again = informed();
+    let mut again = auditor_after_first_round();
     again.round(&mut server).unwrap();
-    assert_eq!(told(&again), [("rolled_back_log", 0..8)]);
+    assert_eq!(alarm_summaries(&again), [("rolled_back_log", 0..8)]);
 }
 
 #[test]
 fn a_batch_and_a_record_that_were_dropped_are_found() {
     let mut server = Server::of(&LOG);
     server.batches.remove(1);
-    let mut gap = informed();
+    let mut gap = auditor_after_first_round();
     gap.reread(&mut server).unwrap();
-    assert_eq!(told(&gap), [("dropped_record", 2..5)]);
+    assert_eq!(alarm_summaries(&gap), [("dropped_record", 2..5)]);
     let mut server = Server::of(&LOG);
     server.batches[1] = batch(2, &["c", "e"]);
     server.batches[2] = batch(4, &["f", "g"]);
     server.batches[3] = batch(6, &["h"]);
-    let mut moved = informed();
+    let mut moved = auditor_after_first_round();
     moved.reread(&mut server).unwrap();
-    assert_eq!(told(&moved)[0], ("dropped_record", 2..5));
+    assert_eq!(alarm_summaries(&moved)[0], ("dropped_record", 2..5));
 }
 
 #[test]
@@ -286,10 +286,10 @@ fn two_clients_with_different_tails_hold_a_fork_as_soon_as_one_hears_of_the_othe
     ours.sign();
     theirs.append(&["for them"]);
     theirs.sign();
-    let mut auditor = informed();
+    let mut auditor = auditor_after_first_round();
     auditor.round(&mut ours).unwrap();
     auditor.round(&mut theirs).unwrap();
-    assert_eq!(told(&auditor), [("forked_history", 8..9)]);
+    assert_eq!(alarm_summaries(&auditor), [("forked_history", 8..9)]);
     let evidence = auditor.alarms[0].evidence.as_ref().unwrap();
     assert_eq!(evidence.verify(), Ok(Misdeed::Fork));
 }
@@ -301,7 +301,7 @@ fn a_checkpoint_of_another_key_is_not_believed() {
     server.signed = Some(forged);
     let mut auditor = auditor();
     auditor.round(&mut server).unwrap();
-    assert_eq!(told(&auditor), [("bad_signature", 0..8)]);
+    assert_eq!(alarm_summaries(&auditor), [("bad_signature", 0..8)]);
 }
 
 #[test]
@@ -311,25 +311,25 @@ fn a_log_that_was_truncated_within_a_batch_or_to_its_end_raises_nothing() {
         server.low = Offset::new(low);
         let mut first = auditor();
         first.round(&mut server).unwrap();
-        assert_eq!(told(&first), [], "truncated before offset {low}");
+        assert_eq!(alarm_summaries(&first), [], "truncated before offset {low}");
         assert_eq!(first.entries().len(), 4);
         first.reread(&mut server).unwrap();
-        assert_eq!(told(&first), [], "truncated before offset {low}");
+        assert_eq!(alarm_summaries(&first), [], "truncated before offset {low}");
         // The log grows, and the auditor continues without an alarm.
         server.append(&["i"]);
         server.sign();
         first.round(&mut server).unwrap();
-        assert_eq!(told(&first), [], "truncated before offset {low}");
-        let mut late = informed();
+        assert_eq!(alarm_summaries(&first), [], "truncated before offset {low}");
+        let mut late = auditor_after_first_round();
         late.round(&mut server).unwrap();
-        assert_eq!(told(&late), [], "truncated before offset {low}");
+        assert_eq!(alarm_summaries(&late), [], "truncated before offset {low}");
     }
 }
 
 /// A server that withholds its tree nodes or serves fabricated nodes.
-struct Secretive(Server, Result<Vec<Node>, ()>);
+struct LeafWithholdingServer(Server, Result<Vec<Node>, ()>);
 
-impl Source for Secretive {
+impl Source for LeafWithholdingServer {
     type Error = ();
 
     fn checkpoint(&mut self) -> Result<Option<SignedCheckpoint>, ()> {
@@ -355,18 +355,18 @@ fn a_server_that_refuses_to_show_its_tree_does_not_silence_the_alarm() {
     let mut server = Server::of(&LOG);
     server.batches[1] = batch(2, &["c", "X", "e"]);
     let mut altered = auditor();
-    assert_eq!(altered.round(&mut Secretive(server.clone(), Err(()))), Ok(()));
-    assert_eq!(told(&altered), [("forked_history", 0..8)]);
+    assert_eq!(altered.round(&mut LeafWithholdingServer(server.clone(), Err(()))), Ok(()));
+    assert_eq!(alarm_summaries(&altered), [("forked_history", 0..8)]);
     server.append(&["i"]);
     server.time = 10;
     server.sign();
     let nodes = server.nodes.clone();
-    let mut forked = informed();
-    assert_eq!(forked.round(&mut Secretive(server.clone(), Err(()))), Ok(()));
-    assert_eq!(told(&forked), [("forked_history", 8..9)]);
-    let mut forked = informed();
-    assert_eq!(forked.round(&mut Secretive(server, Ok(nodes))), Ok(()));
-    assert_eq!(told(&forked), [("forked_history", 2..5)]);
+    let mut forked = auditor_after_first_round();
+    assert_eq!(forked.round(&mut LeafWithholdingServer(server.clone(), Err(()))), Ok(()));
+    assert_eq!(alarm_summaries(&forked), [("forked_history", 8..9)]);
+    let mut forked = auditor_after_first_round();
+    assert_eq!(forked.round(&mut LeafWithholdingServer(server, Ok(nodes))), Ok(()));
+    assert_eq!(alarm_summaries(&forked), [("forked_history", 2..5)]);
 }
 
 #[test]
@@ -376,20 +376,20 @@ fn leaves_that_no_tree_has_are_an_alarm_and_no_overflow() {
         server.low = Offset::new(u64::MAX);
         let node = Node { records, ..server.nodes[0] };
         let mut removed = auditor();
-        assert_eq!(removed.round(&mut Secretive(server, Ok(vec![node]))), Ok(()));
+        assert_eq!(removed.round(&mut LeafWithholdingServer(server, Ok(vec![node]))), Ok(()));
         assert_eq!(removed.alarms.len(), 1, "{records} records");
         let mut server = Server::of(&LOG);
         server.batches[1] = batch(2, &["c", "X", "e"]);
         let mut read = auditor();
-        assert_eq!(read.round(&mut Secretive(server, Ok(vec![node]))), Ok(()));
+        assert_eq!(read.round(&mut LeafWithholdingServer(server, Ok(vec![node]))), Ok(()));
         assert_eq!(read.alarms.len(), 1, "{records} records");
     }
 }
 
 /// A server that fails after a given number of responses.
-struct Mortal(Server, usize);
+struct FailingServer(Server, usize);
 
-impl Source for Mortal {
+impl Source for FailingServer {
     type Error = ();
 
     fn checkpoint(&mut self) -> Result<Option<SignedCheckpoint>, ()> {
@@ -413,8 +413,8 @@ impl Source for Mortal {
 #[test]
 fn what_was_read_before_the_server_went_is_forgotten() {
     let mut auditor = auditor();
-    assert_eq!(auditor.round(&mut Mortal(Server::of(&LOG), 1)), Err(()));
+    assert_eq!(auditor.round(&mut FailingServer(Server::of(&LOG), 1)), Err(()));
     assert!(auditor.is_sound() && auditor.entries().is_empty() && auditor.frontier.size() == 0);
-    assert_eq!(auditor.round(&mut Mortal(Server::of(&LOG), 2)), Ok(()));
-    assert_eq!((told(&auditor), auditor.entries().len()), (vec![], 4));
+    assert_eq!(auditor.round(&mut FailingServer(Server::of(&LOG), 2)), Ok(()));
+    assert_eq!((alarm_summaries(&auditor), auditor.entries().len()), (vec![], 4));
 }

@@ -65,7 +65,7 @@ fn value(offset: u64, bytes: usize) -> Vec<u8> {
 
 impl Log {
     /// Returns the inclusion proof and index of the batch that contains `offset`.
-    fn way(&self, offset: u64) -> (InclusionProof, usize) {
+    fn inclusion_proof_for(&self, offset: u64) -> (InclusionProof, usize) {
         let mut descent = Descent::new(self.checkpoint.tree_size, Offset::new(offset)).unwrap();
         while !descent.wanted().is_empty() {
             let at = |id: &NodeId| self.nodes[usize::try_from(id.number()).unwrap()];
@@ -77,7 +77,7 @@ impl Log {
     }
 
     fn prove(&self, offset: u64) -> RecordProof {
-        let (way, number) = self.way(offset);
+        let (way, number) = self.inclusion_proof_for(offset);
         RecordProof::new(&self.batches[number], Offset::new(offset), way).unwrap()
     }
 }
@@ -142,7 +142,7 @@ fn a_batch_that_lies_about_its_offsets_is_refused() {
         frontier.append(leaf(batch_hash(batch).unwrap(), 4), &mut log.nodes);
     }
     log.checkpoint.root = *frontier.root().node.hash.as_bytes();
-    let (way, number) = log.way(5);
+    let (way, number) = log.inclusion_proof_for(5);
     let proof = RecordProof::new(&log.batches[number], Offset::new(9), way).unwrap();
     let refused = proof.verify(&log.checkpoint, Offset::new(5)).unwrap_err();
     let pair = |from, to| (Offset::new(from), Offset::new(to));

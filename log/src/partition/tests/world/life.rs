@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::mark::{Mark, MarkFlags};
-use crate::recovery::adoption::{Adoption, Piece};
-use crate::recovery::scan::{End, Event, Scan, Subject};
+use crate::recovery::adoption::{Adoption, BlockRewrite};
+use crate::recovery::scan::{Scan, ScanEnd, ScanEvent, ScanInput};
 
-impl World {
+impl PartitionSimulation {
     /// Simulates a kill or a power failure, followed by recovery. The recovered log must contain every record
     /// acknowledged at a durability level that survives the failure, and every record that readers of a log at such a
     /// level saw. It must contain only records that were appended. All recovered records count as durable from then on,
@@ -32,7 +32,7 @@ impl World {
             // The power fails while recovery rewrites the end of the log.
             let pieces = self.pieces();
             let file = self.files.get_mut(&head).expect("the active segment has a file");
-            for Piece { position, bytes } in pieces {
+            for BlockRewrite { position, bytes } in pieces {
                 file.tear(usize::try_from(position.get()).unwrap(), &bytes, &mut random);
             }
             self.files.values_mut().for_each(|file| file.lose_power(&mut random));
@@ -50,7 +50,7 @@ impl World {
     }
 
     /// Returns the data that recovery would rewrite if it started now.
-    fn pieces(&self) -> Vec<Piece> {
+    fn pieces(&self) -> Vec<BlockRewrite> {
         let (base, file) = self.files.last_key_value().expect("there is a segment");
         let content = file.content();
         let subject = subject_of(*base, (file.generation, &content), None);
@@ -72,27 +72,27 @@ impl World {
             if next.is_none() {
                 let vouched = usize::try_from(end.vouched.position.get()).unwrap();
                 assert!(file.is_stable(vouched), "vouched for up to {vouched} and not stable");
-                for Piece { position, bytes } in adopted(subject, &end, &content) {
+                for BlockRewrite { position, bytes } in adopted(subject, &end, &content) {
                     file.write_synced(usize::try_from(position.get()).unwrap(), &bytes);
                 }
             }
             let generation = file.generation;
             for event in events {
                 match event {
-                    Event::Batch { header, position } => {
+                    ScanEvent::Batch { header, position } => {
                         index.observe(&header, position);
                         sessions.restore(&header);
                         let start = usize::try_from(position.get()).unwrap();
                         let bytes = &content[start + 64..start + header.total_len()];
                         batches.push((header.owner.base_offset, bytes.to_vec()));
                     }
-                    Event::Damaged(damage) => panic!("nothing rotted: {damage}"),
-                    Event::Cut(_) => {}
+                    ScanEvent::Damaged(damage) => panic!("nothing rotted: {damage}"),
+                    ScanEvent::Cut(_) => {}
                 }
             }
             assert!(!end.lost);
             if next.is_some() {
-                closed.push(Closed {
+                closed.push(ClosedSegment {
                     base: *base,
                     generation,
                     end: end.offset,
@@ -115,9 +115,9 @@ impl World {
     /// Writes the commit mark that opens the new incarnation, as the shell does, and starts the state machine.
     fn resume(
         &mut self,
-        end: End,
+        end: ScanEnd,
         index: Index,
-        (sessions, closed): (Sessions, Vec<Closed>),
+        (sessions, closed): (Sessions, Vec<ClosedSegment>),
         incarnation: Incarnation,
     ) {
         let segment = index.base();
@@ -141,11 +141,11 @@ impl World {
         block[..lead].copy_from_slice(&content.get(start..at).unwrap_or_default()[..lead]);
         block[lead..lead + 64].copy_from_slice(&mark.encode(key));
         file.write_synced(start, &block);
-        self.opening = Opening { segment, position: end.position, incarnation };
+        self.opening = IncarnationStart { segment, position: end.position, incarnation };
         let position = end.position.plus(64);
         let carry = block[..position.in_block()].to_vec();
-        let recovered = Recovered {
-            head: Head { segment, position, index, opens: false, times: None },
+        let recovered = RecoveredPartitionState {
+            head: SegmentWriteHead { segment, position, index, opens: false, times: None },
             generation: file.generation,
             key,
             end: end.offset,
@@ -159,13 +159,17 @@ impl World {
             clean: false,
             low: Offset::ZERO,
         };
-        self.machine = Machine::new(self.settings, recovered);
+        self.machine = PartitionStateMachine::new(self.settings, recovered);
     }
 }
 
 /// Returns the input for a recovery scan of a segment that has no checkpoint.
-fn subject_of(base: Offset, (generation, content): (u64, &[u8]), next: Option<Offset>) -> Subject {
-    Subject {
+fn subject_of(
+    base: Offset,
+    (generation, content): (u64, &[u8]),
+    next: Option<Offset>,
+) -> ScanInput {
+    ScanInput {
         segment: base,
         key: segment_header(generation, base).key(),
         file_len: content.len() as u64,
@@ -183,7 +187,7 @@ fn part(content: &[u8], position: FilePosition, len: usize) -> &[u8] {
     &content[start..(start + len).min(content.len())]
 }
 
-fn scan(subject: Subject, content: &[u8], events: &mut Vec<Event>) -> End {
+fn scan(subject: ScanInput, content: &[u8], events: &mut Vec<ScanEvent>) -> ScanEnd {
     let mut scan = Scan::new(subject);
     loop {
         match scan.need() {
@@ -194,7 +198,7 @@ fn scan(subject: Subject, content: &[u8], events: &mut Vec<Event>) -> End {
 }
 
 /// Returns the data that recovery's adoption step rewrites.
-fn adopted(subject: Subject, end: &End, content: &[u8]) -> Vec<Piece> {
+fn adopted(subject: ScanInput, end: &ScanEnd, content: &[u8]) -> Vec<BlockRewrite> {
     let Some(mut adoption) = Adoption::new(subject, end) else { return Vec::new() };
     let mut pieces = Vec::new();
     while let Some(need) = adoption.need() {
@@ -204,7 +208,7 @@ fn adopted(subject: Subject, end: &End, content: &[u8]) -> Vec<Piece> {
     let len = usize::try_from(end.position.block_end().get()).unwrap();
     let mut again = content.to_vec();
     again.resize(again.len().max(len), 0);
-    for Piece { position, bytes } in &pieces {
+    for BlockRewrite { position, bytes } in &pieces {
         let at = usize::try_from(position.get()).unwrap();
         again[at..at + bytes.len()].copy_from_slice(bytes);
     }

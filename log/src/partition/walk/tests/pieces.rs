@@ -17,17 +17,17 @@ fn segment() -> SegmentBytes {
 }
 
 /// Creates a walk from the start of the segment to the offset `from`.
-fn walk(segment: &SegmentBytes, from: u64, bytes_max: usize) -> Walk {
-    let opening = Opening {
+fn walk(segment: &SegmentBytes, from: u64, bytes_max: usize) -> SegmentWalk {
+    let opening = IncarnationStart {
         segment: Offset::ZERO,
         position: segment.groups[0].0,
         incarnation: Incarnation::new(1),
     };
-    let known = Known { key: segment.header.key(), opening, holes: Vec::new() };
+    let known = WalkContext { key: segment.header.key(), opening, holes: Vec::new() };
     let (from, limit) = (Offset::new(from), Offset::new(BATCHES * 2));
     let plan = FilePlan { segment: Offset::ZERO, closed: None, from, limit };
-    let start = Start { position: FilePosition::STREAM_START, offset: Offset::ZERO };
-    Walk::new(&plan, start, Target::Offset(bytes_max), known)
+    let start = IndexScanStart { position: FilePosition::STREAM_START, offset: Offset::ZERO };
+    SegmentWalk::new(&plan, start, ReadTarget::Offset(bytes_max), known)
 }
 
 /// Splits the segment's stream into pieces at the positions in `cuts`.
@@ -57,8 +57,8 @@ fn starts(segment: &SegmentBytes) -> Vec<usize> {
 }
 
 /// Returns the batches that a walk found, the offsets that it reported, and the number of pieces that they span.
-fn batches(walked: &Walked) -> (Vec<Vec<u8>>, Range<u64>, usize) {
-    let Walked::Found { slices, offsets, .. } = walked else { panic!("nothing was found") };
+fn batches(walked: &WalkOutcome) -> (Vec<Vec<u8>>, Range<u64>, usize) {
+    let WalkOutcome::Found { slices, offsets, .. } = walked else { panic!("nothing was found") };
     let found = slices.iter().flat_map(|slice| Items::new(slice).batches());
     let bytes = found.map(|batch| batch.unwrap().bytes().to_vec()).collect();
     (bytes, offsets.start.get()..offsets.end.get(), slices.len())
@@ -71,13 +71,14 @@ fn pieces_that_begin_with_batches_give_what_the_whole_gives() {
     assert_eq!(starts.len() as u64, BATCHES);
     for from in 0..BATCHES * 2 {
         for bytes_max in [1, 1200, 3000, 1 << 20] {
-            let whole = batches(&walk(&segment, from, bytes_max).through(&pieces(&segment, &[])));
+            let whole =
+                batches(&walk(&segment, from, bytes_max).walk_pieces(&pieces(&segment, &[])));
             for (at, first) in starts.iter().enumerate() {
                 for second in &starts[at + 1..] {
                     let pieces = pieces(&segment, &[*first, *second]);
-                    let told = batches(&walk(&segment, from, bytes_max).through(&pieces));
+                    let told = batches(&walk(&segment, from, bytes_max).walk_pieces(&pieces));
                     let found =
-                        batches(&walk(&segment, from, bytes_max).verifying().through(&pieces));
+                        batches(&walk(&segment, from, bytes_max).verifying().walk_pieces(&pieces));
                     assert_eq!(told, found);
                     let len: usize = found.0.iter().map(Vec::len).sum();
                     assert!(found.0.len() == 1 || len <= bytes_max, "{from}, {bytes_max}: {len}");
@@ -100,11 +101,11 @@ fn a_batch_that_goes_on_in_the_next_piece_ends_the_walk_before_it() {
     let starts = starts(&segment);
     let end = starts[7] + 128;
     let pieces = pieces(&segment, &[starts[3], end]);
-    let (found, offsets, count) = batches(&walk(&segment, 0, 1 << 20).through(&pieces));
+    let (found, offsets, count) = batches(&walk(&segment, 0, 1 << 20).walk_pieces(&pieces));
     assert_eq!((found.len(), offsets, count), (7, 0..14, 2));
     let mut walk = walk(&segment, 14, 1 << 20);
-    let Walked::Need(len) = walk.through(&pieces) else { panic!("it was found") };
-    let (position, expected) = (walk.place().position.get(), starts[8] - starts[7]);
+    let WalkOutcome::Need(len) = walk.walk_pieces(&pieces) else { panic!("it was found") };
+    let (position, expected) = (walk.current_start().position.get(), starts[8] - starts[7]);
     assert_eq!((position, len), (starts[7] as u64, expected), "the whole of it in one piece");
 }
 
@@ -114,11 +115,11 @@ fn a_header_that_goes_on_behind_the_last_piece_is_no_damage() {
     let starts = starts(&segment);
     let pieces = &pieces(&segment, &[starts[3], starts[3] + 64])[..2];
     let mut walk = walk(&segment, 6, 1 << 20);
-    let walked = walk.through(pieces);
-    assert!(matches!(walked, Walked::Need(HEADER_BYTES)), "{walked:?}");
-    assert_eq!(walk.place().position.get(), starts[3] as u64);
-    let walked = walk.through(&pieces[1..]);
-    assert!(matches!(walked, Walked::Damaged(..)), "the file ends there: {walked:?}");
+    let walked = walk.walk_pieces(pieces);
+    assert!(matches!(walked, WalkOutcome::Need(HEADER_BYTES)), "{walked:?}");
+    assert_eq!(walk.current_start().position.get(), starts[3] as u64);
+    let walked = walk.walk_pieces(&pieces[1..]);
+    assert!(matches!(walked, WalkOutcome::Damaged(..)), "the file ends there: {walked:?}");
 }
 
 #[test]
@@ -127,9 +128,9 @@ fn damage_behind_sound_pieces_is_met_by_who_reads_on() {
     let starts = starts(&segment);
     segment.file[starts[5] + 300] ^= 1;
     let cut = pieces(&segment, &[starts[2], starts[5]]);
-    let (found, offsets, _) = batches(&walk(&segment, 0, 1 << 20).verifying().through(&cut));
+    let (found, offsets, _) = batches(&walk(&segment, 0, 1 << 20).verifying().walk_pieces(&cut));
     assert_eq!((found.len(), offsets), (5, 0..10));
-    let walked = walk(&segment, 10, 1 << 20).verifying().through(&cut);
-    let Walked::Damaged(at, Some(end)) = walked else { panic!("it was not met") };
+    let walked = walk(&segment, 10, 1 << 20).verifying().walk_pieces(&cut);
+    let WalkOutcome::Damaged(at, Some(end)) = walked else { panic!("it was not met") };
     assert_eq!((at.offset.get(), end.offset.get()), (10, 12));
 }

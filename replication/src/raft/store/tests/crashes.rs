@@ -183,7 +183,7 @@ fn a_removed_group_leaves_nothing_wherever_the_power_fails() {
     for calls in 0.. {
         let host = Rc::new(Host::new(calls));
         let outside = Rc::clone(&host);
-        let survived = host.live(move || {
+        let survived = host.run_process(move || {
             let host = Rc::clone(&outside);
             async move {
                 let store = open().await;
@@ -193,7 +193,7 @@ fn a_removed_group_leaves_nothing_wherever_the_power_fails() {
                 store.remove(GROUP).await.unwrap();
             }
         });
-        assert!(host.live(|| async {
+        assert!(host.run_process(|| async {
             let store = open().await;
             let is_there = store.snapshot(GROUP).is_some();
             assert_eq!(store.groups(), if is_there { vec![GROUP] } else { vec![] });
@@ -217,7 +217,7 @@ fn nothing_acknowledged_is_lost_wherever_the_power_fails() {
                 host.sim.crash_after_calls(host.node, random.below(400), crash);
             }
             let begin = random.next_u64() >> 1;
-            let ended = host.live(|| live(Rc::clone(&history), begin));
+            let ended = host.run_process(|| live(Rc::clone(&history), begin));
             assert!(ended || life < 4, "{:?}", host.sim.panics());
             assert_eq!(host.sim.panics(), [], "seed {seed}, life {life}");
         }

@@ -46,7 +46,7 @@ fn the_formats_keep_their_bytes() {
     check(Change::Purge(log_id(2, 7)), &format!("04 {id}"));
     check(Change::Remove, "05");
     let host = Host::new(1);
-    assert!(host.live(|| async {
+    assert!(host.run_process(|| async {
         fill().await;
         let file = file::read_small(Path::new(ROOT).join("snapshots/3"), 1000).await.unwrap();
         let members = "00 00000000 00000000";
@@ -74,8 +74,8 @@ fn a_store_that_may_have_forgotten_something_does_not_open() {
     ];
     for (seed, (expected, spoil)) in (0..).zip(cases) {
         let host = Host::new(seed);
-        assert!(host.live(fill));
-        assert!(host.live(|| {
+        assert!(host.run_process(fill));
+        assert!(host.run_process(|| {
             let spoil = spoil();
             async move {
                 spoil.await;

@@ -92,7 +92,7 @@ async fn test_all(root: PathBuf) {
 
 #[test]
 fn the_store_passes_the_suite_of_openraft_in_a_simulated_world() {
-    assert!(Host::new(1).live(|| test_all("/data".into())));
+    assert!(Host::new(1).run_process(|| test_all("/data".into())));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustls::ServerConfig;
 
 use super::handshake::Handshake;
-use super::{HANDSHAKE_BYTES_MAX, OPERATION, agree};
+use super::{HANDSHAKE_BYTES_MAX, OPERATION, perform_handshake};
 use crate::error::IoError;
 use crate::net::{Socket, Stream, on_address};
 use crate::{body, time};
@@ -52,7 +52,7 @@ impl Stream {
         // Box the future, because rustls holds kilobytes of state during the handshake.
         let agreeing = Box::pin(async {
             let tls = Handshake::with_client(config).map_err(io::Error::other)?;
-            agree(stream.clone(), tls, vec![HANDSHAKE_RECORD]).await
+            perform_handshake(stream.clone(), tls, vec![HANDSHAKE_RECORD]).await
         });
         match time::timeout_at(deadline, agreeing).await {
             Ok(Ok(mut socket)) => {

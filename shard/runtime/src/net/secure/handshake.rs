@@ -23,7 +23,7 @@ use rustls::{
     ExtractedSecrets, OtherError, ServerConfig, SignatureScheme,
 };
 
-use super::records::{HEADER_BYTES, Opener, Sealer};
+use super::records::{HEADER_BYTES, RecordDecryptor, RecordEncryptor};
 use crate::net::{NodeIdentity, PeerKey, Side};
 
 /// The keys with which a peer may authenticate.
@@ -50,10 +50,10 @@ enum End {
 }
 
 /// The result of a completed handshake.
-pub(super) struct Agreed {
+pub(super) struct HandshakeOutcome {
     pub(super) shown: Option<CertificateDer<'static>>,
-    pub(super) sealer: Sealer,
-    pub(super) opener: Opener,
+    pub(super) sealer: RecordEncryptor,
+    pub(super) opener: RecordDecryptor,
 }
 
 impl Handshake {
@@ -108,8 +108,12 @@ impl Handshake {
     fn step(&mut self, received: &mut Vec<u8>, out: &mut Vec<u8>) -> Result<bool, Error> {
         let len = self.offered.min(received.len());
         let (used, more) = match &mut self.end {
-            End::Client(tls) => take(tls.process_tls_records(&mut received[..len]), out),
-            End::Server(tls) => take(tls.process_tls_records(&mut received[..len]), out),
+            End::Client(tls) => {
+                handle_tls_status(tls.process_tls_records(&mut received[..len]), out)
+            }
+            End::Server(tls) => {
+                handle_tls_status(tls.process_tls_records(&mut received[..len]), out)
+            }
         };
         self.offered -= used;
         received.drain(..used);
@@ -124,19 +128,22 @@ impl Handshake {
     }
 
     /// Returns the negotiated keys. The handshake must be complete.
-    pub(super) fn finish(self) -> Result<Agreed, Error> {
+    pub(super) fn finish(self) -> Result<HandshakeOutcome, Error> {
         let shown = self.state().peer_certificates().and_then(<[_]>::first).cloned();
         let (sealer, opener) = match self.end {
             End::Client(tls) => ciphers(tls.dangerous_into_kernel_connection()?),
             End::Server(tls) => ciphers(tls.dangerous_into_kernel_connection()?),
         };
-        Ok(Agreed { shown, sealer, opener })
+        Ok(HandshakeOutcome { shown, sealer, opener })
     }
 }
 
 /// Handles the status of one rustls step. Returns the number of received bytes consumed and whether another step is
 /// possible.
-fn take<D>(status: UnbufferedStatus<'_, '_, D>, out: &mut Vec<u8>) -> (usize, Result<bool, Error>) {
+fn handle_tls_status<D>(
+    status: UnbufferedStatus<'_, '_, D>,
+    out: &mut Vec<u8>,
+) -> (usize, Result<bool, Error>) {
     let more = status.state.and_then(|state| match state {
         ConnectionState::EncodeTlsData(mut data) => {
             let start = out.len();
@@ -159,12 +166,15 @@ fn take<D>(status: UnbufferedStatus<'_, '_, D>, out: &mut Vec<u8>) -> (usize, Re
 
 fn ciphers<D: 'static>(
     (secrets, connection): (ExtractedSecrets, KernelConnection<D>),
-) -> (Sealer, Opener) {
+) -> (RecordEncryptor, RecordDecryptor) {
     let connection = Rc::new(RefCell::new(connection));
     let other = Rc::clone(&connection);
     (
-        Sealer::new(secrets.tx, Box::new(move || connection.borrow_mut().update_tx_secret())),
-        Opener::new(secrets.rx, Box::new(move || other.borrow_mut().update_rx_secret())),
+        RecordEncryptor::new(
+            secrets.tx,
+            Box::new(move || connection.borrow_mut().update_tx_secret()),
+        ),
+        RecordDecryptor::new(secrets.rx, Box::new(move || other.borrow_mut().update_rx_secret())),
     )
 }
 

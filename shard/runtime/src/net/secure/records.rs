@@ -61,13 +61,13 @@ struct Cipher {
 
 impl Cipher {
     fn new((record, secrets): Secrets, next: NextKey) -> Self {
-        let (key, iv) = read(&secrets);
+        let (key, iv) = extract_key_and_iv(&secrets);
         Self { key, iv, record, next }
     }
 
     fn change_key(&mut self) -> Result<(), Error> {
         let (record, secrets) = (self.next)()?;
-        (self.key, self.iv) = read(&secrets);
+        (self.key, self.iv) = extract_key_and_iv(&secrets);
         self.record = record;
         Ok(())
     }
@@ -77,7 +77,7 @@ impl Cipher {
     }
 }
 
-fn read(secrets: &ConnectionTrafficSecrets) -> (LessSafeKey, Iv) {
+fn extract_key_and_iv(secrets: &ConnectionTrafficSecrets) -> (LessSafeKey, Iv) {
     let (cipher, key, iv) = match secrets {
         ConnectionTrafficSecrets::Aes128Gcm { key, iv } => (&AES_128_GCM, key, iv),
         ConnectionTrafficSecrets::Aes256Gcm { key, iv } => (&AES_256_GCM, key, iv),
@@ -90,12 +90,12 @@ fn read(secrets: &ConnectionTrafficSecrets) -> (LessSafeKey, Iv) {
 }
 
 /// The encryptor of outgoing records.
-pub(super) struct Sealer {
+pub(super) struct RecordEncryptor {
     cipher: Cipher,
     records_per_key: u64,
 }
 
-impl Sealer {
+impl RecordEncryptor {
     pub(super) fn new(secrets: Secrets, next: NextKey) -> Self {
         Self { cipher: Cipher::new(secrets, next), records_per_key: RECORDS_PER_KEY }
     }
@@ -115,7 +115,7 @@ impl Sealer {
             if self.cipher.record >= self.records_per_key {
                 self.change_key(out)?;
             }
-            let start = begin(out);
+            let start = reserve_record_header(out);
             let mut room = CONTENT_BYTES_MAX;
             while room > 0 && !part.is_empty() {
                 let (now, later) = part.split_at(part.len().min(room));
@@ -131,7 +131,7 @@ impl Sealer {
 
     /// Appends a `close_notify` alert.
     pub(super) fn close(mut self, out: &mut Vec<u8>) -> Result<(), Error> {
-        let start = begin(out);
+        let start = reserve_record_header(out);
         out.extend_from_slice(&[WARNING, AlertDescription::CloseNotify.into()]);
         self.finish(ContentType::Alert, start, out)
     }
@@ -143,7 +143,7 @@ impl Sealer {
 
     /// Appends a `KeyUpdate` message and switches to the next key.
     fn change_key(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
-        let start = begin(out);
+        let start = reserve_record_header(out);
         out.extend_from_slice(&KEY_UPDATE);
         out.push(0);
         self.finish(ContentType::Handshake, start, out)?;
@@ -167,7 +167,7 @@ impl Sealer {
 }
 
 /// Reserves space for a record header and returns its offset.
-fn begin(out: &mut Vec<u8>) -> usize {
+fn reserve_record_header(out: &mut Vec<u8>) -> usize {
     let start = out.len();
     out.resize(start + HEADER_BYTES, 0);
     start
@@ -175,7 +175,7 @@ fn begin(out: &mut Vec<u8>) -> usize {
 
 /// The content of a decrypted record.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) enum Content {
+pub(super) enum RecordContent {
     /// Application data of this length in bytes.
     Data(usize),
     /// The peer has updated its key, and may request that this side does too.
@@ -188,13 +188,13 @@ pub(super) enum Content {
 }
 
 /// The decryptor of incoming records.
-pub(super) struct Opener {
+pub(super) struct RecordDecryptor {
     cipher: Cipher,
     /// Number of records since the last record that had data.
     idle_records: u32,
 }
 
-impl Opener {
+impl RecordDecryptor {
     pub(super) fn new(secrets: Secrets, next: NextKey) -> Self {
         Self { cipher: Cipher::new(secrets, next), idle_records: 0 }
     }
@@ -206,7 +206,7 @@ impl Opener {
         &mut self,
         received: &mut [u8],
         start: usize,
-    ) -> Result<Option<(usize, Content)>, Error> {
+    ) -> Result<Option<(usize, RecordContent)>, Error> {
         let Some(&header) = received[start..].first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
@@ -223,14 +223,14 @@ impl Opener {
             return Err(PeerMisbehaved::IllegalTlsInnerPlaintext.into());
         };
         let content = match (ContentType::from(plain[end]), &plain[..end]) {
-            (ContentType::ApplicationData, data) => Content::Data(data.len()),
+            (ContentType::ApplicationData, data) => RecordContent::Data(data.len()),
             (ContentType::Alert, [_, code]) => match AlertDescription::from(*code) {
-                AlertDescription::CloseNotify => Content::Closed,
-                AlertDescription::UserCanceled => Content::Data(0), // Java sends this before closing
+                AlertDescription::CloseNotify => RecordContent::Closed,
+                AlertDescription::UserCanceled => RecordContent::Data(0), // Java sends this before closing
                 alert => return Err(Error::AlertReceived(alert)),
             },
             (ContentType::Handshake, [update @ .., wants_ours @ 0..=1]) if update == KEY_UPDATE => {
-                Content::KeyChanged { wants_ours: *wants_ours == 1 }
+                RecordContent::KeyChanged { wants_ours: *wants_ours == 1 }
             }
             _ => {
                 return Err(InvalidMessage::UnexpectedMessage(
@@ -240,15 +240,15 @@ impl Opener {
             }
         };
         self.idle_records = match content {
-            Content::Data(1..) => 0,
+            RecordContent::Data(1..) => 0,
             _ if self.idle_records == IDLE_RECORDS_MAX => {
                 return Err(PeerMisbehaved::TooManyEmptyFragments.into());
             }
             _ => self.idle_records + 1,
         };
         match content {
-            Content::KeyChanged { .. } => self.cipher.change_key()?,
-            Content::Data(_) | Content::Closed => self.cipher.record += 1,
+            RecordContent::KeyChanged { .. } => self.cipher.change_key()?,
+            RecordContent::Data(_) | RecordContent::Closed => self.cipher.record += 1,
         }
         Ok(Some((HEADER_BYTES + len, content)))
     }
@@ -257,11 +257,11 @@ impl Opener {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::secure::handshake::{Agreed, Handshake, Peers};
+    use crate::net::secure::handshake::{Handshake, HandshakeOutcome, Peers};
     use crate::net::{NodeIdentity, Side};
 
     /// Performs a handshake in memory and returns both ends.
-    fn agree() -> (Agreed, Agreed) {
+    fn agree() -> (HandshakeOutcome, HandshakeOutcome) {
         let end = |side| Handshake::new(side, &NodeIdentity::ephemeral(), Peers::Any).unwrap();
         let (mut client, mut server) = (end(Side::Client), end(Side::Server));
         let (mut there, mut back) = (Vec::new(), Vec::new());
@@ -272,10 +272,13 @@ mod tests {
     }
 
     /// Decrypts all records in `sealed`.
-    fn open_all(opener: &mut Opener, mut sealed: &mut [u8]) -> (Vec<u8>, Vec<Content>) {
+    fn open_all(
+        opener: &mut RecordDecryptor,
+        mut sealed: &mut [u8],
+    ) -> (Vec<u8>, Vec<RecordContent>) {
         let (mut data, mut contents) = (Vec::new(), Vec::new());
         while let Some((len, content)) = opener.open(sealed, 0).unwrap() {
-            if let Content::Data(count) = content {
+            if let RecordContent::Data(count) = content {
                 data.extend_from_slice(&sealed[..count]);
             } else {
                 contents.push(content);
@@ -299,8 +302,11 @@ mod tests {
         let (data, contents) = open_all(&mut server.opener, &mut sealed);
         assert!(data == bytes);
         // Each key encrypts up to three data records, followed by a `KeyUpdate` or `close_notify`.
-        let changed = Content::KeyChanged { wants_ours: false };
-        assert_eq!(contents, [changed, Content::KeyChanged { wants_ours: false }, Content::Closed]);
+        let changed = RecordContent::KeyChanged { wants_ours: false };
+        assert_eq!(
+            contents,
+            [changed, RecordContent::KeyChanged { wants_ours: false }, RecordContent::Closed]
+        );
     }
 
     #[test]
@@ -308,14 +314,14 @@ mod tests {
         let (mut client, mut server) = agree();
         let mut ask = || {
             let mut sealed = Vec::new();
-            let start = begin(&mut sealed);
+            let start = reserve_record_header(&mut sealed);
             sealed.extend_from_slice(&[&KEY_UPDATE[..], &[1]].concat());
             client.sealer.finish(ContentType::Handshake, start, &mut sealed).unwrap();
             client.sealer.cipher.change_key().unwrap();
             server.opener.open(&mut sealed, 0)
         };
         for _ in 0..IDLE_RECORDS_MAX {
-            assert_eq!(ask().unwrap().unwrap().1, Content::KeyChanged { wants_ours: true });
+            assert_eq!(ask().unwrap().unwrap().1, RecordContent::KeyChanged { wants_ours: true });
         }
         assert_eq!(ask(), Err(PeerMisbehaved::TooManyEmptyFragments.into()));
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use rustix::io::Errno;
 
 use super::Disk;
-use super::names::{Kind, Names};
+use super::names::{DirectoryTree, Kind};
 use crate::sim::faults::DiskFault;
 
 impl Disk {
@@ -23,7 +23,7 @@ impl Disk {
         self.mutate(|_| from.to_owned())?;
         let seq = self.next_seq();
         self.names.rename(from, to, seq)?;
-        self.bury();
+        self.delete_unreachable_files();
         Ok(())
     }
 
@@ -32,7 +32,7 @@ impl Disk {
         self.mutate(|_| path.to_owned())?;
         let seq = self.next_seq();
         self.names.remove_file(path, seq)?;
-        self.bury();
+        self.delete_unreachable_files();
         Ok(())
     }
 
@@ -44,7 +44,7 @@ impl Disk {
             let seq = self.next_seq();
             self.names.unlink(slot, seq);
         }
-        self.bury();
+        self.delete_unreachable_files();
         Ok(())
     }
 
@@ -71,17 +71,17 @@ impl Disk {
         if kind == Kind::File {
             return Ok(self.sync_inode(inode)?);
         }
-        if self.dice.strikes(DiskFault::SyncError, || path.to_owned()) {
+        if self.dice.inject_at_random(DiskFault::SyncError, || path.to_owned()) {
             return Err(Errno::IO.into());
         }
         self.names.sync(inode);
-        self.bury();
+        self.delete_unreachable_files();
         Ok(())
     }
 
     fn len_of(&self, inode: u64, kind: Kind) -> u64 {
         match kind {
-            Kind::Directory => Names::directory_len(),
+            Kind::Directory => DirectoryTree::directory_len(),
             Kind::File => self.files.get(&inode).map_or(0, |file| file.content.len()),
         }
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
-use super::fate::{Fate, Fates};
+use super::fate::{CrashOutcomes, WriteOutcome};
 use crate::rng::Rng;
 use crate::sim::faults::DiskFault;
 
@@ -243,7 +243,7 @@ impl Content {
             let cut_before = self.dirty.range(len.div_ceil(PAGE)..).map(|(number, _)| *number);
             let cut_before = cut_before.filter(|number| !self.pages.contains_key(number));
             let cut_before = cut_before.map(|number| (number, None)).collect::<Vec<_>>();
-            for (number, page) in self.beyond(len).into_iter().chain(cut_before) {
+            for (number, page) in self.pages_truncated_at(len).into_iter().chain(cut_before) {
                 let persist = if page.is_none() { Persist::Cut } else { Persist::Later };
                 let stamp = Stamp { seq, persist };
                 self.put(number, page, stamp);
@@ -256,7 +256,7 @@ impl Content {
     }
 
     /// Returns the pages that have bytes at or after `len`, with those bytes zeroed.
-    fn beyond(&self, len: u64) -> Vec<(u64, Page)> {
+    fn pages_truncated_at(&self, len: u64) -> Vec<(u64, Page)> {
         let keep = index(len % PAGE);
         let cut = |number: u64, page: &Bytes| {
             if number > len / PAGE || keep == 0 {
@@ -373,7 +373,7 @@ impl Content {
 
     /// Simulates a power failure: each sector and the length get their durable version or a later one. Returns the
     /// resulting faults.
-    pub(super) fn lose_power(&mut self, fates: &mut Fates) -> Vec<DiskFault> {
+    pub(super) fn lose_power(&mut self, fates: &mut CrashOutcomes) -> Vec<DiskFault> {
         fates.next_file();
         let newest = self.len;
         self.durable_len = fates.length(self.durable_len, &self.lens);
@@ -384,7 +384,7 @@ impl Content {
             let page = dirty.settle(self.durable_len, fates, &mut tally);
             self.set(number, page);
         }
-        for (number, page) in self.beyond(self.len) {
+        for (number, page) in self.pages_truncated_at(self.len) {
             self.set(number, page);
         }
         let length = (self.len != newest).then_some(DiskFault::LengthLost);
@@ -414,7 +414,7 @@ impl Content {
             .entry(number)
             .or_insert_with(|| Dirty { durable: old, versions: Vec::with_capacity(1) });
         if dirty.versions.len() >= VERSIONS_MAX && self.syncs == 0 {
-            dirty.thin(stamp.seq);
+            dirty.discard_one_version(stamp.seq);
         }
         let forsaken = stamp.persist == Persist::Never;
         let cut = stamp.persist == Persist::Cut;
@@ -425,7 +425,7 @@ impl Content {
 impl Dirty {
     /// Discards one version that no sync can make durable, because its successor is newer and not covered by a failed
     /// sync.
-    fn thin(&mut self, salt: u64) {
+    fn discard_one_version(&mut self, salt: u64) {
         let last = self.versions.len() - 1;
         let first = index(salt % last as u64);
         let droppable = |at: &usize| !self.versions[at + 1].forsaken && !self.versions[*at].cut;
@@ -435,13 +435,13 @@ impl Dirty {
     }
 
     /// Returns the page's content after a power failure that leaves the file with length `len`.
-    fn settle(self, len: Length, fates: &mut Fates, tally: &mut Tally) -> Page {
+    fn settle(self, len: Length, fates: &mut CrashOutcomes, tally: &mut Tally) -> Page {
         let mut fate = |version: &Version| match version.cut {
-            true if version.seq <= len.seq => Fate::Kept,
-            true => Fate::Lost,
+            true if version.seq <= len.seq => WriteOutcome::Kept,
+            true => WriteOutcome::Lost,
             false => fates.of(version.seq, version.forsaken),
         };
-        let drawn: Vec<Fate> = self.versions.iter().map(&mut fate).collect();
+        let drawn: Vec<WriteOutcome> = self.versions.iter().map(&mut fate).collect();
         let mut chosen = [None; PAGE_BYTES / SECTOR_BYTES];
         for (sector, choice) in chosen.iter_mut().enumerate() {
             *choice = drawn.iter().rposition(|fate| fates.keeps_sector(*fate));

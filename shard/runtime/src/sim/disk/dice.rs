@@ -12,22 +12,22 @@ use crate::sim::faults::{DiskFault, DiskFaults};
 use crate::sim::trace::TraceKind;
 
 /// A predicate that returns whether a fault may be injected into a file.
-pub type Shield = Rc<dyn Fn(&Path, DiskFault) -> bool>;
+pub type FaultFilter = Rc<dyn Fn(&Path, DiskFault) -> bool>;
 
 /// The denominator of fault rates.
 const MILLION: u64 = 1_000_000;
 
 /// The fault injector of one disk.
-pub(super) struct Dice {
+pub(super) struct FaultInjector {
     seed: u64,
     rates: DiskFaults,
-    shield: Option<Shield>,
+    shield: Option<FaultFilter>,
     streams: BTreeMap<DiskFault, Rng>,
     struck: BTreeMap<DiskFault, u64>,
     events: Vec<TraceKind>,
 }
 
-impl Dice {
+impl FaultInjector {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             seed,
@@ -43,11 +43,11 @@ impl Dice {
         self.rates = rates;
     }
 
-    pub(super) fn set_shield(&mut self, shield: Option<Shield>) {
+    pub(super) fn set_fault_filter(&mut self, shield: Option<FaultFilter>) {
         self.shield = shield;
     }
 
-    pub(super) fn struck(&self) -> &BTreeMap<DiskFault, u64> {
+    pub(super) fn fault_counts(&self) -> &BTreeMap<DiskFault, u64> {
         &self.struck
     }
 
@@ -68,14 +68,18 @@ impl Dice {
 
     /// Decides whether to inject `fault` into the current operation. `path` is only called if the random choice selects
     /// the fault.
-    pub(super) fn strikes(&mut self, fault: DiskFault, path: impl FnOnce() -> PathBuf) -> bool {
+    pub(super) fn inject_at_random(
+        &mut self,
+        fault: DiskFault,
+        path: impl FnOnce() -> PathBuf,
+    ) -> bool {
         let rate = u64::from(self.rate(fault));
-        rate > 0 && self.below(fault, MILLION) < rate && self.hits(fault, path())
+        rate > 0 && self.below(fault, MILLION) < rate && self.inject_if_allowed(fault, path())
     }
 
     /// Returns whether a due fault may be injected into this file, and records the fault if so.
-    pub(super) fn hits(&mut self, fault: DiskFault, path: PathBuf) -> bool {
-        let may = self.may(fault, &path);
+    pub(super) fn inject_if_allowed(&mut self, fault: DiskFault, path: PathBuf) -> bool {
+        let may = self.is_fault_allowed(fault, &path);
         if may {
             self.note(fault, path);
         }
@@ -83,7 +87,7 @@ impl Dice {
     }
 
     /// Returns whether `fault` may be injected into this file.
-    pub(super) fn may(&self, fault: DiskFault, path: &Path) -> bool {
+    pub(super) fn is_fault_allowed(&self, fault: DiskFault, path: &Path) -> bool {
         self.shield.as_ref().is_none_or(|may_strike| may_strike(path, fault))
     }
 

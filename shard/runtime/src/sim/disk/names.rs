@@ -2,7 +2,7 @@
 //! them.
 //!
 //! Every directory change stays in one pending list until the affected directories are synced. A power failure keeps a
-//! subset of the list. [`Names::close_over`] defines the dependencies between changes: changes to one name keep their
+//! subset of the list. [`DirectoryTree::close_over`] defines the dependencies between changes: changes to one name keep their
 //! order, a rename is atomic, a moved entry stays reachable, and removing a directory requires the earlier removal of
 //! its entries.
 
@@ -12,7 +12,7 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::io::Errno;
 
-use super::fate::Fates;
+use super::fate::CrashOutcomes;
 
 /// The number that identifies a file or directory independently of its name.
 pub(super) type Inode = u64;
@@ -27,7 +27,7 @@ const DIRECTORY_BYTES: u64 = 4096;
 
 /// The location of a directory entry: a directory and a name.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) struct Slot {
+pub(super) struct EntryLocation {
     dir: Inode,
     name: OsString,
 }
@@ -35,13 +35,13 @@ pub(super) struct Slot {
 /// A directory change. It records its effect so that it can be replayed on the durable tree.
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum Change {
-    Link { at: Slot, node: Inode },
-    Unlink { at: Slot, node: Inode },
-    Rename { from: Slot, to: Slot, node: Inode, replaced: Option<Inode> },
+    Link { at: EntryLocation, node: Inode },
+    Unlink { at: EntryLocation, node: Inode },
+    Rename { from: EntryLocation, to: EntryLocation, node: Inode, replaced: Option<Inode> },
 }
 
 impl Change {
-    fn slots(&self) -> impl Iterator<Item = &Slot> {
+    fn slots(&self) -> impl Iterator<Item = &EntryLocation> {
         let (first, second) = match self {
             Self::Link { at, .. } | Self::Unlink { at, .. } => (at, None),
             Self::Rename { from, to, .. } => (from, Some(to)),
@@ -96,7 +96,7 @@ struct Node {
     /// The entries of a directory, or `None` for a file.
     dir: Option<Dir>,
     /// The directory entry of the inode, if it is linked.
-    place: Option<Slot>,
+    place: Option<EntryLocation>,
     /// Number of durable entries and pending changes that refer to the inode. While this is not zero, a power failure
     /// may restore the inode.
     holds: u32,
@@ -104,7 +104,7 @@ struct Node {
 
 /// The directory tree of one disk.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct DirectoryTree {
     nodes: BTreeMap<Inode, Node>,
     /// The changes that are not durable yet, oldest first.
     pending: Vec<Pending>,
@@ -120,7 +120,7 @@ pub(super) enum Kind {
     Directory,
 }
 
-impl Names {
+impl DirectoryTree {
     pub(super) fn new() -> Self {
         let root = Node { dir: Some(Dir::default()), place: None, holds: 1 };
         Self {
@@ -149,11 +149,11 @@ impl Names {
     }
 
     /// Resolves `path` to a directory and a name. The directory must exist, but the entry need not.
-    fn slot(&self, path: &Path) -> Result<Slot, Errno> {
+    fn slot(&self, path: &Path) -> Result<EntryLocation, Errno> {
         let name = path.file_name().ok_or(Errno::BUSY)?.to_owned();
         let (dir, _) = self.find(path.parent().unwrap_or(Path::new("")))?;
         self.dir(dir)?;
-        Ok(Slot { dir, name })
+        Ok(EntryLocation { dir, name })
     }
 
     /// Creates a file or directory.
@@ -167,7 +167,7 @@ impl Names {
         let dir = (kind == Kind::Directory).then(Dir::default);
         self.nodes.insert(node, Node { dir, place: Some(at.clone()), holds: 0 });
         self.entries(&at).insert(at.name.clone(), node);
-        self.wait(Change::Link { at, node }, seq);
+        self.add_pending_change(Change::Link { at, node }, seq);
         Ok(node)
     }
 
@@ -184,7 +184,7 @@ impl Names {
     }
 
     /// Returns the entries of a directory tree, including its root, with children before their parent.
-    pub(super) fn tree(&self, path: &Path) -> Result<Vec<Slot>, Errno> {
+    pub(super) fn tree(&self, path: &Path) -> Result<Vec<EntryLocation>, Errno> {
         let (node, kind) = self.find(path)?;
         if kind == Kind::File {
             return Err(Errno::NOTDIR);
@@ -196,21 +196,21 @@ impl Names {
         Ok(tree)
     }
 
-    fn descend(&self, dir: Inode, tree: &mut Vec<Slot>) {
+    fn descend(&self, dir: Inode, tree: &mut Vec<EntryLocation>) {
         for (name, node) in &self.dir(dir).expect("the inode is a directory").entries {
             if self.is_dir(*node) {
                 self.descend(*node, tree);
             }
-            tree.push(Slot { dir, name: name.clone() });
+            tree.push(EntryLocation { dir, name: name.clone() });
         }
     }
 
     /// Removes an existing entry. A directory must be empty.
-    pub(super) fn unlink(&mut self, at: Slot, seq: u64) {
+    pub(super) fn unlink(&mut self, at: EntryLocation, seq: u64) {
         let node = self.entries(&at).remove(&at.name).expect("the entry exists");
         assert!(self.dir(node).is_ok_and(|dir| dir.entries.is_empty()) || !self.is_dir(node));
         self.node(node).place = None;
-        self.wait(Change::Unlink { at, node }, seq);
+        self.add_pending_change(Change::Unlink { at, node }, seq);
     }
 
     /// Renames `from` to `to`, replacing a file or an empty directory.
@@ -235,7 +235,7 @@ impl Names {
         if let Some(replaced) = replaced {
             self.node(replaced).place = None;
         }
-        self.wait(Change::Rename { from, to, node, replaced }, seq);
+        self.add_pending_change(Change::Rename { from, to, node, replaced }, seq);
         Ok(())
     }
 
@@ -260,7 +260,7 @@ impl Names {
 
     /// Simulates a power failure: some pending changes become durable and the rest are undone. Returns the paths of the
     /// lost changes.
-    pub(super) fn lose_power(&mut self, fates: &mut Fates) -> Vec<PathBuf> {
+    pub(super) fn lose_power(&mut self, fates: &mut CrashOutcomes) -> Vec<PathBuf> {
         let waiting: Vec<u64> = self.pending.iter().map(|pending| pending.seq).collect();
         let mut chosen = fates.names(&waiting);
         self.close_over(&mut chosen);
@@ -282,7 +282,7 @@ impl Names {
             let Some(Dir { entries, durable }) = self.node(dir).dir.as_mut() else { continue };
             entries.clone_from(durable);
             for (name, node) in durable {
-                places.insert(*node, Some(Slot { dir, name: name.clone() }));
+                places.insert(*node, Some(EntryLocation { dir, name: name.clone() }));
                 open.push(*node);
             }
         }
@@ -305,7 +305,7 @@ impl Names {
     }
 
     /// Returns whether `node` is linked, or may be linked after a power failure.
-    pub(super) fn knows(&self, node: Inode) -> bool {
+    pub(super) fn contains_inode(&self, node: Inode) -> bool {
         self.nodes.contains_key(&node)
     }
 
@@ -322,7 +322,7 @@ impl Names {
         }
     }
 
-    pub(super) fn path_of_slot(&self, slot: &Slot) -> Option<PathBuf> {
+    pub(super) fn path_of_slot(&self, slot: &EntryLocation) -> Option<PathBuf> {
         self.path_of(slot.dir).map(|dir| dir.join(&slot.name))
     }
 
@@ -332,7 +332,7 @@ impl Names {
     }
 
     /// Adds a change that stays pending until its directories are synced.
-    fn wait(&mut self, change: Change, seq: u64) {
+    fn add_pending_change(&mut self, change: Change, seq: u64) {
         for node in change.nodes() {
             self.node(node).holds += 1;
         }
@@ -406,7 +406,7 @@ impl Names {
     }
 
     /// Adds a durable entry for `node`.
-    fn hold(&mut self, at: &Slot, node: Inode) {
+    fn hold(&mut self, at: &EntryLocation, node: Inode) {
         self.node(node).holds += 1;
         let before = self.durable(at).insert(at.name.clone(), node);
         if let Some(before) = before {
@@ -415,7 +415,7 @@ impl Names {
     }
 
     /// Removes a durable entry.
-    fn unhold(&mut self, at: &Slot) {
+    fn unhold(&mut self, at: &EntryLocation) {
         let node =
             self.durable(at).remove(&at.name).expect("changes to one name are applied in order");
         self.release(node);
@@ -447,7 +447,7 @@ impl Names {
         self.nodes.get_mut(&node).expect("a linked or referenced inode exists")
     }
 
-    fn entries(&mut self, slot: &Slot) -> &mut BTreeMap<OsString, Inode> {
+    fn entries(&mut self, slot: &EntryLocation) -> &mut BTreeMap<OsString, Inode> {
         &mut self
             .node(slot.dir)
             .dir
@@ -456,7 +456,7 @@ impl Names {
             .entries
     }
 
-    fn durable(&mut self, slot: &Slot) -> &mut BTreeMap<OsString, Inode> {
+    fn durable(&mut self, slot: &EntryLocation) -> &mut BTreeMap<OsString, Inode> {
         &mut self
             .node(slot.dir)
             .dir

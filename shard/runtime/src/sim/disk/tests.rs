@@ -32,13 +32,13 @@ impl Disk {
 
     /// Opens an existing file.
     fn reopen(&mut self, path: &str) -> Handle {
-        self.open(Path::new(path), How::Existing).unwrap()
+        self.open(Path::new(path), OpenMode::Existing).unwrap()
     }
 
     /// Creates a file with a durable directory entry.
     fn make(&mut self, path: &str) -> Handle {
         let path = Path::new(path);
-        let handle = self.open(path, How::CreateNew).unwrap();
+        let handle = self.open(path, OpenMode::CreateNew).unwrap();
         self.sync_dir(path.parent().unwrap()).unwrap();
         handle
     }
@@ -62,7 +62,7 @@ impl Disk {
     }
 
     fn strikes_of(&self, fault: DiskFault) -> u64 {
-        self.struck().get(&fault).copied().unwrap_or(0)
+        self.fault_counts().get(&fault).copied().unwrap_or(0)
     }
 }
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 use rustix::io::Errno;
 
 use super::content::{PAGE, Payload, Persist, SECTOR, Stamp, WHOLE, index};
-use super::dice::Dice;
+use super::dice::FaultInjector;
 use super::names::Inode;
 use super::{Disk, File, Flush, Handle, SyncId, Write, WriteId};
 use crate::rng::Rng;
@@ -43,8 +43,8 @@ impl Disk {
         self.alive()?;
         let write = self.writes.remove(&id).ok_or(Errno::BADF)??;
         let inode = write.inode;
-        let landed = self.land(write, SECTOR);
-        self.unuse(inode);
+        let landed = self.apply_write_with_faults(write, SECTOR);
+        self.release_file(inode);
         Ok(landed?)
     }
 
@@ -69,7 +69,7 @@ impl Disk {
         let flush = self.flushes.remove(&id).ok_or(Errno::BADF)??;
         let inode = flush.inode;
         let result = self.flush(&flush);
-        self.unuse(inode);
+        self.release_file(inode);
         Ok(result?)
     }
 
@@ -81,11 +81,11 @@ impl Disk {
         position: u64,
         len: usize,
     ) -> io::Result<Vec<u8>> {
-        let mut bytes = self.look(handle, position, len)?;
+        let mut bytes = self.read_with_faults(handle, position, len)?;
         let inode = self.inode(handle)?;
         let file = self.files.get(&inode).expect("a file exists while a handle to it is open");
         let short = bytes.len() as u64 > PAGE
-            && self.dice.strikes(DiskFault::ShortRead, || file.path(&self.names, inode));
+            && self.dice.inject_at_random(DiskFault::ShortRead, || file.path(&self.names, inode));
         if short {
             let pages = (bytes.len() as u64 - 1) / PAGE;
             let kept = 1 + self.dice.below(DiskFault::ShortRead, pages);
@@ -96,20 +96,27 @@ impl Disk {
 
     /// Reads the first `max` bytes of a file, or the whole file if it is shorter.
     pub(crate) fn read_all(&mut self, handle: Handle, max: usize) -> io::Result<Vec<u8>> {
-        self.look(handle, 0, max)
+        self.read_with_faults(handle, 0, max)
     }
 
     /// Reads the stored bytes, subject to injected read errors and bit rot.
-    fn look(&mut self, handle: Handle, position: u64, len: usize) -> io::Result<Vec<u8>> {
+    fn read_with_faults(
+        &mut self,
+        handle: Handle,
+        position: u64,
+        len: usize,
+    ) -> io::Result<Vec<u8>> {
         self.alive()?;
         let inode = self.inode(handle)?;
         let file = self.files.get_mut(&inode).expect("a file exists while a handle to it is open");
-        if self.dice.strikes(DiskFault::ReadError, || file.path(&self.names, inode)) {
+        if self.dice.inject_at_random(DiskFault::ReadError, || file.path(&self.names, inode)) {
             return Err(Errno::IO.into());
         }
         let end = file.content.len().min(position.saturating_add(len as u64));
         let something = position < end;
-        if something && self.dice.strikes(DiskFault::BitRot, || file.path(&self.names, inode)) {
+        if something
+            && self.dice.inject_at_random(DiskFault::BitRot, || file.path(&self.names, inode))
+        {
             file.rot(position..end, self.dice.stream(DiskFault::BitRot));
         }
         Ok(file.content.read(position, len))
@@ -188,7 +195,7 @@ impl Disk {
         }
         let payload = Payload::new(position, bytes);
         let len = bytes.len() as u64;
-        Ok(self.land(Write { inode, position, len, payload, sync: false }, 1)?)
+        Ok(self.apply_write_with_faults(Write { inode, position, len, payload, sync: false }, 1)?)
     }
 
     /// Syncs a file immediately.
@@ -210,7 +217,7 @@ impl Disk {
             .files
             .get_mut(&inode)
             .expect("a file exists while an operation on it is in flight");
-        if self.dice.strikes(DiskFault::SyncError, || file.path(&self.names, inode)) {
+        if self.dice.inject_at_random(DiskFault::SyncError, || file.path(&self.names, inode)) {
             file.content.fail_sync(flush.seq);
             return Err(Errno::IO);
         }
@@ -219,7 +226,7 @@ impl Disk {
     }
 
     /// Applies a write to its file, subject to injected faults. A short write stores a multiple of `unit` bytes.
-    fn land(&mut self, mut write: Write, unit: u64) -> Result<usize, Errno> {
+    fn apply_write_with_faults(&mut self, mut write: Write, unit: u64) -> Result<usize, Errno> {
         let mut taken = self.room(&write)?;
         let seq = self.next_seq();
         let (names, dice, inode) = (&self.names, &mut self.dice, write.inode);
@@ -227,10 +234,12 @@ impl Disk {
             .files
             .get_mut(&inode)
             .expect("a file exists while an operation on it is in flight");
-        let strikes = |dice: &mut Dice, fault| dice.strikes(fault, || file.path(names, inode));
+        let strikes = |dice: &mut FaultInjector, fault| {
+            dice.inject_at_random(fault, || file.path(names, inode))
+        };
         if strikes(dice, DiskFault::WriteError) {
             write.shorten(taken);
-            file.scatter(write, seq, dice.stream(DiskFault::WriteError));
+            file.apply_random_part(write, seq, dice.stream(DiskFault::WriteError));
             return Err(Errno::IO);
         }
         let units = taken / unit;
@@ -240,7 +249,7 @@ impl Disk {
         write.shorten(taken);
         let end = write.position + taken;
         let is_lost = strikes(dice, DiskFault::LostWrite);
-        let away = file.has_elsewhere(&write);
+        let away = file.can_misdirect(&write);
         let is_away = !is_lost && away && strikes(dice, DiskFault::Misdirected);
         let unsynced = write.sync && strikes(dice, DiskFault::SyncError);
         let persist = match (write.sync, unsynced) {
@@ -250,7 +259,7 @@ impl Disk {
         };
         let stamp = Stamp { seq, persist };
         if is_away {
-            let to = file.elsewhere(&write, dice.stream(DiskFault::Misdirected));
+            let to = file.pick_misdirected_page(&write, dice.stream(DiskFault::Misdirected));
             write.payload.shift(write.position / PAGE, to);
         }
         file.extents.insert(pages_of(write.position, end));
@@ -272,10 +281,10 @@ impl Disk {
             // keeps its size.
             if position < limit {
                 end = limit;
-            } else if self
-                .dice
-                .hits(DiskFault::FileTooLarge, self.files[&inode].path(&self.names, inode))
-            {
+            } else if self.dice.inject_if_allowed(
+                DiskFault::FileTooLarge,
+                self.files[&inode].path(&self.names, inode),
+            ) {
                 return Err(Errno::FBIG);
             }
         }
@@ -305,7 +314,11 @@ impl Disk {
             return Ok(());
         }
         let path = file.path(&self.names, inode);
-        if self.dice.hits(DiskFault::FileTooLarge, path) { Err(Errno::FBIG) } else { Ok(()) }
+        if self.dice.inject_if_allowed(DiskFault::FileTooLarge, path) {
+            Err(Errno::FBIG)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the end of the longest prefix of `pages` for which there is disk space.
@@ -316,7 +329,7 @@ impl Disk {
             return pages.end;
         }
         let free = self.free_space() / PAGE;
-        let may = || self.dice.may(DiskFault::NoSpace, &file.path(&self.names, inode));
+        let may = || self.dice.is_fault_allowed(DiskFault::NoSpace, &file.path(&self.names, inode));
         if missing <= free || !may() { pages.end } else { file.extents.reach(pages, free) }
     }
 }
@@ -339,7 +352,7 @@ impl Write {
 
 impl File {
     /// Applies all of an unfinished write as unsynced data, from which a power failure can keep any part.
-    pub(super) fn take(&mut self, write: &Write, seq: u64) {
+    pub(super) fn apply_whole_write(&mut self, write: &Write, seq: u64) {
         let stamp = Stamp { seq, persist: Persist::Later };
         let end = write.position + write.len;
         self.extents.insert(pages_of(write.position, end));
@@ -348,10 +361,10 @@ impl File {
     }
 
     /// Applies a random part of a write: nothing, everything, or some sectors.
-    pub(super) fn scatter(&mut self, mut write: Write, seq: u64, rng: &mut Rng) {
+    pub(super) fn apply_random_part(&mut self, mut write: Write, seq: u64, rng: &mut Rng) {
         match rng.below(4) {
             0 => {}
-            1 => self.take(&write, seq),
+            1 => self.apply_whole_write(&write, seq),
             _ => {
                 let len = self.content.len();
                 // The length is updated last, so the write may not have extended the file.
@@ -375,13 +388,13 @@ impl File {
     }
 
     /// Returns whether the file is long enough for a write to be misdirected within it.
-    fn has_elsewhere(&self, write: &Write) -> bool {
+    fn can_misdirect(&self, write: &Write) -> bool {
         self.content.len() / PAGE > write.page_count()
     }
 
     /// Picks the target page of a misdirected write. Half of the time it picks a page that contains data, because most
     /// of a segment is empty.
-    fn elsewhere(&self, write: &Write, rng: &mut Rng) -> u64 {
+    fn pick_misdirected_page(&self, write: &Write, rng: &mut Rng) -> u64 {
         let starts = self.content.len() / PAGE - write.page_count() + 1;
         let mut written = self.content.written_in(0..starts);
         let drawn = match written.by_ref().count() as u64 {

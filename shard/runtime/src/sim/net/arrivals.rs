@@ -5,13 +5,13 @@ use rustix::io::Errno;
 use super::StreamId;
 use super::connection::{Connection, Side};
 use super::end::State;
-use super::hosts::{Answer, Hosts};
-use super::lane::{Fate, Segment};
+use super::hosts::{Hosts, ListenerResponse};
+use super::lane::{ConnectOutcome, Segment};
 use super::medium::Medium;
 use crate::sim::trace::TraceKind;
 
 /// Delay in nanoseconds before a host retransmits a dropped SYN. This is Linux's initial retransmission timeout.
-const ASK_AGAIN_NANOS: u64 = 1_000_000_000;
+const SYN_RETRANSMIT_NANOS: u64 = 1_000_000_000;
 
 impl Connection {
     /// Processes all segments from `sender` that have arrived by now.
@@ -19,9 +19,9 @@ impl Connection {
         self.lane_mut(sender).arrival = None;
         while let Some(segment) = self.lane_mut(sender).pop_arrived(medium.now) {
             match segment {
-                Segment::Syn(fate) => self.asked(medium, hosts, fate),
-                Segment::SynAck => self.agreed(medium),
-                Segment::Ack => self.made(medium, hosts),
+                Segment::Syn(fate) => self.handle_syn(medium, hosts, fate),
+                Segment::SynAck => self.handle_syn_ack(medium),
+                Segment::Ack => self.handle_handshake_ack(medium, hosts),
                 Segment::Data(bytes) => self.received(medium, sender.other(), bytes),
                 Segment::Fin => self.finished(medium, sender.other()),
                 Segment::Reset => self.was_reset(medium, sender.other()),
@@ -31,22 +31,24 @@ impl Connection {
     }
 
     /// Handles a SYN at the server.
-    fn asked(&mut self, medium: &mut Medium, hosts: &Hosts, fate: Fate) {
+    fn handle_syn(&mut self, medium: &mut Medium, hosts: &Hosts, fate: ConnectOutcome) {
         let (node, address) = (self.end(Side::Server).node, self.end(Side::Server).address);
         let answer = match fate {
-            Fate::Refused => Answer::Nobody,
-            Fate::Made | Fate::Broken => hosts.answer(node, address, medium),
+            ConnectOutcome::Refused => ListenerResponse::Nobody,
+            ConnectOutcome::Made | ConnectOutcome::Broken => {
+                hosts.select_listener(node, address, medium)
+            }
         };
         match answer {
-            Answer::Nobody => self.reject(medium, Side::Server),
-            Answer::Full => {
-                let again = medium.now + ASK_AGAIN_NANOS;
+            ListenerResponse::Nobody => self.reject(medium, Side::Server),
+            ListenerResponse::Full => {
+                let again = medium.now + SYN_RETRANSMIT_NANOS;
                 self.lane_mut(Side::Client).push_first(Segment::Syn(fate), again);
             }
-            Answer::By(listener) => {
+            ListenerResponse::By(listener) => {
                 self.end_mut(Side::Server).state = State::Answered(listener);
                 self.send(medium, Side::Server, Segment::SynAck);
-                if fate == Fate::Broken {
+                if fate == ConnectOutcome::Broken {
                     self.send_reset(medium, Side::Server);
                     self.send_reset(medium, Side::Client);
                 }
@@ -55,7 +57,7 @@ impl Connection {
     }
 
     /// Handles a SYN-ACK at the client.
-    fn agreed(&mut self, medium: &mut Medium) {
+    fn handle_syn_ack(&mut self, medium: &mut Medium) {
         if self.end(Side::Client).state != State::Connecting {
             self.answer_reset(medium, Side::Client);
             return;
@@ -68,7 +70,7 @@ impl Connection {
     }
 
     /// Handles the final ACK of the handshake at the server, and queues the connection to be accepted.
-    fn made(&mut self, medium: &mut Medium, hosts: &mut Hosts) {
+    fn handle_handshake_ack(&mut self, medium: &mut Medium, hosts: &mut Hosts) {
         let stream = StreamId { connection: self.number, side: Side::Server };
         let queued = match self.end(Side::Server).state {
             State::Answered(listener) => hosts.push(listener, stream, medium),

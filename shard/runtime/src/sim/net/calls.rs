@@ -5,7 +5,7 @@ use std::io::IoSlice;
 use super::SEGMENT_BYTES_MAX;
 use super::connection::{Connection, Side};
 use super::end::State;
-use super::lane::{Fate, Segment};
+use super::lane::{ConnectOutcome, Segment};
 use super::medium::Medium;
 use crate::sim::faults::NetFault;
 use crate::sim::trace::TraceKind;
@@ -74,15 +74,15 @@ impl Connection {
     pub(super) fn close(&mut self, medium: &mut Medium, side: Side) {
         match self.end(side).state {
             State::Open if self.end(side).unread() > 0 => {
-                self.end_mut(side).let_go(State::Gone);
+                self.end_mut(side).release_end(State::Gone);
                 self.reject(medium, side);
             }
             State::Open => {
                 self.finish(medium, side);
-                self.end_mut(side).let_go(State::Orphan);
+                self.end_mut(side).release_end(State::Orphan);
             }
             State::Connecting => self.abandon(side),
-            State::Broken => self.end_mut(side).let_go(State::Gone),
+            State::Broken => self.end_mut(side).release_end(State::Gone),
             State::Unborn | State::Answered(_) | State::Orphan | State::Gone => {}
         }
     }
@@ -91,7 +91,7 @@ impl Connection {
     pub(super) fn lose_process(&mut self, medium: &mut Medium, side: Side) {
         match self.end(side).state {
             State::Open if medium.coin() => {
-                self.end_mut(side).let_go(State::Gone);
+                self.end_mut(side).release_end(State::Gone);
                 self.reject(medium, side);
             }
             _ => self.close(medium, side),
@@ -104,7 +104,7 @@ impl Connection {
             State::Unborn | State::Gone => return,
             State::Connecting => self.abandon(side),
             State::Answered(_) | State::Open | State::Broken | State::Orphan => {
-                self.end_mut(side).let_go(State::Gone);
+                self.end_mut(side).release_end(State::Gone);
             }
         }
         if self.lane(side).held {
@@ -116,14 +116,14 @@ impl Connection {
         match self.end(side.other()).state {
             // If both ends are on the same host, both fail, so the connection is not half-open.
             State::Open if peer != node => {
-                medium.strike(NetFault::HalfOpen, peer, Some(self.number));
+                medium.record_fault(NetFault::HalfOpen, peer, Some(self.number));
                 self.probe(medium, side.other());
             }
             State::Connecting => {
                 // The client keeps retransmitting its SYN, and any listener that exists when it arrives responds.
                 self.clear(medium, side);
                 if self.lane(side.other()).is_empty() {
-                    self.send(medium, side.other(), Segment::Syn(Fate::Made));
+                    self.send(medium, side.other(), Segment::Syn(ConnectOutcome::Made));
                 }
             }
             _ => {}
@@ -132,7 +132,7 @@ impl Connection {
 
     /// Abandons a connection attempt. The server end will never be used.
     fn abandon(&mut self, client: Side) {
-        self.end_mut(client).let_go(State::Gone);
-        self.end_mut(client.other()).let_go(State::Gone);
+        self.end_mut(client).release_end(State::Gone);
+        self.end_mut(client.other()).release_end(State::Gone);
     }
 }

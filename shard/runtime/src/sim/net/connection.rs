@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::end::{End, State};
 use super::lane::{Lane, Segment};
-use super::medium::{Due, Medium, Token};
+use super::medium::{Medium, NetworkEvent, Token};
 use crate::sim::faults::NetFault;
 use crate::sim::trace::{NodeId, TraceKind};
 
@@ -136,14 +136,14 @@ impl Connection {
             return;
         }
         if let Some(at) = lane.first_arrival() {
-            lane.arrival = Some(medium.schedule(at, number, Due::Arrival(side)));
+            lane.arrival = Some(medium.schedule(at, number, NetworkEvent::Arrival(side)));
         }
     }
 
     fn note_held(medium: &mut Medium, number: u64, from: NodeId, to: NodeId) {
         // A host without power is reported as a different fault.
         if medium.is_cut(from, to) {
-            medium.strike(NetFault::Held, from, Some(number));
+            medium.record_fault(NetFault::Held, from, Some(number));
         }
     }
 
@@ -158,7 +158,7 @@ impl Connection {
         lane.held = true;
         medium.cancel(&mut lane.arrival);
         let until = medium.now + HELD_NANOS_MAX;
-        lane.timeout = Some(medium.schedule(until, number, Due::HeldTooLong(side)));
+        lane.timeout = Some(medium.schedule(until, number, NetworkEvent::HeldTooLong(side)));
         Self::note_held(medium, number, from, to);
     }
 
@@ -205,12 +205,12 @@ impl Connection {
         let lane = self.lane_mut(sender);
         lane.read += count;
         if lane.is_full || lane.read >= quarter {
-            self.tell(medium, sender);
+            self.send_window_update(medium, sender);
         }
     }
 
     /// Sends a window update to `sender`.
-    pub(super) fn tell(&mut self, medium: &mut Medium, sender: Side) {
+    pub(super) fn send_window_update(&mut self, medium: &mut Medium, sender: Side) {
         // The window update travels in the opposite direction to the data.
         let (from, to) = self.nodes(sender.other());
         let number = self.number;
@@ -224,36 +224,37 @@ impl Connection {
             lane.told = std::mem::take(&mut lane.read);
             medium.delay(from, to)
         };
-        lane.credit = Some(medium.schedule(medium.now + wait, number, Due::Credit(sender)));
+        lane.credit =
+            Some(medium.schedule(medium.now + wait, number, NetworkEvent::Credit(sender)));
     }
 
     /// Resends a blocked window update to `sender` once the network can deliver it.
-    pub(super) fn retell(&mut self, medium: &mut Medium, sender: Side) {
+    pub(super) fn resend_window_update(&mut self, medium: &mut Medium, sender: Side) {
         let (from, to) = self.nodes(sender.other());
         let lane = self.lane_mut(sender);
         if lane.told == 0 && lane.credit.is_some() && !medium.is_blocked(from, to) {
             medium.cancel(&mut lane.credit);
-            self.tell(medium, sender);
+            self.send_window_update(medium, sender);
         }
     }
 
     /// Handles the arrival of a window update at `sender`, or its timeout if the network blocked it.
-    pub(super) fn told(&mut self, medium: &mut Medium, sender: Side) {
+    pub(super) fn handle_window_update(&mut self, medium: &mut Medium, sender: Side) {
         let lane = self.lane_mut(sender);
         lane.credit = None;
         if lane.told == 0 {
-            self.give_up(medium, sender);
+            self.handle_retransmission_timeout(medium, sender);
             return;
         }
         lane.used -= std::mem::take(&mut lane.told);
         if lane.is_full {
-            self.admit(medium, sender);
-            self.tell(medium, sender);
+            self.wake_blocked_sender(medium, sender);
+            self.send_window_update(medium, sender);
         }
     }
 
     /// Wakes a sender that is waiting for room.
-    pub(super) fn admit(&mut self, medium: &mut Medium, sender: Side) {
+    pub(super) fn wake_blocked_sender(&mut self, medium: &mut Medium, sender: Side) {
         self.lane_mut(sender).is_full = false;
         medium.wake(&mut self.end_mut(sender).writer);
     }
@@ -296,7 +297,7 @@ impl Connection {
                 end.state = State::Broken;
             }
             State::Broken => {}
-            _ => end.let_go(State::Gone),
+            _ => end.release_end(State::Gone),
         }
         let node = end.node;
         medium.note(Some(node), TraceKind::Reset { connection: number });
@@ -313,7 +314,7 @@ impl Connection {
                 end.error = Some(error);
                 end.wake_all(medium);
             }
-            State::Answered(_) | State::Orphan => end.let_go(State::Gone),
+            State::Answered(_) | State::Orphan => end.release_end(State::Gone),
             State::Unborn | State::Broken | State::Gone => return,
         }
         let node = end.node;
@@ -328,7 +329,7 @@ impl Connection {
     }
 
     /// Handles the retransmission timeout of `side`.
-    pub(super) fn give_up(&mut self, medium: &mut Medium, side: Side) {
+    pub(super) fn handle_retransmission_timeout(&mut self, medium: &mut Medium, side: Side) {
         match self.end(side).state {
             // The client has its own connect timeout. Until then, both ends keep retransmitting the handshake.
             State::Connecting | State::Answered(_) => {}

@@ -129,7 +129,7 @@ impl End {
     }
 
     /// Releases this end: enters `state` and discards the unread data and the wakers.
-    pub(super) fn let_go(&mut self, state: State) {
+    pub(super) fn release_end(&mut self, state: State) {
         self.state = state;
         self.received.clear();
         (self.consumed, self.unread) = (0, 0);

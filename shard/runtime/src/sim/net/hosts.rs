@@ -39,7 +39,7 @@ struct Listener {
 
 /// A host's response to a connection request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Answer {
+pub(super) enum ListenerResponse {
     /// This listener takes the connection.
     By(ListenerId),
     /// No socket listens on the address.
@@ -160,7 +160,12 @@ impl Hosts {
 
     /// Returns the response of `node` to a connection request. If several listeners share the address, picks one at
     /// random.
-    pub(super) fn answer(&self, node: NodeId, to: SocketAddr, medium: &mut Medium) -> Answer {
+    pub(super) fn select_listener(
+        &self,
+        node: NodeId,
+        to: SocketAddr,
+        medium: &mut Medium,
+    ) -> ListenerResponse {
         let at = |ip: IpAddr| {
             self.listeners.iter().filter(move |(_, listener)| {
                 listener.node == node
@@ -175,12 +180,16 @@ impl Hosts {
             found.extend(at(Ipv6Addr::UNSPECIFIED.into()));
         }
         let chosen = match found.len() {
-            0 => return Answer::Nobody,
+            0 => return ListenerResponse::Nobody,
             1 => found[0],
             count => found[medium.below(count)],
         };
         let (id, listener) = chosen;
-        if listener.waiting.len() > listener.backlog { Answer::Full } else { Answer::By(*id) }
+        if listener.waiting.len() > listener.backlog {
+            ListenerResponse::Full
+        } else {
+            ListenerResponse::By(*id)
+        }
     }
 
     /// Queues a connection to be accepted. Returns `false` if its listener is closed.

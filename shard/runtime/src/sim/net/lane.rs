@@ -8,7 +8,7 @@ use super::medium::{Medium, Token};
 #[derive(Debug, Eq, PartialEq)]
 pub(super) enum Segment {
     /// Requests a connection.
-    Syn(Fate),
+    Syn(ConnectOutcome),
     /// Accepts the connection request.
     SynAck,
     /// Acknowledges the SYN-ACK and completes the handshake.
@@ -23,7 +23,7 @@ pub(super) enum Segment {
 
 /// The predetermined outcome of a connection attempt.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Fate {
+pub(super) enum ConnectOutcome {
     /// The connection is established if a socket is listening.
     Made,
     /// The connection is refused even if a socket is listening.
@@ -34,7 +34,7 @@ pub(super) enum Fate {
 
 /// A segment in flight.
 #[derive(Debug)]
-struct Flight {
+struct InFlightSegment {
     /// The arrival time, which is meaningless while the lane is held.
     arrives: u64,
     segment: Segment,
@@ -46,7 +46,7 @@ struct Flight {
 /// yet reported to the sender. This holds until data is lost, which also ends the sender's connection.
 #[derive(Debug, Default)]
 pub(super) struct Lane {
-    flights: VecDeque<Flight>,
+    flights: VecDeque<InFlightSegment>,
     /// Arrival time of the last segment. No later segment may arrive earlier.
     last_arrival: u64,
     /// The scheduled arrival of the first segment.
@@ -83,14 +83,14 @@ impl Lane {
     pub(super) fn push(&mut self, segment: Segment, now: u64, delay: u64) -> u64 {
         let arrives = self.last_arrival.max(now + delay);
         self.last_arrival = arrives;
-        self.flights.push_back(Flight { arrives, segment });
+        self.flights.push_back(InFlightSegment { arrives, segment });
         arrives
     }
 
     /// Inserts a segment before all others.
     pub(super) fn push_first(&mut self, segment: Segment, arrives: u64) {
         self.last_arrival = self.last_arrival.max(arrives);
-        self.flights.push_front(Flight { arrives, segment });
+        self.flights.push_front(InFlightSegment { arrives, segment });
     }
 
     /// Returns the arrival time of the first segment.
@@ -126,7 +126,7 @@ impl Lane {
     /// Discards all data after a random byte. Handshake segments precede the data and are kept. A FIN follows the data
     /// and is kept at random, but only if all data is kept.
     pub(super) fn truncate(&mut self, medium: &mut Medium) {
-        let bytes: usize = self.flights.iter().map(Flight::len).sum();
+        let bytes: usize = self.flights.iter().map(InFlightSegment::len).sum();
         let kept = medium.below(bytes + 1);
         self.cut_off(kept);
         if medium.coin() {
@@ -161,7 +161,7 @@ impl Lane {
     }
 }
 
-impl Flight {
+impl InFlightSegment {
     /// Returns the number of data bytes in the segment.
     fn len(&self) -> usize {
         if let Segment::Data(bytes) = &self.segment { bytes.len() } else { 0 }

@@ -17,7 +17,7 @@ const MILLION: u64 = 1_000_000;
 
 /// A scheduled event of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Due {
+pub(super) enum NetworkEvent {
     /// The first segment in flight from this side arrives.
     Arrival(Side),
     /// The segments from this side were held back until the retransmission timeout.
@@ -38,7 +38,7 @@ pub(super) struct Medium {
     pub(super) faults: NetFaults,
     /// Tasks to wake.
     pub(super) woken: Vec<Waker>,
-    due: BTreeMap<Token, (u64, Due)>,
+    due: BTreeMap<Token, (u64, NetworkEvent)>,
     next_due: u64,
     cuts: BTreeSet<(NodeId, NodeId)>,
     off: BTreeSet<NodeId>,
@@ -47,11 +47,11 @@ pub(super) struct Medium {
     delays: Rng,
     details: Rng,
     /// One random stream per fault, so that disabling a fault that never occurred does not change the run.
-    strikes: Strikes,
+    strikes: FaultStreams,
 }
 
 /// The random streams that decide when each fault is injected.
-struct Strikes {
+struct FaultStreams {
     delayed: Rng,
     reset: Rng,
     connect_failed: Rng,
@@ -75,7 +75,7 @@ impl Medium {
             struck: BTreeMap::new(),
             delays: stream(),
             details: stream(),
-            strikes: Strikes {
+            strikes: FaultStreams {
                 delayed: stream(),
                 reset: stream(),
                 connect_failed: stream(),
@@ -86,14 +86,14 @@ impl Medium {
     }
 
     /// Advances the time to `now`. Time never moves backwards.
-    pub(super) fn reach(&mut self, now: u64) {
+    pub(super) fn advance_time_to(&mut self, now: u64) {
         self.now = self.now.max(now);
     }
 
     // Scheduled events.
 
     /// Schedules `due` for a connection at time `at`.
-    pub(super) fn schedule(&mut self, at: u64, connection: u64, due: Due) -> Token {
+    pub(super) fn schedule(&mut self, at: u64, connection: u64, due: NetworkEvent) -> Token {
         let token = (at, self.next_due);
         self.next_due += 1;
         self.due.insert(token, (connection, due));
@@ -113,11 +113,11 @@ impl Medium {
     }
 
     /// Removes and returns the next event that is due by `now`, and advances the time to that event.
-    pub(super) fn pop_due(&mut self, now: u64) -> Option<(u64, Due)> {
+    pub(super) fn pop_due(&mut self, now: u64) -> Option<(u64, NetworkEvent)> {
         let entry = self.due.first_entry().filter(|entry| entry.key().0 <= now)?;
         let at = entry.key().0;
         let due = entry.remove();
-        self.reach(at);
+        self.advance_time_to(at);
         Some(due)
     }
 
@@ -171,7 +171,7 @@ impl Medium {
         if !chance(&mut self.strikes.delayed, self.faults.delayed) {
             return usual;
         }
-        self.strike(NetFault::Delayed, from, Some(connection));
+        self.record_fault(NetFault::Delayed, from, Some(connection));
         let longer = self.faults.delayed_max.saturating_sub(usual);
         usual + self.details.below(longer.saturating_add(1).max(1))
     }
@@ -180,7 +180,7 @@ impl Medium {
     pub(super) fn resets(&mut self, node: NodeId, connection: u64) -> bool {
         let struck = chance(&mut self.strikes.reset, self.faults.reset);
         if struck {
-            self.strike(NetFault::Reset, node, Some(connection));
+            self.record_fault(NetFault::Reset, node, Some(connection));
         }
         struck
     }
@@ -189,7 +189,7 @@ impl Medium {
     pub(super) fn fails_to_connect(&mut self, node: NodeId, connection: u64) -> bool {
         let struck = chance(&mut self.strikes.connect_failed, self.faults.connect_failed);
         if struck {
-            self.strike(NetFault::ConnectFailed, node, Some(connection));
+            self.record_fault(NetFault::ConnectFailed, node, Some(connection));
         }
         struck
     }
@@ -199,7 +199,7 @@ impl Medium {
         if len < 2 || !chance(&mut self.strikes.short_read, self.faults.short_read) {
             return len;
         }
-        self.strike(NetFault::ShortRead, node, Some(connection));
+        self.record_fault(NetFault::ShortRead, node, Some(connection));
         1 + self.below(len - 1)
     }
 
@@ -208,7 +208,7 @@ impl Medium {
         if len < 2 || !chance(&mut self.strikes.short_write, self.faults.short_write) {
             return len;
         }
-        self.strike(NetFault::ShortWrite, node, Some(connection));
+        self.record_fault(NetFault::ShortWrite, node, Some(connection));
         1 + self.below(len - 1)
     }
 
@@ -226,12 +226,12 @@ impl Medium {
     // Tracing.
 
     /// Counts a fault and records a trace event for it.
-    pub(super) fn strike(&mut self, fault: NetFault, node: NodeId, connection: Option<u64>) {
+    pub(super) fn record_fault(&mut self, fault: NetFault, node: NodeId, connection: Option<u64>) {
         *self.struck.entry(fault).or_default() += 1;
         self.note(Some(node), TraceKind::NetFault { fault, connection });
     }
 
-    pub(super) fn struck(&self) -> &BTreeMap<NetFault, u64> {
+    pub(super) fn fault_counts(&self) -> &BTreeMap<NetFault, u64> {
         &self.struck
     }
 

@@ -166,7 +166,7 @@ impl World {
     }
 
     fn struck(&self, fault: NetFault) -> u64 {
-        self.net.struck().get(&fault).copied().unwrap_or(0)
+        self.net.fault_counts().get(&fault).copied().unwrap_or(0)
     }
 
     /// Asserts that no connection or scheduled event remains.

@@ -106,7 +106,7 @@ quickcheck! {
             let is_admin = |user: &&Account| {
                 accounts.rights(&user.name).is_some_and(|(it, until)| it.are_unlimited() && until.is_none())
             };
-            accounts.are_open() == users.is_empty()
+            accounts.has_no_users() == users.is_empty()
                 && (users.is_empty() || users.iter().any(is_admin))
                 && Catalog::restore(&catalog.save().unwrap()).unwrap() == catalog
         })

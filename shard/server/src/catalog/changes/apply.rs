@@ -15,7 +15,7 @@ use pyralog_runtime::channel::OnceReceiver;
 use pyralog_runtime::{file, time};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use super::part::Part;
+use super::part::ChangePart;
 use crate::catalog::{Applied, Catalog, Command, Refusal};
 use crate::config::DataConfig;
 use crate::limits::CALL_WAIT;
@@ -24,17 +24,17 @@ use crate::partitions::log_folder;
 use crate::request::errors::refusal;
 use crate::service::busy;
 use crate::shard::Shard;
-use crate::shard::message::{Answer, Question};
+use crate::shard::message::{ShardRequest, ShardResponse};
 
 /// Shard 0's handle for updating the catalog replicas on all cores.
 #[derive(Debug)]
-pub(crate) struct Replicas {
+pub(crate) struct CatalogReplicas {
     shard: Rc<Shard>,
     /// The cores that have not yet acknowledged the last command.
-    behind: Vec<(usize, OnceReceiver<Answer>)>,
+    behind: Vec<(usize, OnceReceiver<ShardResponse>)>,
 }
 
-impl Replicas {
+impl CatalogReplicas {
     pub(crate) fn new(shard: &Rc<Shard>) -> Self {
         Self { shard: Rc::clone(shard), behind: Vec::new() }
     }
@@ -43,7 +43,7 @@ impl Replicas {
     ///
     /// # Errors
     /// Returns `Busy` if a core has not applied the last command yet.
-    pub(super) async fn require_equal(&mut self) -> Result<(), ErrorReply> {
+    pub(super) async fn require_all_applied(&mut self) -> Result<(), ErrorReply> {
         self.catch_up(Duration::ZERO).await;
         match self.behind.first() {
             Some((to, _)) => {
@@ -59,7 +59,7 @@ impl Replicas {
         let deadline = time::now() + most;
         let waiting = self.behind.drain(..).map(|(to, mut answer)| async move {
             match time::timeout_at(deadline, &mut answer).await {
-                Ok(Ok(Answer::Applied(problems))) => (problems, None),
+                Ok(Ok(ShardResponse::Applied(problems))) => (problems, None),
                 // A stopped core serves no requests, and it receives the whole catalog at the next start.
                 Ok(_) => (vec![format!("shard {to} has stopped")], None),
                 Err(_elapsed) => (Vec::new(), Some((to, answer))),
@@ -87,9 +87,10 @@ impl Replicas {
     pub(crate) async fn adopt(&mut self, catalog: Catalog, members: Members) {
         self.wait_for_all().await;
         let shard = Rc::clone(&self.shard);
-        let question = Question::Adopt(catalog.clone(), members.clone());
+        let question = ShardRequest::Adopt(catalog.clone(), members.clone());
         let others = (0..shard.shards).filter(|to| *to != shard.index);
-        self.behind = others.map(|to| (to, shard.tell(to, question.clone()))).collect();
+        self.behind =
+            others.map(|to| (to, shard.call_shard_reliably(to, question.clone()))).collect();
         for problem in adopt(&shard, catalog, members).await {
             tracing::error!("problem while applying a catalog change: {problem}");
         }
@@ -102,18 +103,22 @@ impl Replicas {
     /// # Errors
     /// Fails without an effect if the catalog rejects the change. Also fails if a core has not applied the change in
     /// time or reports a problem, but then the change still takes effect.
-    pub(crate) async fn apply(&mut self, parts: Vec<Part>) -> Result<Option<Applied>, ErrorReply> {
+    pub(crate) async fn apply(
+        &mut self,
+        parts: Vec<ChangePart>,
+    ) -> Result<Option<Applied>, ErrorReply> {
         self.wait_for_all().await;
         let shard = Rc::clone(&self.shard);
         for part in &parts {
-            if let Part::Log(Command::Delete { id }) = part {
+            if let ChangePart::Log(Command::Delete { id }) = part {
                 // If the deletion marker is not written here, the next start finds the log's directory and writes it.
-                deleted_logs::note(&shard, *id).await;
+                deleted_logs::mark_deleted(&shard, *id).await;
             }
         }
         let (applied, mut problems) = apply_here(&shard, &parts).await;
         let others = (0..shard.shards).filter(|to| *to != shard.index);
-        let told = others.map(|to| (to, shard.tell(to, Question::Apply(parts.clone()))));
+        let told = others
+            .map(|to| (to, shard.call_shard_reliably(to, ShardRequest::Apply(parts.clone()))));
         self.behind = told.collect();
         problems.extend(self.catch_up(CALL_WAIT).await);
         let applied = applied.map_err(|refused| refusal(&refused))?;
@@ -145,7 +150,7 @@ impl Replicas {
 
 /// The effects of a change that the partitions must follow.
 #[derive(Debug, Default)]
-pub(crate) struct Recorded {
+pub(crate) struct CatalogEffects {
     /// The effects of the catalog commands.
     pub(crate) applied: Vec<Applied>,
     /// Whether the members or the placement changed, so that this node may have new partitions.
@@ -156,28 +161,28 @@ pub(crate) struct Recorded {
 ///
 /// # Errors
 /// Fails if the catalog rejects a part of the change. That part and all later parts have no effect.
-pub(crate) fn record(shard: &Shard, parts: &[Part]) -> Result<Recorded, Refusal> {
-    let mut recorded = Recorded::default();
+pub(crate) fn record(shard: &Shard, parts: &[ChangePart]) -> Result<CatalogEffects, Refusal> {
+    let mut recorded = CatalogEffects::default();
     shard.access.changed.notify_all();
     for part in parts {
         match part {
-            Part::Begin(catalog) => shard.catalog.borrow_mut().clone_from(catalog),
-            Part::Log(command) => {
+            ChangePart::Begin(catalog) => shard.catalog.borrow_mut().clone_from(catalog),
+            ChangePart::Log(command) => {
                 recorded.applied.push(shard.catalog.borrow_mut().apply(command)?);
             }
-            Part::Placed { creation, place } => {
+            ChangePart::Placed { creation, place } => {
                 let applied = shard.catalog.borrow_mut().apply(creation)?;
                 if let Applied::Created(entry) = &applied {
                     shard.directory().place(entry.id, place);
                 }
                 recorded.applied.push(applied);
             }
-            Part::Members(command) => {
+            ChangePart::Members(command) => {
                 shard.directory().change_members(command);
                 recorded.has_moved = true;
             }
             // Counters are stored only in the global Raft group's state machine, which the cores query.
-            Part::Counters(_) => {}
+            ChangePart::Counters(_) => {}
         }
     }
     Ok(recorded)
@@ -187,15 +192,15 @@ pub(crate) fn record(shard: &Shard, parts: &[Part]) -> Result<Recorded, Refusal>
 /// effect of the last catalog command in the change, and any problems.
 pub(crate) async fn apply_here(
     shard: &Rc<Shard>,
-    parts: &[Part],
+    parts: &[ChangePart],
 ) -> (Result<Option<Applied>, Refusal>, Vec<String>) {
-    let Recorded { mut applied, has_moved } = match record(shard, parts) {
+    let CatalogEffects { mut applied, has_moved } = match record(shard, parts) {
         Ok(recorded) => recorded,
         Err(refusal) => return (Err(refusal), Vec::new()),
     };
     let mut problems = Vec::new();
     for applied in &applied {
-        problems.extend(take_effect(shard, applied).await);
+        problems.extend(apply_to_partitions(shard, applied).await);
     }
     if has_moved {
         let logs: Vec<_> = shard.catalog.borrow().iter().cloned().collect();
@@ -215,9 +220,11 @@ pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members)
     for entry in before.iter() {
         let now = shard.catalog.borrow().get(entry.id).cloned();
         match now {
-            None => problems.extend(take_effect(shard, &Applied::Deleted(entry.clone())).await),
+            None => {
+                problems.extend(apply_to_partitions(shard, &Applied::Deleted(entry.clone())).await)
+            }
             Some(now) if now.config != entry.config => {
-                problems.extend(take_effect(shard, &Applied::Altered(now)).await);
+                problems.extend(apply_to_partitions(shard, &Applied::Altered(now)).await);
             }
             Some(_) => {}
         }
@@ -227,7 +234,7 @@ pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members)
 }
 
 /// Opens, alters or deletes this core's partitions after a change to their log. Returns any problems.
-async fn take_effect(shard: &Rc<Shard>, applied: &Applied) -> Vec<String> {
+async fn apply_to_partitions(shard: &Rc<Shard>, applied: &Applied) -> Vec<String> {
     match applied {
         Applied::Created(entry) => shard.open_logs(std::slice::from_ref(entry)).await,
         Applied::Account => Vec::new(),

@@ -12,7 +12,7 @@ const VERSION: u8 = 1;
 
 /// A part of a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum ChangePart {
     /// The catalog that the first node had before the cluster was created.
     Begin(Catalog),
     /// A catalog command.
@@ -43,16 +43,16 @@ enum StoredPart {
 ///
 /// # Errors
 /// Fails if serialization fails, which is not expected to happen.
-pub(crate) fn encode(parts: &[Part]) -> Result<Vec<u8>, MalformedCommand> {
+pub(crate) fn encode(parts: &[ChangePart]) -> Result<Vec<u8>, MalformedCommand> {
     let stored = parts.iter().map(|part| {
         Ok(match part {
-            Part::Begin(catalog) => StoredPart::Begin(catalog.save()?),
-            Part::Log(command) => StoredPart::Log(catalog::encode(command)?),
-            Part::Placed { creation, place } => {
+            ChangePart::Begin(catalog) => StoredPart::Begin(catalog.save()?),
+            ChangePart::Log(command) => StoredPart::Log(catalog::encode(command)?),
+            ChangePart::Placed { creation, place } => {
                 StoredPart::Placed { creation: catalog::encode(creation)?, place: place.clone() }
             }
-            Part::Members(command) => StoredPart::Members(command.clone()),
-            Part::Counters(command) => StoredPart::Counters(command.clone()),
+            ChangePart::Members(command) => StoredPart::Members(command.clone()),
+            ChangePart::Counters(command) => StoredPart::Counters(command.clone()),
         })
     });
     let stored = stored.collect::<Result<Vec<_>, MalformedCommand>>()?;
@@ -64,7 +64,7 @@ pub(crate) fn encode(parts: &[Part]) -> Result<Vec<u8>, MalformedCommand> {
 ///
 /// # Errors
 /// Fails if the bytes are not a change that this release supports.
-pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<Part>, MalformedCommand> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<ChangePart>, MalformedCommand> {
     let Some((&VERSION, archive)) = bytes.split_first() else {
         return Err(MalformedCommand::UnknownVersion { found: bytes.first().copied() });
     };
@@ -72,13 +72,13 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<Part>, MalformedCommand> {
         .map_err(MalformedCommand::Archive)?;
     let parts = stored.into_iter().map(|part| {
         Ok(match part {
-            StoredPart::Begin(catalog) => Part::Begin(Catalog::restore(&catalog)?),
-            StoredPart::Log(command) => Part::Log(catalog::decode(&command)?),
+            StoredPart::Begin(catalog) => ChangePart::Begin(Catalog::restore(&catalog)?),
+            StoredPart::Log(command) => ChangePart::Log(catalog::decode(&command)?),
             StoredPart::Placed { creation, place } => {
-                Part::Placed { creation: catalog::decode(&creation)?, place }
+                ChangePart::Placed { creation: catalog::decode(&creation)?, place }
             }
-            StoredPart::Members(command) => Part::Members(command),
-            StoredPart::Counters(command) => Part::Counters(command),
+            StoredPart::Members(command) => ChangePart::Members(command),
+            StoredPart::Counters(command) => ChangePart::Counters(command),
         })
     });
     parts.collect()

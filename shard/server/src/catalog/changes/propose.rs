@@ -186,11 +186,12 @@ async fn require_space(shard: &Shard, command: &Command) -> Result<(), ErrorRepl
 
 /// Returns the bytes that can still be reserved for in-memory logs.
 fn memory_left(shard: &Shard) -> u64 {
-    let promised: u64 = shard.catalog.borrow().iter().map(|entry| promise(&entry.config)).sum();
+    let promised: u64 =
+        shard.catalog.borrow().iter().map(|entry| reserved_memory_bytes(&entry.config)).sum();
     shard.config.memory_log_bytes_max().saturating_sub(promised)
 }
 
-fn promise(config: &LogConfig) -> u64 {
+fn reserved_memory_bytes(config: &LogConfig) -> u64 {
     match config.storage {
         LogStorage::Memory => config.memory_bytes_max.saturating_mul(u64::from(config.partitions)),
         LogStorage::Durable => 0,
@@ -210,8 +211,8 @@ fn require_memory(
         );
         return Err(ErrorReply::new(ErrorCode::InvalidConfig, text));
     }
-    let left = memory_left(shard) + replaced.map_or(0, promise);
-    let wanted = promise(config);
+    let left = memory_left(shard) + replaced.map_or(0, reserved_memory_bytes);
+    let wanted = reserved_memory_bytes(config);
     if wanted <= left {
         return Ok(());
     }

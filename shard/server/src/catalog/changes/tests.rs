@@ -80,24 +80,24 @@ fn create(name: &str) -> Request {
 fn a_deletion_is_acknowledged_only_when_every_core_has_made_it() {
     with_two_cores(|shard, follower| {
         Box::pin(async move {
-            let mut changes = Changes::new(&shard, CatalogLog::in_memory());
-            changes.make(&create("a")).await.unwrap();
+            let mut changes = ChangeExecutor::new(&shard, CatalogLog::in_memory());
+            changes.execute_change(&create("a")).await.unwrap();
             let id = shard.catalog.borrow().by_name("a").unwrap().id;
             assert_eq!(follower.shard().partitions.of_log(id).len(), 1, "a partition each");
 
             follower.deaf.set(true);
             let delete = DeleteLog { name: "a".into() };
-            let refused = changes.make(&delete.into()).await.unwrap_err();
+            let refused = changes.execute_change(&delete.into()).await.unwrap_err();
             assert_eq!(refused.code(), Some(ErrorCode::DeadlineExceeded), "{refused}");
             assert_eq!(follower.shard().partitions.of_log(id).len(), 1, "it still serves");
 
             // The next change is rejected, because the lagging core would miss it or apply it out of order.
-            let refused = changes.make(&create("b")).await.unwrap_err();
+            let refused = changes.execute_change(&create("b")).await.unwrap_err();
             assert_eq!(refused.code(), Some(ErrorCode::Busy), "{refused}");
             assert_eq!(shard.catalog.borrow().by_name("b"), None);
 
             follower.deaf.set(false);
-            while let Err(refused) = changes.make(&create("b")).await {
+            while let Err(refused) = changes.execute_change(&create("b")).await {
                 assert_eq!(refused.code(), Some(ErrorCode::Busy), "{refused}");
                 time::sleep(Duration::from_millis(1)).await;
             }
@@ -111,13 +111,13 @@ fn a_deletion_is_acknowledged_only_when_every_core_has_made_it() {
 fn every_core_opens_its_share_of_added_partitions_and_keeps_those_it_has() {
     with_two_cores(|shard, follower| {
         Box::pin(async move {
-            let mut changes = Changes::new(&shard, CatalogLog::in_memory());
-            changes.make(&create("a")).await.unwrap();
+            let mut changes = ChangeExecutor::new(&shard, CatalogLog::in_memory());
+            changes.execute_change(&create("a")).await.unwrap();
             let id = shard.catalog.borrow().by_name("a").unwrap().id;
             let before = shard.partitions.of_log(id);
             let add = AddPartitions { name: "a".into(), partitions: 4 };
             for _again in 0..2 {
-                let added = changes.make(&add.clone().into()).await.unwrap();
+                let added = changes.execute_change(&add.clone().into()).await.unwrap();
                 let Response::AddPartitions(description) = added else { panic!("{added:?}") };
                 assert_eq!(description.partitions.len(), 4);
             }
@@ -134,13 +134,13 @@ fn every_core_opens_its_share_of_added_partitions_and_keeps_those_it_has() {
 fn a_creation_that_a_core_does_not_make_in_time_is_made_once_by_it_later() {
     with_two_cores(|shard, follower| {
         Box::pin(async move {
-            let mut changes = Changes::new(&shard, CatalogLog::in_memory());
+            let mut changes = ChangeExecutor::new(&shard, CatalogLog::in_memory());
             follower.deaf.set(true);
-            let refused = changes.make(&create("a")).await.unwrap_err();
+            let refused = changes.execute_change(&create("a")).await.unwrap_err();
             assert_eq!(refused.code(), Some(ErrorCode::DeadlineExceeded), "{refused}");
             follower.deaf.set(false);
             loop {
-                match changes.make(&create("a")).await {
+                match changes.execute_change(&create("a")).await {
                     Err(refused) if refused.is(ErrorCode::LogExists) => break,
                     Err(refused) if refused.is(ErrorCode::Busy) => {}
                     other => panic!("{other:?}"),
@@ -157,11 +157,16 @@ fn a_creation_that_a_core_does_not_make_in_time_is_made_once_by_it_later() {
 fn a_log_that_some_cores_have_removed_is_not_described_without_their_partitions() {
     with_two_cores(|shard, follower| {
         Box::pin(async move {
-            let mut changes = Changes::new(&shard, CatalogLog::in_memory());
-            changes.make(&create("a")).await.unwrap();
+            let mut changes = ChangeExecutor::new(&shard, CatalogLog::in_memory());
+            changes.execute_change(&create("a")).await.unwrap();
             let entry = shard.catalog.borrow().by_name("a").unwrap().clone();
-            let describe =
-                || request::of_node(&shard, DescribeLog { name: "a".into() }.into(), false);
+            let describe = || {
+                request::execute_node_request(
+                    &shard,
+                    DescribeLog { name: "a".into() }.into(),
+                    false,
+                )
+            };
             let described = describe().await.unwrap();
             assert!(matches!(described, Response::DescribeLog(log) if log.partitions.len() == 2));
 

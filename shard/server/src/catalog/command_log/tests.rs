@@ -27,7 +27,7 @@ fn a_deletion_gets_the_reserve_and_not_who_waits_for_space() {
             file::create_dir_all("/data/logs").await.unwrap();
             let (log, _) = CatalogLog::open(&shard).await.unwrap();
             let recycle = crate::partitions::disk_space::recycle(&shard).unwrap();
-            reserve::keep(&recycle).await;
+            reserve::ensure_reserve(&recycle).await;
             sim.set_disk_capacity(node, Some(sim.used_space(node)));
             let delete = Command::Delete { id: LogId::new(1) };
             let full = loop {

@@ -75,7 +75,7 @@ pub fn recover(
     on_a_core("recover", move || {
         let data = data.clone();
         async move {
-            let store = RaftStore::open(&membership::agreed(&data), &recycle_folder(&data))
+            let store = RaftStore::open(&membership::raft_directory(&data), &recycle_folder(&data))
                 .await
                 .map_err(text)?;
             let recovered = recover_groups(&store, &data, survivor, mode).await;
@@ -116,7 +116,7 @@ async fn recover_groups(
         for command in store.commands_after_snapshot(group) {
             epochs.apply(&command).map_err(text)?;
         }
-        epochs.keep_only(survivor, global.members.wanted(group).into_keys());
+        epochs.keep_only(survivor, global.members.desired_replication(group).into_keys());
         store.force_single_member(group, survivor, epochs.save()).await.map_err(text)?;
     }
     remember_replica_counts(&global, data).await?;
@@ -129,7 +129,7 @@ async fn recover_groups(
 /// Saves the replica counts, so that the logs regain their replicas when new nodes join, as after a restore.
 async fn remember_replica_counts(global: &GlobalState, data: &Path) -> Result<(), String> {
     let count = |entry: &LogEntry| {
-        let place = global.members.place(entry.id).filter(|_| !is_internal(&entry.name))?;
+        let place = global.members.placement_of(entry.id).filter(|_| !is_internal(&entry.name))?;
         let replicas = u32::try_from(place.partitions.first()?.order.len()).ok()?;
         (replicas > 1).then_some(ReplicaCount {
             log: entry.id,
@@ -150,7 +150,7 @@ fn report(global: &GlobalState, data: &Path, survivor: NodeId) -> RecoveryReport
         let key = |partition| PartitionKey { log: entry.id, partition };
         let folder = |partition| {
             members
-                .keeps(survivor, key(partition))
+                .has_replica(survivor, key(partition))
                 .then(|| partition_folder(data, entry.id, partition))
         };
         RecoveredLog {

@@ -14,7 +14,7 @@ use pyralog_log::batch::{BatchHeader, HEADER_BYTES};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{LogId, Offset, PartitionId, Timestamp};
 use pyralog_log::merkle::{NODE_BYTES, Node};
-use pyralog_log::partition::{AppendNow, PartitionConfig, Proofs, Storage, Ticket};
+use pyralog_log::partition::{ImmediateAppendResult, PartitionConfig, Proofs, Storage, Ticket};
 use pyralog_log::partition_file::{Partition, TreeRestore};
 use pyralog_log::proof::{Checkpoint, NodeKey};
 use pyralog_log::restore::{PartitionRestore, RestoredPartition};
@@ -25,12 +25,12 @@ use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_wire::LogConfig;
 use pyralog_wire::message::{ChangeAccount, CounterConfig, SpaceConfig, WrappedKey};
 
-use super::{Nobody, OfflineError, on_a_core, partition_folder};
+use super::{NoopCompletions, OfflineError, on_a_core, partition_folder};
 use crate::catalog::command_log::{SEGMENT_BYTES, command_batch};
 use crate::catalog::{Catalog, Command, LogEntry};
 use crate::cluster::restored::{self, ReplicaCount};
 use crate::data_dir::node_key;
-use crate::data_dir::{Foundation, Identity, OBELISK_FOLDER, SCARAB_FOLDER};
+use crate::data_dir::{Identity, OBELISK_FOLDER, PendingDataDir, SCARAB_FOLDER};
 use crate::limits::{NODE_ID_MAX, RESTORE_READ_BYTES, RESTORED_LOG_ID_MAX};
 use crate::ownership::CATALOG_LOG;
 use crate::partitions::{partition_config, proofs, recycle_folder};
@@ -41,7 +41,7 @@ const COMMANDS_AT_ONCE: usize = 256;
 
 /// The contents to restore. The caller has already verified the integrity of the files.
 #[derive(Clone, Debug)]
-pub struct RestoreOrder {
+pub struct RestorePlan {
     /// The logs, ordered by id.
     pub logs: Vec<RestoreLog>,
     /// The counters.
@@ -105,7 +105,7 @@ pub struct RestoreCounter {
 
 /// The summary of a completed restore.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Restored {
+pub struct RestoreSummary {
     /// The node id of the new directory.
     pub node_id: u64,
     /// The cluster id of the new directory.
@@ -146,11 +146,11 @@ type Outcome<T> = Result<T, RestoreFailed>;
 /// # Errors
 /// Fails if the directory exists and is not empty, or if a file cannot be read or written. A partly restored directory
 /// must be removed, and no server starts on it.
-pub fn restore(data: &Path, order: RestoreOrder) -> Result<Outcome<Restored>, OfflineError> {
-    let foundation = Foundation::lay(data)?;
+pub fn restore(data: &Path, order: RestorePlan) -> Result<Outcome<RestoreSummary>, OfflineError> {
+    let foundation = PendingDataDir::prepare_directory(data)?;
     let draw = || rng::entropy_u64() % NODE_ID_MAX + 1;
     let (node_id, cluster_id) = (draw(), draw());
-    let maker = Maker { data: data.to_owned(), cluster_id, key: node_key::open(data)? };
+    let maker = RestoreTarget { data: data.to_owned(), cluster_id, key: node_key::open(data)? };
     let (restored, created_us) = match on_a_core("restore", move || {
         let (maker, order) = (maker.clone(), order.clone());
         async move { fill(&maker, &order).await.map(|restored| (restored, time::unix_us())) }
@@ -159,21 +159,21 @@ pub fn restore(data: &Path, order: RestoreOrder) -> Result<Outcome<Restored>, Of
         Err(failed) => return Ok(Err(failed)),
     };
     foundation.finish(Identity { node_id, cluster_id, created_us })?;
-    Ok(Ok(Restored { node_id, cluster_id, ..restored }))
+    Ok(Ok(RestoreSummary { node_id, cluster_id, ..restored }))
 }
 
 /// The path and the identity of the directory that is being restored.
 #[derive(Clone)]
-struct Maker {
+struct RestoreTarget {
     data: PathBuf,
     cluster_id: u64,
     /// The key that signs the checkpoints of restored trees, and that the server will use.
     key: NodeKey,
 }
 
-async fn fill(maker: &Maker, order: &RestoreOrder) -> Outcome<Restored> {
+async fn fill(maker: &RestoreTarget, order: &RestorePlan) -> Outcome<RestoreSummary> {
     let data = &maker.data;
-    let mut restored = Restored::default();
+    let mut restored = RestoreSummary::default();
     let commands = commands(&order.logs, &order.accounts).map_err(failed("the catalog"))?;
     for log in &order.logs {
         for partition in &log.partitions {
@@ -197,13 +197,13 @@ async fn fill(maker: &Maker, order: &RestoreOrder) -> Outcome<Restored> {
     raise(&data.join(SCARAB_FOLDER), "shard-0", Options::default().mode, mark)
         .await
         .map_err(failed("the id high-water mark"))?;
-    note_replicas(data, &order.logs).await.map_err(failed("the replica counts"))?;
+    save_replica_counts(data, &order.logs).await.map_err(failed("the replica counts"))?;
     fill_catalog(data, &commands).await.map_err(failed("the catalog"))?;
     Ok(restored)
 }
 
 /// Saves the replica counts, which are applied if the server becomes a cluster.
-async fn note_replicas(data: &Path, logs: &[RestoreLog]) -> Result<(), String> {
+async fn save_replica_counts(data: &Path, logs: &[RestoreLog]) -> Result<(), String> {
     let count = |log: &RestoreLog| {
         let (replicas, quorum) = log.replicas?;
         Some(ReplicaCount { log: log.entry.id, replicas, quorum, applied: 1 })
@@ -228,7 +228,7 @@ async fn raise(folder: &Path, name: &str, mode: Mode, value: u64) -> Result<(), 
 /// Writes the segments, then opens and closes the partition so that recovery scans all of it. Returns the bytes written
 /// and the number of corrupt ranges.
 async fn fill_partition(
-    maker: &Maker,
+    maker: &RestoreTarget,
     log: &RestoreLog,
     order: &RestorePartition,
 ) -> Result<(u64, u64), String> {
@@ -267,7 +267,7 @@ async fn fill_partition(
         key_index: false,
         ..partition_config(&log.entry, order.partition, storage)
     };
-    let opened = Partition::open(config, Rc::new(Nobody)).await;
+    let opened = Partition::open(config, Rc::new(NoopCompletions)).await;
     let (opened, report) = opened.map_err(|error| error.to_string())?;
     let marks = opened.watermarks();
     opened.close().await;
@@ -304,13 +304,13 @@ async fn fill_catalog(data: &Path, commands: &[Command]) -> Result<(), String> {
         segment_bytes: SEGMENT_BYTES,
         ..PartitionConfig::new(CATALOG_LOG, PartitionId::ZERO, storage)
     };
-    let opened = Partition::open(config, Rc::new(Nobody)).await;
+    let opened = Partition::open(config, Rc::new(NoopCompletions)).await;
     let (partition, _) = opened.map_err(|error| error.to_string())?;
     for some in commands.chunks(COMMANDS_AT_ONCE) {
         for command in some {
             let now = Timestamp::new(time::unix_us());
             let batch = command_batch(command, now).map_err(|error| error.to_string())?;
-            if let AppendNow::Refused(error) =
+            if let ImmediateAppendResult::Refused(error) =
                 partition.append(&batch, Durability::Memory, Ticket::default())
             {
                 return Err(error.to_string());

@@ -8,14 +8,14 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use pyralog_log::ids::Offset;
-use pyralog_log::pace::Pace;
+use pyralog_log::pace::BackgroundRateLimiter;
 use pyralog_log::partition::ReadError;
 use pyralog_log::partition_file::{Checksums, Partition};
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_wire::message::ReplicaPart;
 
 use crate::metrics::Counter;
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::request::replicas;
 use crate::shard::Shard;
 
@@ -24,7 +24,7 @@ struct Comparison<'a> {
     shard: &'a Rc<Shard>,
     key: PartitionKey,
     partition: Partition,
-    pace: &'a Pace,
+    pace: &'a BackgroundRateLimiter,
 }
 
 /// Compares the closed segments of a replica with those on the next node that has a replica.
@@ -33,13 +33,13 @@ struct Comparison<'a> {
 /// Fails if records of the local replica cannot be read.
 pub(super) async fn compare(
     shard: &Rc<Shard>,
-    owned: &Owned,
-    pace: &Pace,
+    owned: &OwnedPartition,
+    pace: &BackgroundRateLimiter,
 ) -> Result<(), ReadError> {
     let Ok(partition) = owned.partition() else { return Ok(()) };
     let key = PartitionKey { log: owned.log(), partition: owned.number() };
     let comparison = Comparison { shard, key, partition, pace };
-    let others = replicas::others(shard, key);
+    let others = replicas::other_replica_nodes(shard, key);
     let partition = &comparison.partition;
     let mut rest = partition.comparable_from()..partition.comparable_until();
     while rest.start < rest.end && !others.is_empty() {
@@ -51,10 +51,10 @@ pub(super) async fn compare(
         rest.start = mine.next;
         for node in &others {
             // Skip replicas that are lagging or unreachable.
-            let theirs = comparison.ask(*node, ReplicaPart::Digest, &range).await;
+            let theirs = comparison.fetch_checksums(*node, ReplicaPart::Digest, &range).await;
             if let Some(theirs) = theirs.filter(|theirs| theirs.next == mine.next) {
                 if theirs.digest != mine.digest {
-                    comparison.find(*node, &others, range).await?;
+                    comparison.report_differences(*node, &others, range).await?;
                 }
                 break;
             }
@@ -64,20 +64,20 @@ pub(super) async fn compare(
 }
 
 impl Comparison<'_> {
-    async fn ask(
+    async fn fetch_checksums(
         &self,
         node: NodeId,
         part: ReplicaPart,
         range: &Range<Offset>,
     ) -> Option<Checksums> {
-        let request = replicas::request_of(self.key, part, range.clone(), 0);
-        let (next, bytes) = replicas::read_of(self.shard, node, request).await?;
+        let request = replicas::read_replica_request(self.key, part, range.clone(), 0);
+        let (next, bytes) = replicas::read_remote_replica(self.shard, node, request).await?;
         Checksums::decode(next, &bytes)
     }
 
     /// Finds and logs the records in `range` that differ from those on `node`. Marks them as corrupt if this replica
     /// has diverged.
-    async fn find(
+    async fn report_differences(
         &self,
         node: NodeId,
         others: &[NodeId],
@@ -90,11 +90,12 @@ impl Comparison<'_> {
                 break;
             }
             range.start = mine.next;
-            let theirs = self.ask(node, ReplicaPart::Checksums, &part).await.unwrap_or_default();
+            let theirs =
+                self.fetch_checksums(node, ReplicaPart::Checksums, &part).await.unwrap_or_default();
             let differing = mine.differing(&theirs);
             if let (Some(first), Some(last)) = (differing.first(), differing.last()) {
                 let rest = others.iter().copied().filter(|other| *other != node);
-                let is_wrong = self.is_wrong(rest, &part, &theirs, &differing).await;
+                let is_wrong = self.is_outvoted(rest, &part, &theirs, &differing).await;
                 let (partition, me) = (self.key, self.shard.directory().me);
                 tracing::error!(%partition, %first, %last, records = differing.len(), here = %me, there = %node, is_wrong,
                     "replicas have different records; this node's copies are repaired if the \
@@ -102,7 +103,7 @@ impl Comparison<'_> {
                 self.shard.metrics.add(Counter::DifferingRecords, differing.len() as u64);
                 for offset in differing.into_iter().filter(|_| is_wrong) {
                     // An error means that the record's batch is already marked as corrupt.
-                    self.partition.distrust(offset).await.ok();
+                    self.partition.mark_batch_corrupt(offset).await.ok();
                 }
             }
         }
@@ -111,7 +112,7 @@ impl Comparison<'_> {
 
     /// Returns whether at least one node in `rest` responds, and all that respond agree with `theirs` at the
     /// `differing` offsets.
-    async fn is_wrong(
+    async fn is_outvoted(
         &self,
         rest: impl Iterator<Item = NodeId>,
         range: &Range<Offset>,
@@ -120,7 +121,8 @@ impl Comparison<'_> {
     ) -> bool {
         let mut agreeing = 0;
         for node in rest {
-            let Some(opinion) = self.ask(node, ReplicaPart::Checksums, range).await else {
+            let Some(opinion) = self.fetch_checksums(node, ReplicaPart::Checksums, range).await
+            else {
                 continue;
             };
             let disagrees = theirs.differing(&opinion);

@@ -17,7 +17,7 @@ use crate::metrics::{GroupLag, PartitionSnapshot};
 
 /// The committed offsets of all consumer groups, as of the last scrape.
 #[derive(Debug, Default)]
-pub(super) struct Positions {
+pub(super) struct ConsumerLagTracker {
     /// The id of the offsets log.
     log: Option<LogId>,
     /// The next offset to read from the offsets log.
@@ -28,7 +28,7 @@ pub(super) struct Positions {
     count: usize,
 }
 
-impl Positions {
+impl ConsumerLagTracker {
     /// Reads the commits since the last call. The future is cancel-safe.
     pub(super) async fn follow(&mut self, service: &dyn Service) -> Result<(), ErrorReply> {
         let names = vec![POSITIONS_LOG.to_owned()];
@@ -115,7 +115,7 @@ mod tests {
     use pyralog_log::ids::Timestamp;
     use pyralog_wire::positions::encode_position;
 
-    fn commit(positions: &mut Positions, partition: u32, next: Option<u64>) {
+    fn commit(positions: &mut ConsumerLagTracker, partition: u32, next: Option<u64>) {
         let subject = Subject::Position(LogId::new(7), PartitionId::new(partition));
         let key = PositionKey { group: "g".to_owned(), subject }.encode();
         let value = next.map(|next| encode_position(Offset::new(next)));
@@ -139,7 +139,7 @@ mod tests {
         };
         let all = [partition(0, 0, true), partition(1, 90, true), partition(2, 0, false)];
         let all: Vec<_> = all.iter().collect();
-        let mut positions = Positions::default();
+        let mut positions = ConsumerLagTracker::default();
         assert_eq!(positions.lags(&all), []);
         commit(&mut positions, 0, Some(30));
         commit(&mut positions, 0, Some(40));

@@ -18,7 +18,7 @@ const LEVEL_OF_BODIES: u32 = 3;
 
 /// Returns the converted batches to append instead of `payload`, if the log stores only columnar batches and `payload`
 /// contains Kafka batches.
-pub(crate) fn for_log(
+pub(crate) fn convert_for_append(
     shard: &Shard,
     config: &LogConfig,
     payload: &[u8],
@@ -36,15 +36,15 @@ pub(crate) fn for_log(
     Some(converted.collect::<Result<Vec<_>, _>>().map(|batches| batches.concat()))
 }
 
-/// Returns whether a response contains batches that [`for_reader`] would convert.
-pub(crate) fn are_in(reply: &CoreReply) -> bool {
+/// Returns whether a response contains batches that [`convert_fetch_reply`] would convert.
+pub(crate) fn has_kafka_batches(reply: &CoreReply) -> bool {
     matches!(reply.response, Response::Fetch(_) | Response::FetchKey(_))
         && reply.payload.pieces().any(|piece| has_body(piece, BodyKind::Kafka))
 }
 
 /// Converts the Kafka batches of a response to the columnar format. Shortens the result to `bytes_max`, but keeps at
 /// least one batch.
-pub(crate) async fn for_reader(mut reply: CoreReply, bytes_max: usize) -> CoreReply {
+pub(crate) async fn convert_fetch_reply(mut reply: CoreReply, bytes_max: usize) -> CoreReply {
     let (mut converted, mut bytes) = (Vec::new(), 0);
     let batches = reply.payload.pieces().flat_map(|piece| Items::new(piece).batches().flatten());
     for batch in batches {

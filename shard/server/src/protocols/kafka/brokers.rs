@@ -19,7 +19,7 @@ use pyralog_wire::Response;
 use pyralog_wire::message::{ListReplicas, ShardAddress};
 
 use crate::cluster::endpoints::{self, Endpoints};
-use crate::cluster::{Directory, Home};
+use crate::cluster::{Directory, ServingNode};
 use crate::links::Health;
 use crate::ownership;
 use crate::shard::Shard;
@@ -200,9 +200,9 @@ impl BrokerView {
         };
         let leader = known.map(|(node, _)| node);
         let has_ended = |node: &NodeId| view.get(node).is_some_and(|it| it.health == Health::Gone);
-        let leader = match directory.home(key.log, key.partition) {
+        let leader = match directory.serving_node(key.log, key.partition) {
             // The other replicas may have elected a leader, and redirect the client to it.
-            Home::Unknown => {
+            ServingNode::Unknown => {
                 leader.iter().chain(&nodes).filter(|it| !has_ended(it)).find_map(|it| peer(*it))
             }
             _ => leader.filter(|it| !has_ended(it)).map(|node| peer(node).unwrap_or(me)),
@@ -219,7 +219,7 @@ impl BrokerView {
 
     pub(super) fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {
         if let Some(directory) = &self.shard.directory
-            && let Home::Node(node) = directory.home(log, partition)
+            && let ServingNode::Node(node) = directory.serving_node(log, partition)
             && self.peer_addresses(directory, &directory.endpoints.borrow(), node).is_some()
         {
             return LeaderLocation::OtherNode;

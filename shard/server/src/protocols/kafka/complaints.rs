@@ -11,18 +11,18 @@ use pyralog_runtime::time::Monotonic;
 const CLIENTS_MAX: usize = 1000;
 
 /// The minimum interval between two log messages about the same client.
-const AGAIN_AFTER: Duration = Duration::from_hours(1);
+const CLIENT_LOG_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The time at which this core last logged each client, keyed by address without the port.
 #[derive(Debug, Default)]
-pub(crate) struct Complaints(RefCell<BTreeMap<String, Monotonic>>);
+pub(crate) struct ClientErrorLogLimiter(RefCell<BTreeMap<String, Monotonic>>);
 
-impl Complaints {
+impl ClientErrorLogLimiter {
     /// Returns whether a client should be logged now. `peer` is its address and port.
     pub(crate) fn is_due(&self, peer: &str, now: Monotonic) -> bool {
         let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
         let mut named = self.0.borrow_mut();
-        let is_recent = |at: &Monotonic| now.since(*at) < AGAIN_AFTER;
+        let is_recent = |at: &Monotonic| now.since(*at) < CLIENT_LOG_INTERVAL;
         if named.get(host).is_some_and(is_recent) {
             return false;
         }
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn a_client_is_named_once_in_a_while() {
-        let complaints = Complaints::default();
+        let complaints = ClientErrorLogLimiter::default();
         let at = |hours| Monotonic::ZERO + Duration::from_hours(hours);
         assert!(complaints.is_due("10.0.0.7:1", at(0)));
         assert!(!complaints.is_due("10.0.0.7:2", at(0)), "another connection");

@@ -17,11 +17,11 @@ use pyralog_wire::message::{AskCoordinator, CoordinatorAnswered};
 use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
-use super::complaints::Complaints;
+use super::complaints::ClientErrorLogLimiter;
 use super::term::{Term, deposed};
 use super::{is_upgraded, shares, transactions};
 use crate::catalog::Catalog;
-use crate::connection::unless;
+use crate::connection::run_until_interrupted;
 use crate::service::{CoreReply, Payload, PendingRequest};
 use crate::shard::{Phase, Shard};
 
@@ -45,7 +45,7 @@ pub(crate) struct Coordinator {
     is_watched: Cell<bool>,
     pub(super) has_watched_transactions: Cell<bool>,
     pub(super) has_watched_shares: Cell<bool>,
-    pub(crate) complaints: Complaints,
+    pub(crate) complaints: ClientErrorLogLimiter,
     /// The number of open Kafka client connections.
     pub(crate) connections: Cell<usize>,
     /// Fires when the node loses contact with the majority of its cluster.
@@ -55,7 +55,7 @@ pub(crate) struct Coordinator {
 impl Coordinator {
     /// Makes the coordinator recheck its term, because another node may lead the offsets log now or may have led it in
     /// between.
-    pub(crate) fn look(&self) {
+    pub(crate) fn recheck_term(&self) {
         self.changed.notify_all();
     }
 
@@ -117,7 +117,11 @@ impl Coordinator {
 }
 
 /// Handles a coordinator request for a group whose committed offsets are in a partition of this core.
-pub(crate) fn answer(pending: PendingRequest, asked: AskCoordinator, request: Vec<u8>) {
+pub(crate) fn handle_coordinator_request(
+    pending: PendingRequest,
+    asked: AskCoordinator,
+    request: Vec<u8>,
+) {
     let shard = Rc::clone(pending.shard());
     let has_positions =
         shard.catalog.borrow().get(asked.log).is_some_and(|log| log.name == POSITIONS_LOG);
@@ -133,17 +137,17 @@ pub(crate) fn answer(pending: PendingRequest, asked: AskCoordinator, request: Ve
         }
         start_watching(&shard);
         if Transactions::handles(&request) {
-            Box::pin(transactions::answer(pending, term, request)).await;
+            Box::pin(transactions::handle_transaction_request(pending, term, request)).await;
         } else if Shares::handles(&request) {
-            Box::pin(shares::answer(pending, term, request)).await;
+            Box::pin(shares::handle_share_request(pending, term, request)).await;
         } else {
-            answer_member(&shard, pending, term, request);
+            handle_member_request(&shard, pending, term, request);
         }
     };
     spawn(answering).detach(); // The task owns the request.
 }
 
-fn answer_member(shard: &Rc<Shard>, pending: PendingRequest, term: Term, request: Vec<u8>) {
+fn handle_member_request(shard: &Rc<Shard>, pending: PendingRequest, term: Term, request: Vec<u8>) {
     let coordinator = &shard.coordinator;
     coordinator.last_ticket.update(|ticket| ticket + 1);
     let ticket = coordinator.last_ticket.get();
@@ -166,7 +170,7 @@ fn answer_member(shard: &Rc<Shard>, pending: PendingRequest, term: Term, request
         let error = ErrorReply::new(ErrorCode::InvalidRequest, malformed.to_string());
         finish(shard, ticket, Err(error));
     }
-    carry_out(shard, term, commands);
+    execute_group_commands(shard, term, commands);
     coordinator.changed.notify_all();
     start_watching(shard);
 }
@@ -195,7 +199,7 @@ pub(super) fn now() -> Duration {
 
 /// Executes commands. A response is sent only after the state that it exposes is committed, and this node is confirmed
 /// to be the coordinator.
-fn carry_out(shard: &Rc<Shard>, term: Term, commands: Vec<Command>) {
+fn execute_group_commands(shard: &Rc<Shard>, term: Term, commands: Vec<Command>) {
     let mut responses = Vec::new();
     for command in commands {
         match command {
@@ -256,10 +260,10 @@ async fn watch(shard: Rc<Shard>) {
         }
         let mut commands = Vec::new();
         let next = coordinator.groups.borrow_mut().expire(now(), &mut commands);
-        carry_out(&shard, term, commands);
+        execute_group_commands(&shard, term, commands);
         let Some(next) = next else { break };
         let sleeping = time::sleep(next.saturating_sub(now()));
-        unless(stopping, unless(changed, sleeping)).await;
+        run_until_interrupted(stopping, run_until_interrupted(changed, sleeping)).await;
     }
     coordinator.is_watched.set(false);
 }

@@ -9,16 +9,16 @@ use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::coordinator::{now, reply};
 use super::term::Term;
-use crate::connection::unless;
+use crate::connection::run_until_interrupted;
 use crate::metrics::Counter;
 use crate::service::PendingRequest;
 use crate::shard::{Phase, Shard};
 
 /// The maximum delay before an expired record lock is persisted, if no member requests its partition.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOCK_EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Handles a share group request from a member's connection or from an admin tool.
-pub(super) async fn answer(pending: PendingRequest, term: Term, request: Vec<u8>) {
+pub(super) async fn handle_share_request(pending: PendingRequest, term: Term, request: Vec<u8>) {
     let shard = Rc::clone(pending.shard());
     let coordinator = &shard.coordinator;
     let known = coordinator.shares.take().filter(|shares| !shares.is_over());
@@ -37,10 +37,10 @@ pub(super) async fn answer(pending: PendingRequest, term: Term, request: Vec<u8>
 async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
     loop {
-        unless(shard.phase_changed(), time::sleep(LOOK_EVERY)).await;
+        run_until_interrupted(shard.phase_changed(), time::sleep(LOCK_EXPIRY_INTERVAL)).await;
         let known = coordinator.shares.borrow().clone();
         let Some(shares) = known.filter(|_| shard.phase() < Phase::Quiet) else { break };
-        let has_queues = shares.look_after(&coordinator.groups, now()).await;
+        let has_queues = shares.run_maintenance(&coordinator.groups, now()).await;
         shard.metrics.add(Counter::ShareRecordsGivenUp, shares.take_given_up());
         if !has_queues {
             break;

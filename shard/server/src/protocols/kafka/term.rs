@@ -12,12 +12,12 @@ use pyralog_runtime::time;
 use pyralog_wire::message::{Acks, Append, AskCoordinator};
 use pyralog_wire::{ErrorCode, ErrorReply, Request};
 
-use super::Here;
-use crate::cluster::Reign;
+use super::KafkaCore;
+use crate::cluster::LeaderEpoch;
 use crate::limits::{APPEND_WAIT, LEADER_WAIT};
-use crate::partitions::Owned;
-use crate::service::asking::{Asked, append_here, ask};
-use crate::service::{Subject, busy};
+use crate::partitions::OwnedPartition;
+use crate::service::asking::{ResponseFuture, append_here, submit_request};
+use crate::service::{RequestTarget, busy};
 use crate::shard::{Phase, Shard};
 
 /// An uninterrupted period during which this core is the coordinator.
@@ -32,17 +32,20 @@ pub(super) struct Term {
 impl Term {
     pub(super) fn current(shard: &Shard, positions: AskCoordinator) -> Self {
         let owned = shard.partitions.get(positions.log, positions.partition);
-        Self { positions, epoch: owned.and_then(|owned| owned.reign().as_ref().map(Reign::epoch)) }
+        Self {
+            positions,
+            epoch: owned.and_then(|owned| owned.led_epoch().as_ref().map(LeaderEpoch::epoch)),
+        }
     }
 
     /// Returns a broker whose requests to the offsets log fail once this term has ended.
     pub(super) fn broker(self, shard: &Rc<Shard>) -> Broker {
-        Here { term: Some(self), ..Here::server(shard) }.into_broker()
+        KafkaCore { term: Some(self), ..KafkaCore::server(shard) }.into_broker()
     }
 
     /// Confirms with a quorum that no other node had taken over at the time of the call.
     pub(super) async fn confirm(self, shard: &Shard) -> Result<(), ErrorReply> {
-        let leading = self.partition(shard)?.reign().as_ref().map(Reign::leading);
+        let leading = self.partition(shard)?.led_epoch().as_ref().map(LeaderEpoch::leading);
         match leading {
             Some(leading) if !leading.confirm().await => Err(deposed()),
             _ => Ok(()),
@@ -57,29 +60,29 @@ impl Term {
     ) -> Result<(), ErrorReply> {
         let AskCoordinator { log, partition } = self.positions;
         let append = Append { log, partition, durability: None, acks: Acks::Quorum };
-        self.ask(shard, append.into(), batches).await?.await.map(drop)
+        self.submit_fenced(shard, append.into(), batches).await?.await.map(drop)
     }
 
     /// Submits a request to the Service. Fails if the request targets the offsets log and the term has ended.
-    pub(super) async fn ask(
+    pub(super) async fn submit_fenced(
         self,
         shard: &Rc<Shard>,
         request: Request,
         payload: Vec<u8>,
-    ) -> Result<Asked, ErrorReply> {
-        if !matches!(Subject::of(&request), Subject::Partition(log, _) if log == self.positions.log)
+    ) -> Result<ResponseFuture, ErrorReply> {
+        if !matches!(RequestTarget::of(&request), RequestTarget::Partition(log, _) if log == self.positions.log)
         {
-            return Ok(ask(shard, request, payload).await);
+            return Ok(submit_request(shard, request, payload).await);
         }
         let Request::Append(append) = request else {
             self.partition(shard)?;
-            return Ok(ask(shard, request, payload).await);
+            return Ok(submit_request(shard, request, payload).await);
         };
         let deadline = time::now() + LEADER_WAIT;
         // Without this lock, a later append could overtake one that is waiting for buffer space.
         let _turn = shard.coordinator.appending.take().await;
         while time::now() < deadline && shard.phase() < Phase::Quiet {
-            let relief = shard.relief();
+            let relief = shard.capacity_released();
             if let Some(asked) = append_here(shard, &*self.partition(shard)?, append, &payload) {
                 return Ok(asked);
             }
@@ -88,7 +91,7 @@ impl Term {
         Err(busy("the offsets log cannot accept appends at the moment"))
     }
 
-    fn partition(self, shard: &Shard) -> Result<Rc<Owned>, ErrorReply> {
+    fn partition(self, shard: &Shard) -> Result<Rc<OwnedPartition>, ErrorReply> {
         let owned = shard.partitions.get(self.positions.log, self.positions.partition);
         let is_current = Self::current(shard, self.positions) == self;
         owned.filter(|owned| is_current && shard.serves(owned)).ok_or_else(deposed)

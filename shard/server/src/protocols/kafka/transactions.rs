@@ -9,27 +9,27 @@ use pyralog_log::partition_file::Partition;
 use pyralog_runtime::{spawn, time};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use super::Here;
+use super::KafkaCore;
 use super::coordinator::{now, reply};
 use super::term::Term;
-use crate::connection::unless;
+use crate::connection::run_until_interrupted;
 use crate::data_dir::membership::FEATURE_LEVEL;
-use crate::partitions::Owned;
+use crate::partitions::OwnedPartition;
 use crate::service::PendingRequest;
 use crate::shard::{Phase, Shard};
 
 /// The age at which a partition reports an open transaction to the coordinator.
-const ASK_AFTER: Duration = Duration::from_secs(10);
+const OPEN_TRANSACTION_REPORT_AGE: Duration = Duration::from_secs(10);
 
 /// The maximum delay before a transaction that has timed out is aborted.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const TRANSACTION_EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The first [`FEATURE_LEVEL`] at which nodes hide uncommitted transactions from readers.
 const LEVEL_OF_TRANSACTIONS: u32 = 2;
 
 /// Returns a broker through which this core sends its own requests.
 pub(crate) fn broker(shard: &Rc<Shard>) -> Broker {
-    Here::server(shard).into_broker()
+    KafkaCore::server(shard).into_broker()
 }
 
 /// Returns the transactions that this core coordinates. Creates new state if there is none or its term has ended.
@@ -42,7 +42,11 @@ fn transactions(shard: &Rc<Shard>, term: Term) -> Rc<Transactions> {
 }
 
 /// Handles a transaction request from a producer or from an admin tool.
-pub(super) async fn answer(pending: PendingRequest, term: Term, request: Vec<u8>) {
+pub(super) async fn handle_transaction_request(
+    pending: PendingRequest,
+    term: Term,
+    request: Vec<u8>,
+) {
     let shard = Rc::clone(pending.shard());
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level < LEVEL_OF_TRANSACTIONS && !Transactions::is_about_positions(&request) {
@@ -72,21 +76,21 @@ async fn watch(shard: Rc<Shard>) {
         let stopping = shard.phase_changed();
         let known = coordinator.transactions.borrow().clone();
         let Some(transactions) = known else { break };
-        let Some(wait) = transactions.look_after().await else { break };
-        unless(stopping, time::sleep(wait.min(LOOK_EVERY))).await;
+        let Some(wait) = transactions.run_timeouts().await else { break };
+        run_until_interrupted(stopping, time::sleep(wait.min(TRANSACTION_EXPIRY_INTERVAL))).await;
     }
     coordinator.has_watched_transactions.set(false);
 }
 
 /// Requests the abort of a partition's long-open transactions that no coordinator will end. Records can arrive after
 /// their transaction has ended, and would otherwise block readers forever.
-pub(crate) async fn end_forgotten(
+pub(crate) async fn abort_abandoned_transactions(
     shard: &Rc<Shard>,
-    owned: &Owned,
+    owned: &OwnedPartition,
     partition: &Partition,
     now: Timestamp,
 ) {
-    let us = i64::try_from(ASK_AFTER.as_micros()).unwrap_or(i64::MAX);
+    let us = i64::try_from(OPEN_TRANSACTION_REPORT_AGE.as_micros()).unwrap_or(i64::MAX);
     let before = Timestamp::new(now.get().saturating_sub(us));
     for session in partition.open_transactions(before) {
         if shard.serves(owned) {

@@ -6,14 +6,14 @@
 //! - **Numbers are unique.** A reservation starts where the previous reservation of any node ended
 //!   ([`pyralog_replication::counters`]). This holds unconditionally, even if a former leader was paused for hours.
 //! - **Numbers increase.** A core issues numbers only while its node holds the leader lease, and asks core 0 again when
-//!   the lease expires ([`Lead`]). It first returns any reservation left from an earlier term. This relies on clocks
+//!   the lease expires ([`LeaderLease`]). It first returns any reservation left from an earlier term. This relies on clocks
 //!   that run at about the same rate.
 
 use std::rc::Rc;
 
-use pyralog_replication::counters::{Command, Reserved};
+use pyralog_replication::counters::{Command, CounterReservation};
 use pyralog_replication::ids::NodeId;
-use pyralog_replication::raft::Lead;
+use pyralog_replication::raft::LeaderLease;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_seq::counter::{Counter, CounterError, Reservations};
 use pyralog_seq::limits::VALUE_MAX;
@@ -21,15 +21,15 @@ use pyralog_seq::obelisk::Mode;
 use pyralog_seq::obelisk_file::{ObeliskError, Stat};
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Retry};
 
-use super::{Opening, State, obelisk_error, unknown};
-use crate::cluster::Home;
+use super::{CounterOpenMode, State, obelisk_error, unknown};
+use crate::cluster::ServingNode;
 use crate::limits::{LEADER_LOOK, LEADER_WAIT};
 use crate::links::LinkError;
 use crate::ownership::{self, CATALOG_SHARD};
 use crate::request;
 use crate::service::{CoreReply, PendingRequest, busy};
 use crate::shard::inbox;
-use crate::shard::message::{Answer, Question};
+use crate::shard::message::{ShardRequest, ShardResponse};
 use crate::shard::{Phase, Shard};
 
 /// A core's view of which node issues counter numbers.
@@ -38,24 +38,28 @@ pub(super) struct Issuer {
     /// The leader of the global Raft group, if known.
     leader: Option<NodeId>,
     /// This node's leader lease.
-    lead: Lead,
+    lead: LeaderLease,
 }
 
 /// Returns whether a counter that failed with this error can be reopened.
-pub(super) fn heals(error: &CounterError) -> bool {
+pub(super) fn is_reopenable(error: &CounterError) -> bool {
     let CounterError::Failed(error) = error else { return false };
     matches!(**error, ObeliskError::Superseded | ObeliskError::Unconfirmed)
 }
 
 /// Executes a counter request on the node that issues the numbers. If the issuer changes before the request has had any
 /// effect, retries on the new one, so that clients do not notice elections.
-pub(crate) async fn ask_issuer(pending: PendingRequest, request: Request) {
+pub(crate) async fn execute_on_issuer(pending: PendingRequest, request: Request) {
     let (shard, is_from_node) = (Rc::clone(pending.shard()), pending.is_from_node());
     let deadline = pending.started() + LEADER_WAIT;
     loop {
-        let outcome = match shard.counters_home() {
-            Home::Here => request::of_node(&shard, request.clone(), is_from_node).await,
-            Home::Node(node) if !is_from_node => shard.ask_node(node, request.clone()).await,
+        let outcome = match shard.counter_issuer_node() {
+            ServingNode::Here => {
+                request::execute_node_request(&shard, request.clone(), is_from_node).await
+            }
+            ServingNode::Node(node) if !is_from_node => {
+                shard.forward_counter_request(node, request.clone()).await
+            }
             _ => Err(superseded()),
         };
         let is_done = !matches!(&outcome, Err(error) if error.retry == Retry::AfterRefresh);
@@ -79,14 +83,14 @@ pub(crate) fn superseded() -> ErrorReply {
 
 impl Shard {
     /// Returns the node that issues counter numbers.
-    pub(crate) fn counters_home(&self) -> Home {
-        let Some(directory) = &self.directory else { return Home::Here };
+    pub(crate) fn counter_issuer_node(&self) -> ServingNode {
+        let Some(directory) = &self.directory else { return ServingNode::Here };
         match self.counters.issuer.get().leader {
             // Until the cluster is bootstrapped, it does not know the counters of its first node.
-            Some(_) if directory.members().is_empty() => Home::Nobody,
-            Some(leader) if leader == directory.me => Home::Here,
-            Some(leader) => Home::Node(leader),
-            None => Home::Nobody,
+            Some(_) if directory.members().is_empty() => ServingNode::Nobody,
+            Some(leader) if leader == directory.me => ServingNode::Here,
+            Some(leader) => ServingNode::Node(leader),
+            None => ServingNode::Nobody,
         }
     }
 
@@ -95,9 +99,9 @@ impl Shard {
     pub(crate) async fn set_issuer(self: &Rc<Self>, leader: Option<NodeId>) {
         // A leadership transfer ends the lease early. The node could lead again before the old lease expires, and would
         // have missed counter changes.
-        let lead = Lead { until: Monotonic::ZERO, ..self.counters.issuer.get().lead };
+        let lead = LeaderLease { until: Monotonic::ZERO, ..self.counters.issuer.get().lead };
         self.counters.issuer.set(Issuer { leader, lead });
-        if self.counters_home() == Home::Here {
+        if self.counter_issuer_node() == ServingNode::Here {
             // After an error, the next request for numbers retries.
             self.require_issuer().await.ok();
         } else {
@@ -127,7 +131,9 @@ impl Shard {
             return Ok(());
         }
         let known = self.counters.issuer.get().lead.term;
-        let Some(Answer::Lead(lead)) = self.ask_cluster(Question::Lead { known }).await else {
+        let Some(ShardResponse::Lead(lead)) =
+            self.query_cluster_core(ShardRequest::Lead { known }).await
+        else {
             return Err(superseded());
         };
         let (lead, names) = lead?;
@@ -150,22 +156,26 @@ impl Shard {
     pub(super) async fn open_agreed(
         self: &Rc<Self>,
         name: &str,
-        opening: Opening,
+        opening: CounterOpenMode,
     ) -> Result<Counter, ErrorReply> {
         match opening {
-            Opening::Existing => {}
-            Opening::Create(mode) => {
-                let new = Reserved { mode, value: 0, is_behind: false };
-                self.agree(Command::Create { counters: [(name.to_owned(), new)].into() }).await?;
+            CounterOpenMode::Existing => {}
+            CounterOpenMode::Create(mode) => {
+                let new = CounterReservation { mode, value: 0, is_behind: false };
+                self.commit_counter_change(Command::Create {
+                    counters: [(name.to_owned(), new)].into(),
+                })
+                .await?;
             }
-            Opening::Raise(to) if to <= VALUE_MAX => {
-                self.agree(Command::Raise { name: name.to_owned(), to }).await?;
+            CounterOpenMode::Raise(to) if to <= VALUE_MAX => {
+                self.commit_counter_change(Command::Raise { name: name.to_owned(), to }).await?;
             }
-            Opening::Raise(_) => return Err(obelisk_error(name, &ObeliskError::Exhausted)),
+            CounterOpenMode::Raise(_) => return Err(obelisk_error(name, &ObeliskError::Exhausted)),
         }
-        let reserved = self.ask_cluster(Question::Reserved(name.to_owned())).await;
-        let Some(Answer::Reserved(reserved)) = reserved else { return Err(superseded()) };
-        let Reserved { mode, value, is_behind } = reserved.ok_or_else(|| unknown(name))?;
+        let reserved = self.query_cluster_core(ShardRequest::Reserved(name.to_owned())).await;
+        let Some(ShardResponse::Reserved(reserved)) = reserved else { return Err(superseded()) };
+        let CounterReservation { mode, value, is_behind } =
+            reserved.ok_or_else(|| unknown(name))?;
         if is_behind {
             let text = format!(
                 "counter {name}: its latest reservations may have been lost in a cluster recovery \
@@ -178,27 +188,30 @@ impl Shard {
             return Ok(Counter::in_memory());
         }
         let (shard, name) = (Rc::clone(self), name.to_owned());
-        Ok(Counter::with(mode, Agreed { shard, name, value, is_lost: false }))
+        Ok(Counter::with_reservations(
+            mode,
+            ReplicatedReservations { shard, name, value, is_lost: false },
+        ))
     }
 
     /// Commits a counter change through the global Raft group.
-    async fn agree(self: &Rc<Self>, change: Command) -> Result<(), ErrorReply> {
-        match self.ask_cluster(Question::ChangeCounters(change)).await {
-            Some(Answer::Agreed(outcome)) => outcome,
+    async fn commit_counter_change(self: &Rc<Self>, change: Command) -> Result<(), ErrorReply> {
+        match self.query_cluster_core(ShardRequest::ChangeCounters(change)).await {
+            Some(ShardResponse::Agreed(outcome)) => outcome,
             _ => Err(ErrorCode::DeadlineExceeded.into()),
         }
     }
 
     /// Sends a query to core 0, which runs the node's Raft groups.
-    async fn ask_cluster(self: &Rc<Self>, question: Question) -> Option<Answer> {
+    async fn query_cluster_core(self: &Rc<Self>, question: ShardRequest) -> Option<ShardResponse> {
         if self.index == CATALOG_SHARD {
-            return Some(Box::pin(inbox::answer(self, question)).await);
+            return Some(Box::pin(inbox::handle_shard_request(self, question)).await);
         }
-        self.ask(CATALOG_SHARD, question).await
+        self.call_shard(CATALOG_SHARD, question).await
     }
 
     /// Forwards a counter request to another node.
-    async fn ask_node(
+    async fn forward_counter_request(
         &self,
         node: NodeId,
         request: Request,
@@ -216,7 +229,7 @@ impl Shard {
 }
 
 /// The reservations of a counter, replicated through Raft.
-struct Agreed {
+struct ReplicatedReservations {
     shard: Rc<Shard>,
     name: String,
     value: u64,
@@ -224,13 +237,19 @@ struct Agreed {
     is_lost: bool,
 }
 
-impl Agreed {
+impl ReplicatedReservations {
     async fn reserve(&self, to: u64) -> Result<(), ErrorReply> {
-        self.shard.agree(Command::Reserve { name: self.name.clone(), from: self.value, to }).await
+        self.shard
+            .commit_counter_change(Command::Reserve {
+                name: self.name.clone(),
+                from: self.value,
+                to,
+            })
+            .await
     }
 }
 
-impl Reservations for Agreed {
+impl Reservations for ReplicatedReservations {
     fn value(&self) -> u64 {
         self.value
     }

@@ -17,7 +17,7 @@ use pyralog_wire::{LogConfig, Response};
 use super::*;
 use crate::catalog::Command;
 use crate::catalog::changes::apply::apply_here;
-use crate::catalog::changes::part::Part;
+use crate::catalog::changes::part::ChangePart;
 use crate::config::DataConfig;
 use crate::limits::LANE_MESSAGES;
 use crate::shard::inbox;
@@ -40,7 +40,10 @@ fn with_core<F: Future<Output = ()> + 'static>(test: fn(Rc<Shard>, ThreadService
             shard.open_ids().await;
             let (name, config) = ("a".into(), LogConfig::memory());
             let create = Command::Create { name, config, created: Timestamp::ZERO };
-            assert_eq!(apply_here(&shard, &[Part::Log(create)]).await.1, Vec::<String>::new());
+            assert_eq!(
+                apply_here(&shard, &[ChangePart::Log(create)]).await.1,
+                Vec::<String>::new()
+            );
             test(shard, service).await;
             ended.set(true);
         }
@@ -126,7 +129,7 @@ fn more_than_may_be_under_way_is_busy_until_some_is_given_up() {
         drop(waiting);
         time::sleep(Duration::from_secs(1)).await;
         assert!(shard.threads.borrow().len() <= THREAD_REQUESTS_MAX - LANE_MESSAGES);
-        give_up_gone(&shard);
+        cancel_abandoned_requests(&shard);
         time::sleep(Duration::from_secs(1)).await;
         assert_eq!(shard.threads.borrow().len(), 0);
         ping().await.unwrap();

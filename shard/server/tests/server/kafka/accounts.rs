@@ -33,12 +33,12 @@ use crate::support::{self, Peer, assert_refused, log_config, memory_config, star
 const PASSWORD: &str = "a long password";
 
 /// A server with the admin `root` and the user `bob`, who initially has no grants.
-pub(super) struct Guarded {
+pub(super) struct ServerWithAccounts {
     pub(super) server: Server,
     pub(super) root: Peer,
 }
 
-impl Guarded {
+impl ServerWithAccounts {
     pub(super) fn new() -> Self {
         Self::of(serve(1))
     }
@@ -102,7 +102,7 @@ impl Client {
 
 #[test]
 fn another_account_cannot_use_a_producer_id() {
-    let mut guarded = Guarded::new();
+    let mut guarded = ServerWithAccounts::new();
     let log = guarded.root.create("orders", log_config(1)).id;
     guarded.allow(&["write:log:orders"]);
     let (mut root, mut bob) = (guarded.connect("root"), guarded.connect("bob"));
@@ -140,7 +140,7 @@ fn a_connection_is_served_from_its_login_until_that_ends() {
     let mut early = Client::connect(&server);
     assert!(early.is_served());
 
-    let mut guarded = Guarded::of(server);
+    let mut guarded = ServerWithAccounts::of(server);
     assert!(!early.is_served(), "creating the first account locks out unauthenticated clients");
     let stranger = || Client::connect(&guarded.server);
     assert_eq!(stranger().choose("GSSAPI", 1), 33);
@@ -164,7 +164,7 @@ fn a_stranger_that_says_nothing_is_sent_away() {
     let any = "127.0.0.1:0".parse().unwrap();
     let mut config = ServerConfig { kafka: Some(kafka(any)), ..memory_config(1) };
     config.limits.handshake_timeout = Duration::from_secs(2);
-    let guarded = Guarded::of(start(config));
+    let guarded = ServerWithAccounts::of(start(config));
     let (mut bob, mut stranger) = (guarded.connect("bob"), Client::connect(&guarded.server));
     stranger.0.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     assert_eq!(stranger.0.read(&mut [0]).unwrap(), 0);
@@ -173,7 +173,7 @@ fn a_stranger_that_says_nothing_is_sent_away() {
 
 #[test]
 fn a_refused_topic_fails_no_other_and_does_not_tell_whether_it_exists() {
-    let mut guarded = Guarded::new();
+    let mut guarded = ServerWithAccounts::new();
     let topics = ["secret", "missing", "mine", "_audit", "made"];
     guarded.root.create("secret", log_config(1));
     guarded.root.create("mine", log_config(1));
@@ -204,7 +204,7 @@ fn a_refused_topic_fails_no_other_and_does_not_tell_whether_it_exists() {
 
 #[test]
 fn a_member_gets_and_sees_only_topics_that_it_may_read() {
-    let mut guarded = Guarded::new();
+    let mut guarded = ServerWithAccounts::new();
     for topic in ["t-one", "t-two", "t-secret"] {
         guarded.root.create(topic, log_config(1));
     }
@@ -237,7 +237,7 @@ fn a_member_gets_and_sees_only_topics_that_it_may_read() {
 
 #[test]
 fn a_user_over_its_rate_is_slowed_down_and_not_refused() {
-    let mut guarded = Guarded::new();
+    let mut guarded = ServerWithAccounts::new();
     guarded.root.create("orders", log_config(1));
     guarded.allow(&["manage:log:orders"]);
     let quota = Quota { bytes_per_second: 10_000, ..Quota::default() };
@@ -250,7 +250,7 @@ fn a_user_over_its_rate_is_slowed_down_and_not_refused() {
 
 #[test]
 fn acls_become_grants_that_allow_no_more_than_they_say() {
-    let mut guarded = Guarded::new();
+    let mut guarded = ServerWithAccounts::new();
     let mut root = guarded.connect("root");
     let (topic, group, cluster, literal, prefixed) = (2, 3, 4, 3, 4);
     let (all, read, write, create, delete, describe, idempotent) = (2, 3, 4, 5, 6, 8, 12);
@@ -305,7 +305,7 @@ fn acls_become_grants_that_allow_no_more_than_they_say() {
 
 #[test]
 fn a_member_of_a_group_cannot_fence_a_coordinator() {
-    let mut guarded = Guarded::new();
+    let mut guarded = ServerWithAccounts::new();
     guarded.allow(&["read:group:G"]);
     let log = guarded.root.create(POSITIONS_LOG, LogConfig::default()).id;
     let mut bob = Peer::connect(&guarded.server);

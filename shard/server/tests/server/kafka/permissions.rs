@@ -10,7 +10,7 @@ use kafka_protocol::messages::{self as theirs, ApiKey, GroupId, TransactionalId}
 use kafka_protocol::protocol::Request;
 use pyralog_wire::rights::{Grant, Rights};
 
-use super::accounts::Guarded;
+use super::accounts::ServerWithAccounts;
 use super::{Client, name, records, text};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/clients/kafka.md");
@@ -443,7 +443,7 @@ fn needs(mut allows: impl FnMut(&[&str]) -> bool) -> String {
 
 #[test]
 fn every_request_takes_what_the_manual_says() {
-    let mut guarded = Guarded::new();
+    let mut guarded = ServerWithAccounts::new();
     let (mut root, mut bob) = (guarded.connect("root"), guarded.connect("bob"));
     let all = [
         about_records,

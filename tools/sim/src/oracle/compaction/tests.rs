@@ -1,17 +1,17 @@
 //! Tests of the compaction oracle: valid histories, and one history for each kind of violation.
 
-use crate::history::{End, Level, Life, LogChanges, LogSettings};
-use crate::oracle::story::{Story, durable};
+use crate::history::{Level, Lifecycle, LogChanges, LogSettings, ProcessExit};
+use crate::oracle::story::{HistoryBuilder, durable};
 
 const MS: u64 = 1_000_000;
 
-fn with(life: Life) -> Story {
-    Story::with(LogSettings { life, ..durable(Level::Synced) })
+fn with(life: Lifecycle) -> HistoryBuilder {
+    HistoryBuilder::with(LogSettings { life, ..durable(Level::Synced) })
 }
 
 /// Returns a test history whose log is compacted without a lag.
-fn compacted() -> Story {
-    with(Life { is_compacted: true, ..Life::default() })
+fn compacted() -> HistoryBuilder {
+    with(Lifecycle { is_compacted: true, ..Lifecycle::default() })
 }
 
 #[test]
@@ -20,7 +20,7 @@ fn what_was_replaced_may_be_gone() {
     let one = story.wrote_keys(0, &[Some(1), Some(2), Some(1), None]);
     let other = story.wrote_keys(4, &[Some(2), Some(3)]);
     story.read_of(&[one, other], &[2, 3, 4, 5]);
-    story.end(End::Power);
+    story.end(ProcessExit::Power);
     story.final_read_of(&[one, other], &[2, 3, 4, 5]);
     story.assert_clean();
 }
@@ -30,8 +30,9 @@ fn the_oldest_value_in_the_place_of_the_newest_is_a_violation() {
     let mut story = compacted();
     let one = story.wrote_keys(0, &[Some(1), Some(1), Some(2)]);
     story.final_read_of(&[one], &[0, 2]);
-    story.assert_guilty("compaction", "c1#1 at 1 of 7/0 is gone, and nothing newer of its key 1");
-    story.assert_guilty_only("compaction");
+    story
+        .assert_violation("compaction", "c1#1 at 1 of 7/0 is gone, and nothing newer of its key 1");
+    story.assert_no_other_violations("compaction");
 }
 
 #[test]
@@ -49,17 +50,17 @@ fn a_record_without_a_key_that_is_gone_is_a_violation() {
     let mut story = compacted();
     let one = story.wrote_keys(0, &[None, Some(1)]);
     story.read_of(&[one], &[1]);
-    story.assert_guilty("compaction", "has no key");
-    story.assert_guilty_only("compaction");
+    story.assert_violation("compaction", "has no key");
+    story.assert_no_other_violations("compaction");
 }
 
 #[test]
 fn a_record_that_is_gone_within_the_lag_is_a_violation() {
-    let mut story = with(Life { is_compacted: true, lag_ms: 5, ..Life::default() });
+    let mut story = with(Lifecycle { is_compacted: true, lag_ms: 5, ..Lifecycle::default() });
     let one = story.wrote_keys(0, &[Some(1), Some(1)]);
     let mut late = story.clone();
     story.read_of(&[one], &[1]);
-    story.assert_guilty("compaction", "within the lag of 5 ms");
+    story.assert_violation("compaction", "within the lag of 5 ms");
     late.pass(5 * MS);
     late.read_of(&[one], &[1]);
     late.assert_clean();
@@ -67,11 +68,11 @@ fn a_record_that_is_gone_within_the_lag_is_a_violation() {
 
 #[test]
 fn a_gap_in_a_log_that_is_not_compacted_yet_is_a_violation() {
-    let mut story = Story::new();
+    let mut story = HistoryBuilder::new();
     let one = story.wrote_keys(0, &[Some(1), Some(1)]);
     story.read_of(&[one], &[1]);
-    story.assert_guilty("reads", "has 1 where 0 belongs");
-    let mut story = Story::new();
+    story.assert_violation("reads", "has 1 where 0 belongs");
+    let mut story = HistoryBuilder::new();
     let one = story.wrote_keys(0, &[Some(1), Some(1)]);
     let mut changes = LogChanges::default();
     changes.life.is_compacted = Some(true);
@@ -85,7 +86,7 @@ fn what_nobody_wrote_replaces_nothing() {
     let mut story = compacted();
     let one = story.wrote_keys(0, &[Some(1), Some(2)]);
     story.read_of(&[one], &[1]);
-    story.assert_guilty("compaction", "nothing newer of its key 1 was sent");
+    story.assert_violation("compaction", "nothing newer of its key 1 was sent");
     // An unacknowledged append may have replaced the value, and the read covers only part of the log.
     let mut story = compacted();
     let one = story.wrote_keys(0, &[Some(1), Some(2)]);
@@ -94,35 +95,35 @@ fn what_nobody_wrote_replaces_nothing() {
     story.assert_clean();
     // A full read shows that no newer record exists.
     story.final_read_of(&[one], &[1]);
-    story.assert_guilty("compaction", "nothing newer of its key 1 is in the log");
+    story.assert_violation("compaction", "nothing newer of its key 1 is in the log");
 }
 
 #[test]
 fn a_value_that_was_replaced_by_what_a_loss_of_power_took_is_a_violation() {
-    let mut story = Story::with(LogSettings {
-        life: Life { is_compacted: true, ..Life::default() },
+    let mut story = HistoryBuilder::with(LogSettings {
+        life: Lifecycle { is_compacted: true, ..Lifecycle::default() },
         ..durable(Level::Written)
     });
     let one = story.wrote_keys(0, &[Some(1), Some(2)]);
     let other = story.wrote_keys(2, &[Some(1)]);
     story.read_of(&[one, other], &[0, 1, 2]);
-    story.end(End::Power);
+    story.end(ProcessExit::Power);
     story.final_read_of(&[one], &[0, 1]);
     story.assert_clean();
     story.final_read_of(&[one], &[1]);
-    story.assert_guilty("compaction", "nothing newer of its key 1 is in the log");
+    story.assert_violation("compaction", "nothing newer of its key 1 is in the log");
 }
 
 #[test]
 fn a_tombstone_stays_for_its_time() {
-    let life = Life { is_compacted: true, tombstone_ms: 5, ..Life::default() };
+    let life = Lifecycle { is_compacted: true, tombstone_ms: 5, ..Lifecycle::default() };
     let mut story = with(life);
     let one = story.wrote_keys(0, &[Some(1), Some(-1), Some(2)]);
     story.final_read_of(&[one], &[1, 2]);
     story.assert_clean();
     let mut late = story.clone();
     story.final_read_of(&[one], &[2]);
-    story.assert_guilty("compaction", "c1#1 at 1 of 7/0 is gone");
+    story.assert_violation("compaction", "c1#1 at 1 of 7/0 is gone");
     late.pass(5 * MS);
     late.final_read_of(&[one], &[2]);
     late.assert_clean();
@@ -133,9 +134,9 @@ fn a_value_that_outlives_its_tombstone_is_a_violation() {
     let mut story = compacted();
     let one = story.wrote_keys(0, &[Some(1), Some(-1), Some(2)]);
     story.read_of(&[one], &[2]);
-    story.end(End::Process);
+    story.end(ProcessExit::Process);
     story.read_of(&[one], &[0, 2]);
-    story.assert_guilty("compaction", "the value at offset 0 of 7/0 is readable, although");
+    story.assert_violation("compaction", "the value at offset 0 of 7/0 is readable, although");
 }
 
 #[test]
@@ -157,13 +158,13 @@ fn a_value_may_outlive_what_replaced_it_as_long_as_a_newer_one_is_there() {
 
 #[test]
 fn what_took_the_offset_of_a_lost_record_is_not_that_record() {
-    let mut story = Story::with(LogSettings {
-        life: Life { is_compacted: true, ..Life::default() },
+    let mut story = HistoryBuilder::with(LogSettings {
+        life: Lifecycle { is_compacted: true, ..Lifecycle::default() },
         ..durable(Level::Written)
     });
     let one = story.wrote_keys(0, &[Some(1)]);
     let _lost = story.wrote_keys(1, &[Some(1)]);
-    story.end(End::Power);
+    story.end(ProcessExit::Power);
     let other = story.wrote_keys(1, &[Some(2), Some(2)]);
     story.read_of(&[one, other], &[0, 2]);
     story.read_of(&[one, other], &[0, 2]);
@@ -178,7 +179,7 @@ fn what_is_damaged_is_not_compacted() {
     let place = story.place();
     story.push(crate::history::Kind::DamageReported { place, range: 0..1 });
     story.read_of(&[one], &[1]);
-    assert_eq!(story.judge("compaction"), Vec::<String>::new());
+    assert_eq!(story.violation_messages("compaction"), Vec::<String>::new());
 }
 
 #[test]
@@ -190,5 +191,5 @@ fn a_repetition_of_what_was_removed_must_not_be_appended_again() {
     story.read_of(&[one, other], &[1]);
     story.sent(one);
     story.acked(one, 2);
-    story.assert_guilty("duplicates", "twice, at 0 and at 2");
+    story.assert_violation("duplicates", "twice, at 0 and at 2");
 }

@@ -5,7 +5,7 @@ use crate::history::{Event, FinalRead, Kind, ReadRefused, Target, Truncated};
 
 impl Evidence<'_> {
     /// Records the disk faults, corruption reports and truncations of each partition.
-    pub(super) fn gather_harm(&mut self) {
+    pub(super) fn collect_faults(&mut self) {
         for (event, Event { kind, .. }) in self.numbered() {
             let since = match kind {
                 Kind::ReadRefused(ReadRefused { begun, .. })
@@ -15,9 +15,11 @@ impl Evidence<'_> {
             let Some(life) = self.life_of(Window { since, until: event }) else { continue };
             match kind {
                 Kind::Struck { target: Target::Partition(place), fault } => {
-                    self.partition(life, *place).strike(event, fault);
+                    self.partition(life, *place).add_corruption(event, fault);
                 }
-                Kind::ReplicaStruck { place } => self.partition(life, *place).strike_replica(event),
+                Kind::ReplicaStruck { place } => {
+                    self.partition(life, *place).add_replica_corruption(event)
+                }
                 Kind::Struck { target: Target::Catalog, fault } => {
                     // The catalog's last entries may be lost, so a deleted log may reappear without its records.
                     let logs = &self.logs;
@@ -25,7 +27,7 @@ impl Evidence<'_> {
                         .partitions
                         .iter_mut()
                         .filter(|((of, place), _)| *of == life && logs.is_deleted(place.log));
-                    of_deleted.for_each(|(_, partition)| partition.strike(event, fault));
+                    of_deleted.for_each(|(_, partition)| partition.add_corruption(event, fault));
                 }
                 Kind::CallFailed { target: Target::Partition(place), .. } => {
                     self.partition(life, *place).failed.push(event);

@@ -8,27 +8,27 @@ use std::collections::BTreeMap;
 
 use super::{Evidence, Window};
 use crate::history::{
-    CatalogAnswer, CatalogAsk, Kind, Level, Life, LogChanges, LogSettings, Storage,
+    CatalogRequest, CatalogResponse, Kind, Level, Lifecycle, LogChanges, LogSettings, Storage,
 };
 
 /// A catalog request with its response, if any.
 #[derive(Clone, Debug)]
-pub(in crate::oracle) struct Ask<'h> {
+pub(in crate::oracle) struct CatalogCall<'h> {
     pub(in crate::oracle) asked: usize,
-    pub(in crate::oracle) what: &'h CatalogAsk,
-    pub(in crate::oracle) answer: Option<(usize, CatalogAnswer)>,
+    pub(in crate::oracle) what: &'h CatalogRequest,
+    pub(in crate::oracle) answer: Option<(usize, CatalogResponse)>,
 }
 
-impl Ask<'_> {
+impl CatalogCall<'_> {
     /// Returns whether the request was rejected, and so was not executed.
     pub(in crate::oracle) const fn is_refused(&self) -> bool {
-        matches!(self.answer, Some((_, CatalogAnswer::Refused(_))))
+        matches!(self.answer, Some((_, CatalogResponse::Refused(_))))
     }
 
     /// Returns the acknowledging event and the id of the affected log, if the request succeeded.
     pub(in crate::oracle) const fn done(&self) -> Option<(usize, u64)> {
         match self.answer {
-            Some((event, CatalogAnswer::Done { log })) => Some((event, log)),
+            Some((event, CatalogResponse::Done { log })) => Some((event, log)),
             _ => None,
         }
     }
@@ -36,7 +36,7 @@ impl Ask<'_> {
     /// Returns the window in which the request may have been executed. If the outcome is unknown, the window extends to
     /// the end of the history.
     pub(in crate::oracle) fn window(&self, evidence: &Evidence<'_>) -> Window {
-        let answered = self.answer.filter(|(_, answer)| *answer != CatalogAnswer::Unknown);
+        let answered = self.answer.filter(|(_, answer)| *answer != CatalogResponse::Unknown);
         let until = answered.map_or(evidence.events().len(), |(event, _)| event);
         Window { since: self.asked + 1, until }
     }
@@ -85,7 +85,7 @@ impl<T: Copy + Ord> Setting<T> {
 
 /// The settings of a log over time.
 #[derive(Clone, Debug)]
-struct Known<'h> {
+struct KnownLog<'h> {
     name: &'h str,
     settings: Option<LogSettings>,
     level: Setting<Level>,
@@ -100,7 +100,7 @@ struct Known<'h> {
 
 /// The most aggressive retention and compaction settings that a log may have within a window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::oracle) struct Bounds {
+pub(in crate::oracle) struct LifecycleBounds {
     /// The shortest retention time in milliseconds, if any is set.
     pub(in crate::oracle) retention_ms: Option<u64>,
     /// The smallest retention size in bytes, if any is set.
@@ -116,15 +116,15 @@ pub(in crate::oracle) struct Bounds {
 /// The catalog requests and the logs of a history. A log is identified by its disk lifetime and its id.
 #[derive(Debug, Default)]
 pub(in crate::oracle) struct Logs<'h> {
-    pub(in crate::oracle) asks: Vec<Ask<'h>>,
+    pub(in crate::oracle) asks: Vec<CatalogCall<'h>>,
     /// The index in `asks` of each request number.
     numbers: BTreeMap<u64, usize>,
-    known: BTreeMap<(usize, u64), Known<'h>>,
+    known: BTreeMap<(usize, u64), KnownLog<'h>>,
 }
 
 impl<'h> Logs<'h> {
     pub(super) fn of(evidence: &Evidence<'h>) -> Self {
-        let (asks, numbers) = asks(evidence);
+        let (asks, numbers) = collect_catalog_calls(evidence);
         let mut logs = Self { asks, numbers, known: BTreeMap::new() };
         logs.learn_from_answers(evidence);
         logs.learn_from_lists(evidence);
@@ -148,14 +148,14 @@ impl<'h> Logs<'h> {
     }
 
     /// Returns the catalog request with this number.
-    pub(in crate::oracle) fn ask(&self, request: u64) -> Option<&Ask<'h>> {
+    pub(in crate::oracle) fn catalog_call(&self, request: u64) -> Option<&CatalogCall<'h>> {
         self.asks.get(*self.numbers.get(&request)?)
     }
 
     /// Returns whether a deletion of this log was acknowledged.
     pub(super) fn is_deleted(&self, log: u64) -> bool {
         self.asks.iter().any(|ask| {
-            matches!(ask.what, CatalogAsk::Delete { .. })
+            matches!(ask.what, CatalogRequest::Delete { .. })
                 && ask.done().is_some_and(|(_, done)| done == log)
         })
     }
@@ -193,12 +193,16 @@ impl<'h> Logs<'h> {
 
     /// Returns the most aggressive lifecycle settings that a log may have within `window`, or `None` if they are
     /// unknown.
-    pub(in crate::oracle) fn life(&self, log: (usize, u64), window: Window) -> Option<Bounds> {
+    pub(in crate::oracle) fn lifecycle_bounds(
+        &self,
+        log: (usize, u64),
+        window: Window,
+    ) -> Option<LifecycleBounds> {
         let known = self.known.get(&log).filter(|known| known.settings.is_some())?;
         let shortest =
             |setting: &Setting<u64>| setting.values(window).filter(|value| *value > 0).min();
         let least = |setting: &Setting<u64>| setting.values(window).min().unwrap_or(0);
-        Some(Bounds {
+        Some(LifecycleBounds {
             retention_ms: shortest(&known.retention_ms),
             retention_bytes: shortest(&known.retention_bytes),
             is_compacted: known.is_compacted.values(window).any(|is_on| is_on),
@@ -209,12 +213,13 @@ impl<'h> Logs<'h> {
 
     fn learn_from_answers(&mut self, evidence: &Evidence<'h>) {
         for ask in &self.asks {
-            let (CatalogAsk::Create { name, settings }, Some((_, log))) = (ask.what, ask.done())
+            let (CatalogRequest::Create { name, settings }, Some((_, log))) =
+                (ask.what, ask.done())
             else {
                 continue;
             };
             if let Some(life) = evidence.life_of(ask.window(evidence)) {
-                let new = || Known::new(name, Some(*settings));
+                let new = || KnownLog::new(name, Some(*settings));
                 let known = self.known.entry((life, log)).or_insert_with(new);
                 // If the id was allocated twice, as after catalog corruption, the history may refer to either log.
                 known.settings = known.settings.filter(|known| known == settings);
@@ -231,7 +236,7 @@ impl<'h> Logs<'h> {
             for (name, log) in present {
                 if !self.known.contains_key(&(life, *log)) {
                     let settings = self.settings_of(name, life, evidence);
-                    self.known.insert((life, *log), Known::new(name, settings));
+                    self.known.insert((life, *log), KnownLog::new(name, settings));
                 }
             }
         }
@@ -246,7 +251,7 @@ impl<'h> Logs<'h> {
     ) -> Option<LogSettings> {
         let mut found = None;
         for ask in &self.asks {
-            let CatalogAsk::Create { name, settings } = ask.what else { continue };
+            let CatalogRequest::Create { name, settings } = ask.what else { continue };
             let window = ask.window(evidence);
             let answered = ask.done().is_some() && evidence.life_of(window).is_some();
             if name != wanted || ask.is_refused() || answered {
@@ -263,9 +268,9 @@ impl<'h> Logs<'h> {
     }
 
     fn note_changes(&mut self, evidence: &Evidence<'h>) {
-        let mut by_name: BTreeMap<&str, Vec<(&Ask<'h>, LogChanges)>> = BTreeMap::new();
+        let mut by_name: BTreeMap<&str, Vec<(&CatalogCall<'h>, LogChanges)>> = BTreeMap::new();
         for ask in &self.asks {
-            if let CatalogAsk::Alter { name, changes } = ask.what
+            if let CatalogRequest::Alter { name, changes } = ask.what
                 && !ask.is_refused()
             {
                 by_name.entry(name).or_default().push((ask, *changes));
@@ -286,7 +291,7 @@ impl<'h> Logs<'h> {
     }
 }
 
-impl<'h> Known<'h> {
+impl<'h> KnownLog<'h> {
     fn new(name: &'h str, settings: Option<LogSettings>) -> Self {
         let first = settings.unwrap_or(LogSettings {
             partitions: 0,
@@ -294,7 +299,7 @@ impl<'h> Known<'h> {
             storage: Storage::Memory,
             memory_bytes_max: 0,
             ttl_ms: 0,
-            life: Life::default(),
+            life: Lifecycle::default(),
         });
         Self {
             name,
@@ -324,13 +329,15 @@ impl<'h> Known<'h> {
 }
 
 /// Returns the catalog requests of a history with their responses, and a map from request number to index.
-fn asks<'h>(evidence: &Evidence<'h>) -> (Vec<Ask<'h>>, BTreeMap<u64, usize>) {
+fn collect_catalog_calls<'h>(
+    evidence: &Evidence<'h>,
+) -> (Vec<CatalogCall<'h>>, BTreeMap<u64, usize>) {
     let (mut asks, mut numbers) = (Vec::new(), BTreeMap::new());
     for (event, entry) in evidence.numbered() {
         match &entry.kind {
             Kind::CatalogAsked { request, ask } => {
                 numbers.insert(*request, asks.len());
-                asks.push(Ask { asked: event, what: ask, answer: None });
+                asks.push(CatalogCall { asked: event, what: ask, answer: None });
             }
             Kind::CatalogAnswered { request, answer } => {
                 if let Some(at) = numbers.get(request) {

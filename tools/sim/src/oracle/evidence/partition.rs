@@ -9,7 +9,7 @@
 //! - that was acknowledged before the exit and is seen at the same offset after it (the *evidence*). No client resends
 //!   an acknowledged append, so it cannot have been removed in between.
 //!
-//! That bound is [`Cut::keeps`]. A loss is valid if and only if a process exit occurred between the last time that the
+//! That bound is [`RecoveryBound::keeps`]. A loss is valid if and only if a process exit occurred between the last time that the
 //! append existed and the time that it was missing, the append's guarantee does not cover that kind of exit, and the
 //! exit keeps nothing after the append. Assuming the lowest possible truncation point at every exit satisfies all such
 //! conditions at once, so each can be checked separately.
@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 
 use super::{Append, Window};
 use crate::files::ROT;
-use crate::history::{End, Level, Place, Storage};
+use crate::history::{Level, LogPartition, ProcessExit, Storage};
 
 /// An observation that an append was stored at these offsets at some moment of a window.
 #[derive(Clone, Copy, Debug)]
@@ -49,13 +49,13 @@ impl Fact {
     }
 
     /// Returns the append and its base offset.
-    pub(in crate::oracle) const fn pair(&self) -> Pair {
+    pub(in crate::oracle) const fn pair(&self) -> AppendAtOffset {
         (self.append, self.base)
     }
 }
 
 /// The index of an append and its base offset.
-pub(in crate::oracle) type Pair = (usize, u64);
+pub(in crate::oracle) type AppendAtOffset = (usize, u64);
 
 /// A partition's watermarks at some moment of a window.
 #[derive(Clone, Copy, Debug)]
@@ -71,13 +71,13 @@ pub(in crate::oracle) struct Range {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recovery {
     pub(super) event: usize,
-    pub(super) end: End,
+    pub(super) end: ProcessExit,
     pub(super) over: usize,
 }
 
 /// A process exit, with the limits on what the following recovery may have truncated.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::oracle) struct Cut {
+pub(in crate::oracle) struct RecoveryBound {
     pub(in crate::oracle) event: usize,
     /// The offset below which all records must survive.
     pub(in crate::oracle) keeps: u64,
@@ -86,7 +86,7 @@ pub(in crate::oracle) struct Cut {
     survives: [bool; 3],
 }
 
-impl Cut {
+impl RecoveryBound {
     /// Returns whether every existing record with this durability level must survive the exit.
     const fn spares(&self, level: Level) -> bool {
         !self.struck && self.survives[level as usize]
@@ -119,7 +119,7 @@ impl Bound {
     }
 
     /// Returns the lowest value that the bound may have had within `window`. It can fall only at a process exit.
-    pub(in crate::oracle) fn least(&self, window: Window, cuts: &[Cut]) -> u64 {
+    pub(in crate::oracle) fn least(&self, window: Window, cuts: &[RecoveryBound]) -> u64 {
         let after = self.steps.partition_point(|step| step.0 < window.since);
         let before = after.checked_sub(1).map_or(0, |at| self.steps[at].1);
         let fallen = cuts_in(cuts, window).iter().map(|cut| cut.keeps).min();
@@ -128,7 +128,7 @@ impl Bound {
 }
 
 /// Returns the process exits within `window`.
-fn cuts_in(cuts: &[Cut], window: Window) -> &[Cut] {
+fn cuts_in(cuts: &[RecoveryBound], window: Window) -> &[RecoveryBound] {
     let from = cuts.partition_point(|cut| cut.event < window.since);
     let to = cuts.partition_point(|cut| cut.event < window.until);
     &cuts[from..to.max(from)]
@@ -138,7 +138,7 @@ fn cuts_in(cuts: &[Cut], window: Window) -> &[Cut] {
 #[derive(Debug)]
 pub(in crate::oracle) struct Partition {
     pub(in crate::oracle) life: usize,
-    pub(in crate::oracle) place: Place,
+    pub(in crate::oracle) place: LogPartition,
     pub(in crate::oracle) storage: Option<Storage>,
     /// The observed appends, in the order of the events that reported them.
     pub(in crate::oracle) facts: Vec<Fact>,
@@ -157,7 +157,7 @@ pub(in crate::oracle) struct Partition {
     /// The silent corruptions: the event and the number of corrupted writes.
     strikes: Vec<(usize, usize)>,
     /// The process exits, in order.
-    pub(in crate::oracle) cuts: Vec<Cut>,
+    pub(in crate::oracle) cuts: Vec<RecoveryBound>,
     /// The offset below which every record is known to exist, or to have existed until it was evicted.
     pub(in crate::oracle) certain: Bound,
     /// The offset below which every record is known to have been visible to readers.
@@ -165,7 +165,7 @@ pub(in crate::oracle) struct Partition {
 }
 
 impl Partition {
-    pub(super) fn new(life: usize, place: Place, storage: Option<Storage>) -> Self {
+    pub(super) fn new(life: usize, place: LogPartition, storage: Option<Storage>) -> Self {
         Self {
             life,
             place,
@@ -184,23 +184,23 @@ impl Partition {
         }
     }
 
-    pub(super) fn strike(&mut self, event: usize, fault: &str) {
+    pub(super) fn add_corruption(&mut self, event: usize, fault: &str) {
         let bounded = fault == ROT || fault.starts_with("lost");
         self.strikes.push((event, if bounded { 1 } else { usize::MAX }));
     }
 
     /// Records the corruption of one replica. The server may report it to readers, but must not lose any record.
-    pub(super) fn strike_replica(&mut self, event: usize) {
+    pub(super) fn add_replica_corruption(&mut self, event: usize) {
         self.strikes.push((event, 0));
     }
 
     /// Returns whether the partition was silently corrupted before `event`.
-    pub(in crate::oracle) fn struck_before(&self, event: usize) -> bool {
+    pub(in crate::oracle) fn is_corrupted_before(&self, event: usize) -> bool {
         self.strikes.first().is_some_and(|(at, _)| *at < event)
     }
 
     /// Returns the process exits within `window`.
-    pub(in crate::oracle) fn cuts_in(&self, window: Window) -> &[Cut] {
+    pub(in crate::oracle) fn cuts_in(&self, window: Window) -> &[RecoveryBound] {
         cuts_in(&self.cuts, window)
     }
 
@@ -250,11 +250,12 @@ impl Partition {
         self.ranges.sort_by_key(|range| range.window.until);
         let ends: Vec<_> = ends.collect();
         let seen_after = self.seen_after(appends, &ends);
-        let told = self.told(appends);
-        let (mut told, mut sweep, mut before) = (told.iter().peekable(), Sweep::default(), 0);
+        let told = self.sorted_observations(appends);
+        let (mut told, mut sweep, mut before) =
+            (told.iter().peekable(), DurabilityTracker::default(), 0);
         for (Recovery { event, end, over }, seen_after) in ends.into_iter().zip(seen_after) {
             while let Some(told) = told.next_if(|told| told.window.until < event) {
-                self.take_in(&mut sweep, told);
+                self.apply_observation(&mut sweep, told);
             }
             // Recovery is affected by all corruption until it finishes, including corruption during its own reads.
             let strikes = self.strikes.iter().filter(|(at, _)| *at < over);
@@ -262,28 +263,28 @@ impl Partition {
             let failed = self.failed.iter().any(|at| before <= *at && *at < event);
             let survives = survives(self.storage, end, failed);
             let keeps = sweep.promised(survives, strikes).max(seen_after);
-            self.cuts.push(Cut { event, keeps, struck: strikes > 0, survives });
+            self.cuts.push(RecoveryBound { event, keeps, struck: strikes > 0, survives });
             // A clean shutdown syncs everything first.
-            sweep.cut(keeps, end == End::Stopped && survives[Level::Memory as usize]);
+            sweep.cut(keeps, end == ProcessExit::Stopped && survives[Level::Memory as usize]);
             self.certain.set(event, keeps);
             self.visible.set(event, keeps);
             before = event;
         }
         for told in told {
-            self.take_in(&mut sweep, told);
+            self.apply_observation(&mut sweep, told);
         }
     }
 
     /// Returns all facts and watermarks as observations, in event order.
-    fn told(&self, appends: &[Append<'_>]) -> Vec<Told> {
-        let facts = self.facts.iter().map(|fact| Told {
+    fn sorted_observations(&self, appends: &[Append<'_>]) -> Vec<Observation> {
+        let facts = self.facts.iter().map(|fact| Observation {
             window: fact.window,
             end: fact.end,
             level: fact.level,
             visible: fact.visible,
             sent: Some(appends[fact.append].first_sent()),
         });
-        let ranges = self.ranges.iter().map(|range| Told {
+        let ranges = self.ranges.iter().map(|range| Observation {
             window: range.window,
             end: range.high,
             level: range.level,
@@ -295,7 +296,7 @@ impl Partition {
         told
     }
 
-    fn take_in(&mut self, sweep: &mut Sweep, told: &Told) {
+    fn apply_observation(&mut self, sweep: &mut DurabilityTracker, told: &Observation) {
         // The response arrived after a process exit that may have removed the records, so they may already be lost.
         if self.cuts_in(told.window).iter().any(|cut| !cut.spares(told.level)) {
             return;
@@ -310,7 +311,7 @@ impl Partition {
     /// Returns, for each process exit, the end offset of the last append that was seen at the same offset before and
     /// after the exit, and that no client can have resent in between.
     fn seen_after(&self, appends: &[Append<'_>], ends: &[Recovery]) -> Vec<u64> {
-        let mut spans: BTreeMap<Pair, (usize, usize, u64)> = BTreeMap::new();
+        let mut spans: BTreeMap<AppendAtOffset, (usize, usize, u64)> = BTreeMap::new();
         for fact in &self.facts {
             let Window { since, until } = fact.window;
             let span = spans.entry(fact.pair()).or_insert((until, since, fact.end));
@@ -330,19 +331,19 @@ impl Partition {
 }
 
 /// Returns, for each durability level, whether its records survive a process exit.
-const fn survives(storage: Option<Storage>, end: End, failed: bool) -> [bool; 3] {
+const fn survives(storage: Option<Storage>, end: ProcessExit, failed: bool) -> [bool; 3] {
     match (storage, end) {
         (None | Some(Storage::Memory), _) => [false; 3],
         // After a failed write or sync, even a clean shutdown may be unable to persist `memory` records.
-        (Some(Storage::Durable), End::Stopped) => [!failed, true, true],
-        (Some(Storage::Durable), End::Process) => [false, true, true],
-        (Some(Storage::Durable), End::Power) => [false, false, true],
+        (Some(Storage::Durable), ProcessExit::Stopped) => [!failed, true, true],
+        (Some(Storage::Durable), ProcessExit::Process) => [false, true, true],
+        (Some(Storage::Durable), ProcessExit::Power) => [false, false, true],
     }
 }
 
 /// An observation that records existed at some moment of a window.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct Observation {
     window: Window,
     /// The offset below which all records existed.
     end: u64,
@@ -354,15 +355,15 @@ struct Told {
 
 /// The guarantees in effect at one point of a chronological pass over a partition's observations.
 #[derive(Debug, Default)]
-struct Sweep {
+struct DurabilityTracker {
     /// For each durability level, the offset below which all records are guaranteed to have that level.
     promises: [u64; 3],
     /// The synced appends by end offset, with the events at which each was first sent and first known to be synced.
     synced: BTreeMap<u64, (usize, usize)>,
 }
 
-impl Sweep {
-    fn note(&mut self, told: &Told) {
+impl DurabilityTracker {
+    fn note(&mut self, told: &Observation) {
         let promise = &mut self.promises[told.level as usize];
         *promise = told.end.max(*promise);
         if let (Level::Synced, Some(sent)) = (told.level, told.sent) {

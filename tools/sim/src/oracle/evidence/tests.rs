@@ -1,12 +1,12 @@
 //! Tests of the history analysis: the recording rules, the mapping of records to appends, and settings over time.
 
 use crate::history::{
-    CatalogAnswer, CatalogAsk, Content, End, History, Kind, Level, LogChanges, Outcome, Place,
-    Read, RecordId, Seen,
+    CatalogRequest, CatalogResponse, Content, History, Kind, Level, LogChanges, LogPartition,
+    Outcome, ProcessExit, Read, RecordId, SeenRecord,
 };
 use crate::oracle::evidence::{Evidence, Window};
-use crate::oracle::story::{Story, durable};
-use crate::oracle::{Violation, judge};
+use crate::oracle::story::{HistoryBuilder, durable};
+use crate::oracle::{Violation, check_history};
 
 fn id(client: u32, sequence: u64) -> RecordId {
     RecordId { client, sequence }
@@ -17,10 +17,10 @@ fn whole(evidence: &Evidence<'_>) -> Window {
     Window { since: until, until }
 }
 
-fn malformed(tell: impl FnOnce(&mut Story)) -> Vec<String> {
-    let mut story = Story::new();
+fn malformed(tell: impl FnOnce(&mut HistoryBuilder)) -> Vec<String> {
+    let mut story = HistoryBuilder::new();
     tell(&mut story);
-    let found = judge(story.history()).into_iter();
+    let found = check_history(story.history()).into_iter();
     found.filter(|found: &Violation| found.oracle == "history").map(|found| found.what).collect()
 }
 
@@ -46,7 +46,7 @@ fn a_history_that_breaks_its_rules_is_told() {
     assert_eq!(never, ["attempt 9 was never sent"]);
     let begun = |append, records: &[RecordId]| Kind::AppendBegun {
         append,
-        place: Place { log: 7, partition: 0 },
+        place: LogPartition { log: 7, partition: 0 },
         level: None,
         idempotent: true,
         records: records.to_vec(),
@@ -74,7 +74,7 @@ fn a_history_that_breaks_its_rules_is_told() {
 
 /// Returns a history with one append whose record identities are not consecutive.
 fn scattered(found: &[RecordId]) -> History {
-    let mut story = Story::new();
+    let mut story = HistoryBuilder::new();
     let records = vec![id(5, 1), id(5, 2), id(4, 3), id(5, 9), id(4, 4), id(4, 0)];
     let place = story.place();
     let append = Kind::AppendBegun { append: 1, place, level: None, idempotent: true, records };
@@ -83,7 +83,7 @@ fn scattered(found: &[RecordId]) -> History {
     let begun = story.mark();
     let contents = found.iter().map(|id| Content::Ok(*id));
     let records: Vec<_> =
-        (0..).zip(contents).map(|(offset, content)| Seen { offset, content }).collect();
+        (0..).zip(contents).map(|(offset, content)| SeenRecord { offset, content }).collect();
     let next = records.len() as u64;
     story.push(Kind::Read(Read {
         begun,
@@ -108,16 +108,16 @@ fn records_need_not_be_numbered_in_a_row() {
     for nobody in [id(5, 0), id(5, 3), id(4, 5), id(4, 1), id(3, 1), id(6, 1), id(5, 8)] {
         assert_eq!(evidence.owner(nobody), None, "{nobody}");
     }
-    assert_eq!(judge(&history), []);
+    assert_eq!(check_history(&history), []);
 }
 
 #[test]
 fn records_that_change_their_places_within_an_append_are_noticed() {
     let swapped = [id(5, 1), id(4, 3), id(5, 2), id(5, 9), id(4, 4), id(4, 0)];
-    assert!(judge(&scattered(&swapped)).iter().any(|found| found.oracle == "atomicity"));
+    assert!(check_history(&scattered(&swapped)).iter().any(|found| found.oracle == "atomicity"));
 }
 
-fn levels(story: &Story, log: u64) -> (Level, Level) {
+fn levels(story: &HistoryBuilder, log: u64) -> (Level, Level) {
     let evidence = Evidence::of(story.history());
     let life = evidence.lives() - 1;
     evidence.logs.levels((life, log), whole(&evidence))
@@ -129,7 +129,7 @@ fn level_of(level: Level) -> LogChanges {
 
 #[test]
 fn the_level_of_a_log_is_that_of_the_last_change() {
-    let mut story = Story::of(Level::Memory);
+    let mut story = HistoryBuilder::of(Level::Memory);
     assert_eq!(levels(&story, 7), (Level::Memory, Level::Memory));
     story.alter(level_of(Level::Synced));
     assert_eq!(levels(&story, 7), (Level::Synced, Level::Synced));
@@ -141,7 +141,7 @@ fn the_level_of_a_log_is_that_of_the_last_change() {
 
 #[test]
 fn a_change_without_an_answer_is_possible_for_ever() {
-    let mut story = Story::of(Level::Memory);
+    let mut story = HistoryBuilder::of(Level::Memory);
     story.alter_without_answer(level_of(Level::Synced));
     assert_eq!(levels(&story, 7), (Level::Memory, Level::Synced));
     story.alter(level_of(Level::Written));
@@ -150,13 +150,13 @@ fn a_change_without_an_answer_is_possible_for_ever() {
 
 #[test]
 fn changes_that_overlap_may_come_in_any_order() {
-    let mut story = Story::of(Level::Memory);
-    let ask = |changes| CatalogAsk::Alter { name: "log".to_owned(), changes };
+    let mut story = HistoryBuilder::of(Level::Memory);
+    let ask = |changes| CatalogRequest::Alter { name: "log".to_owned(), changes };
     story.push(Kind::CatalogAsked { request: 90, ask: ask(level_of(Level::Synced)) });
     story.push(Kind::CatalogAsked { request: 91, ask: ask(level_of(Level::Written)) });
     let open = levels(&story, 7);
     assert_eq!(open, (Level::Memory, Level::Synced));
-    let answer = CatalogAnswer::Done { log: 7 };
+    let answer = CatalogResponse::Done { log: 7 };
     story.push(Kind::CatalogAnswered { request: 91, answer });
     story.push(Kind::CatalogAnswered { request: 90, answer });
     assert_eq!(levels(&story, 7), (Level::Written, Level::Synced));
@@ -164,15 +164,15 @@ fn changes_that_overlap_may_come_in_any_order() {
 
 #[test]
 fn a_change_of_another_log_of_the_name_means_nothing() {
-    let mut story = Story::of(Level::Memory);
+    let mut story = HistoryBuilder::of(Level::Memory);
     story.alter(level_of(Level::Synced));
-    let delete = CatalogAsk::Delete { name: "log".to_owned() };
-    story.ask(delete, CatalogAnswer::Done { log: 7 });
+    let delete = CatalogRequest::Delete { name: "log".to_owned() };
+    story.catalog_request(delete, CatalogResponse::Done { log: 7 });
     story.create_as("log", 8);
     assert_eq!(levels(&story, 8), (Level::Memory, Level::Memory));
-    story.ask(
-        CatalogAsk::Alter { name: "log".to_owned(), changes: level_of(Level::Written) },
-        CatalogAnswer::Done { log: 8 },
+    story.catalog_request(
+        CatalogRequest::Alter { name: "log".to_owned(), changes: level_of(Level::Written) },
+        CatalogResponse::Done { log: 8 },
     );
     assert_eq!(levels(&story, 8), (Level::Written, Level::Written));
     assert_eq!(levels(&story, 7), (Level::Synced, Level::Synced));
@@ -180,7 +180,7 @@ fn a_change_of_another_log_of_the_name_means_nothing() {
 
 #[test]
 fn a_change_before_the_disk_was_replaced_means_nothing() {
-    let mut story = Story::of(Level::Memory);
+    let mut story = HistoryBuilder::of(Level::Memory);
     story.alter(level_of(Level::Synced));
     story.wipe();
     story.create();
@@ -189,44 +189,45 @@ fn a_change_before_the_disk_was_replaced_means_nothing() {
 
 #[test]
 fn a_log_that_was_created_without_an_answer_is_known_by_its_name() {
-    let mut story = Story::of(Level::Synced);
-    let create = |level| CatalogAsk::Create { name: "other".to_owned(), settings: durable(level) };
-    story.ask(create(Level::Written), CatalogAnswer::Unknown);
+    let mut story = HistoryBuilder::of(Level::Synced);
+    let create =
+        |level| CatalogRequest::Create { name: "other".to_owned(), settings: durable(level) };
+    story.catalog_request(create(Level::Written), CatalogResponse::Unknown);
     story.seen_logs(None, &[("log", 7), ("other", 8)]);
     assert_eq!(levels(&story, 8), (Level::Written, Level::Written));
     // If two unacknowledged creations have different settings, either may have taken effect.
-    let mut story = Story::of(Level::Synced);
-    story.ask(create(Level::Written), CatalogAnswer::Unknown);
-    story.ask(create(Level::Memory), CatalogAnswer::Unknown);
+    let mut story = HistoryBuilder::of(Level::Synced);
+    story.catalog_request(create(Level::Written), CatalogResponse::Unknown);
+    story.catalog_request(create(Level::Memory), CatalogResponse::Unknown);
     story.seen_logs(None, &[("log", 7), ("other", 8)]);
     assert_eq!(levels(&story, 8), (Level::Memory, Level::Synced));
     // An acknowledged creation belongs to a different log, so its settings are ignored.
-    let mut story = Story::of(Level::Synced);
-    story.ask(create(Level::Memory), CatalogAnswer::Done { log: 8 });
-    let delete = CatalogAsk::Delete { name: "other".to_owned() };
-    story.ask(delete, CatalogAnswer::Done { log: 8 });
-    story.ask(create(Level::Written), CatalogAnswer::Unknown);
+    let mut story = HistoryBuilder::of(Level::Synced);
+    story.catalog_request(create(Level::Memory), CatalogResponse::Done { log: 8 });
+    let delete = CatalogRequest::Delete { name: "other".to_owned() };
+    story.catalog_request(delete, CatalogResponse::Done { log: 8 });
+    story.catalog_request(create(Level::Written), CatalogResponse::Unknown);
     story.seen_logs(None, &[("log", 7), ("other", 9)]);
     assert_eq!(levels(&story, 9), (Level::Written, Level::Written));
 }
 
 #[test]
 fn a_log_whose_id_was_dealt_twice_is_not_known() {
-    let mut story = Story::of(Level::Synced);
+    let mut story = HistoryBuilder::of(Level::Synced);
     story.create_as("again", 7);
     assert_eq!(levels(&story, 7), (Level::Synced, Level::Synced));
     let settings = durable(Level::Written);
-    let ask = CatalogAsk::Create { name: "other".to_owned(), settings };
-    story.ask(ask, CatalogAnswer::Done { log: 7 });
+    let ask = CatalogRequest::Create { name: "other".to_owned(), settings };
+    story.catalog_request(ask, CatalogResponse::Done { log: 7 });
     assert_eq!(levels(&story, 7), (Level::Memory, Level::Synced));
 }
 
 #[test]
 fn a_log_that_nobody_knows_promises_nothing() {
-    let mut story = Story::new();
-    story.at(Place { log: 9, partition: 0 }, |story| {
+    let mut story = HistoryBuilder::new();
+    story.at(LogPartition { log: 9, partition: 0 }, |story| {
         story.wrote(2, 0);
-        story.end(End::Stopped);
+        story.end(ProcessExit::Stopped);
         story.final_read(&[]);
     });
     story.assert_clean();

@@ -16,7 +16,7 @@ use pyralog_wire::{Request, Response};
 use tokio::sync::{mpsc, watch};
 
 use super::sequences::Sequences;
-use super::{Ask, Deed, Fault, Manners, shards};
+use super::{ConnectionAction, FakeConfig, Fault, StateCommand, shards};
 
 #[derive(Debug, Default)]
 struct Partition {
@@ -57,7 +57,7 @@ struct Log {
 }
 
 /// The owner of all state of the fake server.
-pub(super) struct Brain {
+pub(super) struct FakeServerState {
     port: u16,
     second_port: Option<u16>,
     logs: BTreeMap<String, Log>,
@@ -74,9 +74,9 @@ pub(super) struct Brain {
     cluster: watch::Sender<u64>,
 }
 
-impl Brain {
+impl FakeServerState {
     pub(super) fn new(
-        manners: Manners,
+        manners: FakeConfig,
         port: u16,
         (changed, cluster): (watch::Sender<()>, watch::Sender<u64>),
     ) -> Self {
@@ -97,36 +97,36 @@ impl Brain {
         }
     }
 
-    pub(super) async fn run(mut self, mut asks: mpsc::Receiver<Ask>) {
+    pub(super) async fn run(mut self, mut asks: mpsc::Receiver<StateCommand>) {
         while let Some(ask) = asks.recv().await {
             match ask {
-                Ask::Carry(request, payload, reply) => {
+                StateCommand::Carry(request, payload, reply) => {
                     let deed = self.carry(&request, payload);
                     drop(reply.send(deed));
                 }
-                Ask::Values(partition, reply) => drop(reply.send(self.values(partition))),
-                Ask::Fetches(reply) => drop(reply.send(self.fetches)),
-                Ask::Reborn(logs) => {
+                StateCommand::Values(partition, reply) => drop(reply.send(self.values(partition))),
+                StateCommand::Fetches(reply) => drop(reply.send(self.fetches)),
+                StateCommand::Reborn(logs) => {
                     (self.logs, self.logs_made) = (BTreeMap::new(), 0);
                     for log in logs {
                         self.create(log, LogConfig::default());
                     }
                     self.cluster.send_modify(|cluster| *cluster += 1);
                 }
-                Ask::AppendFault(fault) => self.append_faults.push_back(fault),
-                Ask::DealFault(fault) => self.sequences.deal_faults.push_back(fault),
-                Ask::Deals(reply) => drop(reply.send(self.sequences.deals)),
-                Ask::ForgetCounters => self.sequences.forget(),
-                Ask::Hangup => self.cluster.send_modify(|_cluster| ()),
-                Ask::Spoil(base) => {
+                StateCommand::AppendFault(fault) => self.append_faults.push_back(fault),
+                StateCommand::DealFault(fault) => self.sequences.deal_faults.push_back(fault),
+                StateCommand::Deals(reply) => drop(reply.send(self.sequences.deals)),
+                StateCommand::ForgetCounters => self.sequences.forget(),
+                StateCommand::Hangup => self.cluster.send_modify(|_cluster| ()),
+                StateCommand::Spoil(base) => {
                     let mut batches = self.first(0).batches.iter_mut();
                     spoil(&mut batches.find(|batch| batch.0 == base).unwrap().2);
                 }
-                Ask::Lose(log, from) => {
+                StateCommand::Lose(log, from) => {
                     let partition = &mut self.logs.get_mut(log).unwrap().partitions[0];
                     partition.batches.retain(|(base, _, _)| *base < from);
                 }
-                Ask::Trim(partition, low) => {
+                StateCommand::Trim(partition, low) => {
                     let partition = self.first(partition);
                     partition.low = low;
                     partition.batches.retain(|(_, next, _)| *next > low);
@@ -152,7 +152,7 @@ impl Brain {
         values
     }
 
-    fn carry(&mut self, request: &Request, payload: Vec<u8>) -> Deed {
+    fn carry(&mut self, request: &Request, payload: Vec<u8>) -> ConnectionAction {
         match request {
             Request::Append(append) => self.faulty_append(append, payload),
             Request::Fetch(fetch) => self.faulty_fetch(fetch),
@@ -160,23 +160,32 @@ impl Brain {
             Request::FetchKey(fetch) => self.faulty_key(fetch),
             Request::Metadata(metadata) => self.metadata(metadata),
             Request::CreateLog(create) if self.is_old && create.name.starts_with('_') => {
-                Deed::Refuse(ErrorCode::InvalidName.into())
+                ConnectionAction::Refuse(ErrorCode::InvalidName.into())
             }
             Request::CreateLog(create) => {
                 if self.logs.contains_key(&create.name) {
-                    return Deed::Refuse(ErrorCode::LogExists.into());
+                    return ConnectionAction::Refuse(ErrorCode::LogExists.into());
                 }
                 self.create(&create.name, create.config);
-                Deed::Answer(Response::CreateLog(self.describe(&create.name)), Vec::new())
+                ConnectionAction::Answer(
+                    Response::CreateLog(self.describe(&create.name)),
+                    Vec::new(),
+                )
             }
             Request::DeleteLog(delete) => match self.logs.remove(&delete.name) {
-                Some(log) => Deed::Answer(Response::DeleteLog(Deleted { id: log.id }), Vec::new()),
-                None => Deed::Refuse(ErrorCode::UnknownLog.into()),
+                Some(log) => ConnectionAction::Answer(
+                    Response::DeleteLog(Deleted { id: log.id }),
+                    Vec::new(),
+                ),
+                None => ConnectionAction::Refuse(ErrorCode::UnknownLog.into()),
             },
             Request::DescribeLog(describe) if self.logs.contains_key(&describe.name) => {
-                Deed::Answer(Response::DescribeLog(self.describe(&describe.name)), Vec::new())
+                ConnectionAction::Answer(
+                    Response::DescribeLog(self.describe(&describe.name)),
+                    Vec::new(),
+                )
             }
-            Request::DescribeLog(_) => Deed::Refuse(ErrorCode::UnknownLog.into()),
+            Request::DescribeLog(_) => ConnectionAction::Refuse(ErrorCode::UnknownLog.into()),
             Request::ListLogs(list) => {
                 // Return one log per page.
                 let mut names = self.logs.keys().filter(|name| {
@@ -184,13 +193,16 @@ impl Brain {
                 });
                 let logs = names.next().map(|name| self.describe(name)).into_iter().collect();
                 let page = LogPage { logs, more: names.next().is_some() };
-                Deed::Answer(Response::ListLogs(page), Vec::new())
+                ConnectionAction::Answer(Response::ListLogs(page), Vec::new())
             }
             Request::Ping(ping) => {
                 let server_time = Timestamp::new(2_000_000);
-                Deed::Answer(Response::Ping(Pong { token: ping.token, server_time }), Vec::new())
+                ConnectionAction::Answer(
+                    Response::Ping(Pong { token: ping.token, server_time }),
+                    Vec::new(),
+                )
             }
-            Request::Stats(_) => Deed::Answer(
+            Request::Stats(_) => ConnectionAction::Answer(
                 Response::Stats(NodeStats {
                     node: 7,
                     server_time: Timestamp::ZERO,
@@ -201,7 +213,7 @@ impl Brain {
                 }),
                 Vec::new(),
             ),
-            other => self.sequences.carry(other),
+            other => self.sequences.execute_request(other),
         }
     }
 
@@ -237,7 +249,7 @@ impl Brain {
         }
     }
 
-    fn metadata(&self, metadata: &Metadata) -> Deed {
+    fn metadata(&self, metadata: &Metadata) -> ConnectionAction {
         let (mut logs, mut unknown) = (Vec::new(), Vec::new());
         for name in &metadata.names {
             match self.logs.get(name) {
@@ -252,7 +264,7 @@ impl Brain {
         }
         let routes =
             Routes { version: 1, shards: shards(self.port, self.second_port), logs, unknown };
-        Deed::Answer(Response::Metadata(routes), Vec::new())
+        ConnectionAction::Answer(Response::Metadata(routes), Vec::new())
     }
 
     fn partition(&mut self, id: LogId, partition: PartitionId) -> Option<&mut Partition> {
@@ -260,14 +272,16 @@ impl Brain {
         log.partitions.get_mut(partition.get() as usize)
     }
 
-    fn faulty_append(&mut self, append: &Append, payload: Vec<u8>) -> Deed {
+    fn faulty_append(&mut self, append: &Append, payload: Vec<u8>) -> ConnectionAction {
         let fault = self.append_faults.pop_front();
         match fault {
-            Some(Fault::CloseBefore) => return Deed::Close,
-            Some(Fault::Refuse(code)) => return Deed::Refuse(code.into()),
+            Some(Fault::CloseBefore) => return ConnectionAction::Close,
+            Some(Fault::Refuse(code)) => return ConnectionAction::Refuse(code.into()),
             Some(Fault::Busy(ms)) => {
                 let detail = ErrorDetail::RetryAfter { ms };
-                return Deed::Refuse(ErrorReply::from(ErrorCode::Busy).with_detail(detail));
+                return ConnectionAction::Refuse(
+                    ErrorReply::from(ErrorCode::Busy).with_detail(detail),
+                );
             }
             Some(Fault::ForgetSessions) => {
                 for log in self.logs.values_mut() {
@@ -277,14 +291,16 @@ impl Brain {
             _ => {}
         }
         let deed = match self.append(append, payload) {
-            Ok(appended) => Deed::Answer(Response::Append(appended), Vec::new()),
-            Err(reply) => Deed::Refuse(reply),
+            Ok(appended) => ConnectionAction::Answer(Response::Append(appended), Vec::new()),
+            Err(reply) => ConnectionAction::Refuse(reply),
         };
         self.changed.send_replace(());
         match (fault, deed) {
-            (Some(Fault::CloseAfter), _) => Deed::Close,
-            (Some(Fault::CloseWithin), Deed::Answer(response, _)) => Deed::Break(response),
-            (Some(Fault::Swallow), _) => Deed::Nothing,
+            (Some(Fault::CloseAfter), _) => ConnectionAction::Close,
+            (Some(Fault::CloseWithin), ConnectionAction::Answer(response, _)) => {
+                ConnectionAction::Break(response)
+            }
+            (Some(Fault::Swallow), _) => ConnectionAction::Nothing,
             (_, deed) => deed,
         }
     }
@@ -325,31 +341,33 @@ impl Brain {
         Ok(appended(base, false))
     }
 
-    fn faulty_fetch(&mut self, fetch: &Fetch) -> Deed {
+    fn faulty_fetch(&mut self, fetch: &Fetch) -> ConnectionAction {
         self.fetches += 1;
         let fault = self.fetch_faults.pop_front();
         match (fault, self.fetch(fetch)) {
-            (Some(Fault::CloseBefore), _) => Deed::Close,
-            (Some(Fault::Refuse(code)), _) => Deed::Refuse(code.into()),
+            (Some(Fault::CloseBefore), _) => ConnectionAction::Close,
+            (Some(Fault::Refuse(code)), _) => ConnectionAction::Refuse(code.into()),
             (Some(Fault::Damaged(first, next)), _) => {
                 let (first, next) = (Offset::new(first), Offset::new(next));
                 let detail = ErrorDetail::DataDamaged { first, next };
-                Deed::Refuse(ErrorReply::from(ErrorCode::DataDamaged).with_detail(detail))
+                ConnectionAction::Refuse(
+                    ErrorReply::from(ErrorCode::DataDamaged).with_detail(detail),
+                )
             }
-            (Some(Fault::Corrupt), Deed::Answer(response, mut payload)) => {
+            (Some(Fault::Corrupt), ConnectionAction::Answer(response, mut payload)) => {
                 corrupt(&mut payload);
-                Deed::Answer(response, payload)
+                ConnectionAction::Answer(response, payload)
             }
-            (Some(Fault::HoldBack), Deed::Answer(response, payload)) => {
-                Deed::HoldBack(response, payload)
+            (Some(Fault::HoldBack), ConnectionAction::Answer(response, payload)) => {
+                ConnectionAction::HoldBack(response, payload)
             }
             (_, deed) => deed,
         }
     }
 
-    fn fetch(&mut self, fetch: &Fetch) -> Deed {
+    fn fetch(&mut self, fetch: &Fetch) -> ConnectionAction {
         let Some(partition) = self.partition(fetch.log, fetch.partition) else {
-            return Deed::Refuse(ErrorCode::UnknownLog.into());
+            return ConnectionAction::Refuse(ErrorCode::UnknownLog.into());
         };
         let (low, high) = (partition.low, partition.high());
         let from = partition.find(fetch.from);
@@ -357,7 +375,7 @@ impl Brain {
             let (low, high) = (Offset::new(low), Offset::new(high));
             let detail = ErrorDetail::OffsetOutOfRange { low, high };
             let reply = ErrorReply::from(ErrorCode::OffsetOutOfRange).with_detail(detail);
-            return Deed::Refuse(reply);
+            return ConnectionAction::Refuse(reply);
         }
         // A commit mark comes first, as from a real server.
         let mut payload = Vec::new();
@@ -381,25 +399,25 @@ impl Brain {
             low: Offset::new(low),
             high: Offset::new(high),
         };
-        Deed::Answer(Response::Fetch(fetched), payload)
+        ConnectionAction::Answer(Response::Fetch(fetched), payload)
     }
 
-    fn faulty_key(&mut self, fetch: &FetchKey) -> Deed {
+    fn faulty_key(&mut self, fetch: &FetchKey) -> ConnectionAction {
         let fault = self.key_faults.pop_front();
         match (fault, self.key(fetch)) {
-            (Some(Fault::CloseBefore), _) => Deed::Close,
-            (Some(Fault::Refuse(code)), _) => Deed::Refuse(code.into()),
-            (Some(Fault::Corrupt), Deed::Answer(response, mut payload)) => {
+            (Some(Fault::CloseBefore), _) => ConnectionAction::Close,
+            (Some(Fault::Refuse(code)), _) => ConnectionAction::Refuse(code.into()),
+            (Some(Fault::Corrupt), ConnectionAction::Answer(response, mut payload)) => {
                 corrupt(&mut payload);
-                Deed::Answer(response, payload)
+                ConnectionAction::Answer(response, payload)
             }
             (_, deed) => deed,
         }
     }
 
-    fn key(&mut self, fetch: &FetchKey) -> Deed {
+    fn key(&mut self, fetch: &FetchKey) -> ConnectionAction {
         let Some(partition) = self.partition(fetch.log, fetch.partition) else {
-            return Deed::Refuse(ErrorCode::UnknownLog.into());
+            return ConnectionAction::Refuse(ErrorCode::UnknownLog.into());
         };
         let (low, high) = (Offset::new(partition.low), Offset::new(partition.high()));
         let mut decoder = pyralog_formats::batch::Decoder::new();
@@ -408,20 +426,23 @@ impl Brain {
             let rows = decoder.rows(&batch).unwrap();
             if let Some(row) = rows.iter().filter(|row| row.key == Some(&fetch.key[..])).last() {
                 let fetched = KeyFetched { found: true, offset: row.offset, low, high };
-                return Deed::Answer(Response::FetchKey(fetched), bytes.clone());
+                return ConnectionAction::Answer(Response::FetchKey(fetched), bytes.clone());
             }
         }
         let fetched = KeyFetched { found: false, offset: Offset::ZERO, low, high };
-        Deed::Answer(Response::FetchKey(fetched), Vec::new())
+        ConnectionAction::Answer(Response::FetchKey(fetched), Vec::new())
     }
 
-    fn find(&mut self, find: &FindOffset) -> Deed {
+    fn find(&mut self, find: &FindOffset) -> ConnectionAction {
         let Some(partition) = self.partition(find.log, find.partition) else {
-            return Deed::Refuse(ErrorCode::UnknownLog.into());
+            return ConnectionAction::Refuse(ErrorCode::UnknownLog.into());
         };
         let (low, high) = (Offset::new(partition.low), Offset::new(partition.high()));
         let offset = Offset::new(partition.find(find.at));
-        Deed::Answer(Response::FindOffset(OffsetFound { offset, low, high }), Vec::new())
+        ConnectionAction::Answer(
+            Response::FindOffset(OffsetFound { offset, low, high }),
+            Vec::new(),
+        )
     }
 }
 

@@ -6,7 +6,7 @@ use pyralog_client::{CounterConfig, CounterInfo, ErrorCode, ErrorDetail, ErrorRe
 use pyralog_wire::message::{CounterPage, IdsDealt, NumbersTaken};
 use pyralog_wire::{Request, Response};
 
-use super::{Deed, Fault, Manners};
+use super::{ConnectionAction, FakeConfig, Fault};
 
 #[derive(Debug)]
 pub(super) struct Sequences {
@@ -20,7 +20,7 @@ pub(super) struct Sequences {
 }
 
 impl Sequences {
-    pub(super) fn new(manners: Manners) -> Self {
+    pub(super) fn new(manners: FakeConfig) -> Self {
         Self {
             slot: manners.slot,
             next_tick: 5 << 13,
@@ -37,7 +37,7 @@ impl Sequences {
     }
 
     /// Executes a request about ids or counters.
-    pub(super) fn carry(&mut self, request: &Request) -> Deed {
+    pub(super) fn execute_request(&mut self, request: &Request) -> ConnectionAction {
         let response = match request {
             Request::DealIds(deal) => {
                 self.deals += 1;
@@ -61,7 +61,7 @@ impl Sequences {
                 let new = (create.config, 0);
                 let (config, _) = *self.counters.entry(create.name.clone()).or_insert(new);
                 if config != create.config {
-                    return Deed::Refuse(ErrorCode::CounterExists.into());
+                    return ConnectionAction::Refuse(ErrorCode::CounterExists.into());
                 }
                 Response::CreateCounter(self.info(&create.name))
             }
@@ -84,7 +84,7 @@ impl Sequences {
             }
             _ => return unknown(),
         };
-        Deed::Answer(response, Vec::new())
+        ConnectionAction::Answer(response, Vec::new())
     }
 
     fn info(&self, name: &str) -> CounterInfo {
@@ -103,27 +103,27 @@ impl Sequences {
     }
 }
 
-fn unknown() -> Deed {
-    Deed::Refuse(ErrorCode::UnknownCounter.into())
+fn unknown() -> ConnectionAction {
+    ConnectionAction::Refuse(ErrorCode::UnknownCounter.into())
 }
 
 /// Executes or skips the allocation, depending on the injected fault.
-fn faulty(fault: Option<Fault>, deal: impl FnOnce() -> Response) -> Deed {
+fn faulty(fault: Option<Fault>, deal: impl FnOnce() -> Response) -> ConnectionAction {
     match fault {
-        None => Deed::Answer(deal(), Vec::new()),
-        Some(Fault::CloseBefore) => Deed::Close,
-        Some(Fault::Refuse(code)) => Deed::Refuse(code.into()),
+        None => ConnectionAction::Answer(deal(), Vec::new()),
+        Some(Fault::CloseBefore) => ConnectionAction::Close,
+        Some(Fault::Refuse(code)) => ConnectionAction::Refuse(code.into()),
         Some(Fault::Busy(ms)) => {
             let detail = ErrorDetail::RetryAfter { ms };
-            Deed::Refuse(ErrorReply::from(ErrorCode::Busy).with_detail(detail))
+            ConnectionAction::Refuse(ErrorReply::from(ErrorCode::Busy).with_detail(detail))
         }
         Some(Fault::CloseAfter) => {
             deal();
-            Deed::Close
+            ConnectionAction::Close
         }
         Some(Fault::Swallow) => {
             deal();
-            Deed::Nothing
+            ConnectionAction::Nothing
         }
         Some(other) => panic!("{other:?}"),
     }

@@ -16,8 +16,8 @@ use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{FetchFrom, GroupHeartbeat, GroupPosition, MemberIntent};
 use tokio::time::Duration;
 
-use super::{From, Question, Reader, replaced};
-use crate::records::{Records, ask};
+use super::{ReadParameters, ReadStart, Reader, log_replaced_error};
+use crate::records::{RecordsContext, ask};
 use crate::refusal::Refusal;
 use crate::start::Start;
 
@@ -57,12 +57,12 @@ impl Member {
 }
 
 pub(in crate::records) async fn read(
-    Extension(records): Extension<Arc<Records>>,
+    Extension(records): Extension<Arc<RecordsContext>>,
     Path((log, group)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, Refusal> {
     let _permit = records.admit()?;
-    let question = Question::of(&request)?;
+    let question = ReadParameters::of(&request)?;
     let leaves = request.method() == Method::DELETE;
     let log = records.log(&log).await?;
     let new = Member { log: log.id, ..Member::default() };
@@ -73,10 +73,10 @@ pub(in crate::records) async fn read(
                  partitions",
             ));
         }
-        From::Member(member) if member.log != log.id => return Err(replaced(&log)),
-        From::Member(member) => (member, FetchFrom::Earliest),
-        From::Start(Start::Earliest) if !leaves => (new, FetchFrom::Earliest),
-        From::Start(Start::Latest) if !leaves => (new, FetchFrom::Latest),
+        ReadStart::Member(member) if member.log != log.id => return Err(log_replaced_error(&log)),
+        ReadStart::Member(member) => (member, FetchFrom::Earliest),
+        ReadStart::Start(Start::Earliest) if !leaves => (new, FetchFrom::Earliest),
+        ReadStart::Start(Start::Latest) if !leaves => (new, FetchFrom::Latest),
         _ => {
             return Err(Refusal::invalid(
                 "from: expected the Pyralog-Next header of the member's previous response, or \
@@ -99,7 +99,7 @@ pub(in crate::records) async fn read(
         let is_fenced = error.is(ErrorCode::MemberFenced);
         let refusal = Refusal::from(error);
         if is_fenced {
-            refusal.saying("to rejoin the group, send a POST without `from`")
+            refusal.append_message("to rejoin the group, send a POST without `from`")
         } else {
             refusal
         }
@@ -115,5 +115,5 @@ pub(in crate::records) async fn read(
     let reader = Reader { service, log, only: None, member, partitions, places, decoder };
     // The wait must end when the next heartbeat is due.
     let wait = question.wait.min(Duration::from_millis(assigned.interval_ms.into()));
-    reader.answer(wait, question.max).await
+    reader.read_response(wait, question.max).await
 }

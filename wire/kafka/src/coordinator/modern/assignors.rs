@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use pyralog_formats::ids::LogId;
 
 /// A partition, identified by its log and its index.
-pub(crate) type Place = (LogId, u32);
+pub(crate) type PartitionKey = (LogId, u32);
 
 /// Maximum number of times that rebalancing examines a partition that it cannot move, in addition to one per partition.
 /// With differing subscriptions, a less even assignment is preferred to delaying other clients.
-const LOOKS_MAX: usize = 10_000;
+const BALANCE_PROBES_MAX: usize = 10_000;
 
 /// A partition assignment strategy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,11 +25,11 @@ pub(super) enum Assignor {
 
 /// An assignor's view of a group member.
 #[derive(Debug)]
-pub(super) struct Reader<'a> {
+pub(super) struct AssignorMember<'a> {
     /// The topics that the member subscribes to.
     pub(super) reads: &'a BTreeSet<LogId>,
     /// The partitions assigned to the member.
-    pub(super) has: BTreeSet<Place>,
+    pub(super) has: BTreeSet<PartitionKey>,
 }
 
 impl Assignor {
@@ -46,12 +46,12 @@ impl Assignor {
     }
 
     /// Assigns every partition of `topics` to members that subscribe to its topic.
-    pub(super) fn assign(self, readers: &mut [Reader<'_>], topics: &BTreeMap<LogId, u32>) {
+    pub(super) fn assign(self, readers: &mut [AssignorMember<'_>], topics: &BTreeMap<LogId, u32>) {
         match self {
             Self::Uniform => uniform(readers, topics),
             Self::Range => range(readers, topics),
             Self::Everything => {
-                for Reader { reads, has } in readers {
+                for AssignorMember { reads, has } in readers {
                     let topics = topics.iter().filter(|(log, _)| reads.contains(log));
                     *has =
                         topics.flat_map(|(log, count)| (0..*count).map(|it| (*log, it))).collect();
@@ -61,7 +61,7 @@ impl Assignor {
     }
 }
 
-fn range(readers: &mut [Reader<'_>], topics: &BTreeMap<LogId, u32>) {
+fn range(readers: &mut [AssignorMember<'_>], topics: &BTreeMap<LogId, u32>) {
     for reader in readers.iter_mut() {
         reader.has.clear();
     }
@@ -75,14 +75,14 @@ fn range(readers: &mut [Reader<'_>], topics: &BTreeMap<LogId, u32>) {
     }
 }
 
-fn uniform(readers: &mut [Reader<'_>], topics: &BTreeMap<LogId, u32>) {
+fn uniform(readers: &mut [AssignorMember<'_>], topics: &BTreeMap<LogId, u32>) {
     let numbers = |(log, partitions): (&LogId, &u32)| {
         let log = *log;
         (0..*partitions).map(move |number| (log, number))
     };
-    let mut free: BTreeSet<Place> = topics.iter().flat_map(numbers).collect();
-    let mut looks = free.len() + LOOKS_MAX;
-    for Reader { reads, has } in readers.iter_mut() {
+    let mut free: BTreeSet<PartitionKey> = topics.iter().flat_map(numbers).collect();
+    let mut looks = free.len() + BALANCE_PROBES_MAX;
+    for AssignorMember { reads, has } in readers.iter_mut() {
         has.retain(|place| reads.contains(&place.0) && free.remove(place));
     }
     let mut loads = readers.iter().enumerate().map(|(index, it)| (it.has.len(), index)).collect();
@@ -91,7 +91,7 @@ fn uniform(readers: &mut [Reader<'_>], topics: &BTreeMap<LogId, u32>) {
             give(readers, &mut loads, place, to);
         }
     }
-    while let Some((place, from, to)) = uneven(readers, &loads, &mut looks) {
+    while let Some((place, from, to)) = find_balancing_move(readers, &loads, &mut looks) {
         loads.remove(&(readers[from].has.len(), from));
         readers[from].has.remove(&place);
         loads.insert((readers[from].has.len(), from));
@@ -99,7 +99,12 @@ fn uniform(readers: &mut [Reader<'_>], topics: &BTreeMap<LogId, u32>) {
     }
 }
 
-fn give(readers: &mut [Reader<'_>], loads: &mut BTreeSet<(usize, usize)>, place: Place, to: usize) {
+fn give(
+    readers: &mut [AssignorMember<'_>],
+    loads: &mut BTreeSet<(usize, usize)>,
+    place: PartitionKey,
+    to: usize,
+) {
     loads.remove(&(readers[to].has.len(), to));
     readers[to].has.insert(place);
     loads.insert((readers[to].has.len(), to));
@@ -107,7 +112,7 @@ fn give(readers: &mut [Reader<'_>], loads: &mut BTreeSet<(usize, usize)>, place:
 
 /// Returns the subscriber of `log` with the fewest partitions. `loads` holds each member's partition count and index.
 fn lightest(
-    readers: &[Reader<'_>],
+    readers: &[AssignorMember<'_>],
     loads: &BTreeSet<(usize, usize)>,
     log: LogId,
 ) -> Option<(usize, usize)> {
@@ -115,11 +120,11 @@ fn lightest(
 }
 
 /// Finds a partition to move from a member with more partitions to one with fewer.
-fn uneven(
-    readers: &[Reader<'_>],
+fn find_balancing_move(
+    readers: &[AssignorMember<'_>],
     loads: &BTreeSet<(usize, usize)>,
     looks: &mut usize,
-) -> Option<(Place, usize, usize)> {
+) -> Option<(PartitionKey, usize, usize)> {
     let (least, _) = *loads.first()?;
     for &(load, from) in loads.iter().rev().take_while(|(load, _)| *load > least + 1) {
         let mut next = readers[from].has.first();
@@ -148,8 +153,9 @@ mod tests {
         let mut has = vec![BTreeSet::new(); subscriptions[1].len().max(subscriptions[0].len())];
         subscriptions.into_iter().all(|subscriptions| {
             let readers = subscriptions.iter().zip(&mut has);
-            let mut readers: Vec<_> =
-                readers.map(|(reads, has)| Reader { reads, has: std::mem::take(has) }).collect();
+            let mut readers: Vec<_> = readers
+                .map(|(reads, has)| AssignorMember { reads, has: std::mem::take(has) })
+                .collect();
             assignor.assign(&mut readers, &topics);
             let sound = topics.iter().all(|(log, partitions)| {
                 (0..*partitions).all(|number| {
@@ -194,7 +200,7 @@ mod tests {
         let (log, topics) = (LogId::new(1), BTreeMap::from([(LogId::new(1), 8)]));
         let reads = BTreeSet::from([log]);
         let has = [0..4, 4..8, 0..0].map(|numbers| numbers.map(|number| (log, number)).collect());
-        let mut readers = has.clone().map(|has| Reader { reads: &reads, has });
+        let mut readers = has.clone().map(|has| AssignorMember { reads: &reads, has });
         Assignor::Uniform.assign(&mut readers, &topics);
         let kept =
             readers.iter().zip(&has).map(|(now, before)| now.has.intersection(before).count());

@@ -17,7 +17,7 @@ impl ModernGroup {
             "Stable" // Share group members never wait for each other.
         } else if self.seen.is_none() {
             "Assigning"
-        } else if self.members.values().all(|member| self.has_followed(member)) {
+        } else if self.members.values().all(|member| self.is_reconciled(member)) {
             "Stable"
         } else {
             "Reconciling"

@@ -105,7 +105,7 @@ impl Groups {
 
 impl ModernGroup {
     /// Returns the group's incarnation, a number that changes each time a member joins the empty group.
-    pub(crate) fn life(&self) -> u64 {
+    pub(crate) fn incarnation(&self) -> u64 {
         self.life
     }
 

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes};
 use pyralog_formats::ids::LogId;
 use pyralog_wire::rights::Rights;
 
-use super::assignors::{Assignor, Place};
+use super::assignors::{Assignor, PartitionKey};
 use super::{Kind, Member, ModernGroup, Pattern};
 use crate::codec::messages;
 use crate::coordinator::stored::{from_millis, to_millis};
@@ -157,7 +157,7 @@ fn log_id(stored: i64) -> LogId {
 }
 
 /// Encodes partitions, each with an epoch, as `log u64 | partition u32 | epoch i32`, big-endian.
-fn pack(places: impl Iterator<Item = (Place, i32)>) -> Bytes {
+fn pack(places: impl Iterator<Item = (PartitionKey, i32)>) -> Bytes {
     let mut bytes = Vec::new();
     for ((log, partition), epoch) in places {
         bytes.put_u64(log.get());
@@ -167,7 +167,7 @@ fn pack(places: impl Iterator<Item = (Place, i32)>) -> Bytes {
     bytes.into()
 }
 
-fn unpack(bytes: &[u8]) -> impl Iterator<Item = (Place, i32)> {
+fn unpack(bytes: &[u8]) -> impl Iterator<Item = (PartitionKey, i32)> {
     let entries = bytes.as_chunks::<16>().0.iter();
     entries.map(|entry| {
         let mut entry = &entry[..];

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::api;
-use crate::coordinator::tests::{Logs, Room};
+use crate::coordinator::tests::{CoordinatorHarness, Logs};
 use crate::members;
 use crate::messages::groups::{DescribeGroupsRequest, ListGroupsRequest, ListGroupsResponse};
 use crate::messages::modern::{ConsumerGroupDescribeResponse, GroupDescribeRequest};
@@ -13,7 +13,7 @@ struct Client {
     id: String,
     epoch: i32,
     /// The partitions that the client reads.
-    reads: BTreeSet<Place>,
+    reads: BTreeSet<PartitionKey>,
     /// Whether the client has reported `reads` to the coordinator.
     has_told: bool,
 }
@@ -48,7 +48,11 @@ impl Client {
     }
 
     /// Sends a heartbeat and applies the response.
-    fn send(&mut self, room: &mut Room, request: &ConsumerGroupHeartbeatRequest) -> i16 {
+    fn send(
+        &mut self,
+        room: &mut CoordinatorHarness,
+        request: &ConsumerGroupHeartbeatRequest,
+    ) -> i16 {
         let ticket = room.ask(&api::CONSUMER_GROUP_HEARTBEAT, request);
         let answer: GroupHeartbeatResponse =
             room.answer(&api::CONSUMER_GROUP_HEARTBEAT, ticket).unwrap();
@@ -56,7 +60,7 @@ impl Client {
             self.epoch = answer.member_epoch;
             self.has_told |= request.topic_partitions.is_some();
             if let Some(assignment) = answer.assignment.0 {
-                let reads = places(&assignment.topic_partitions, 1);
+                let reads = to_partition_keys(&assignment.topic_partitions, 1);
                 self.has_told = reads == self.reads;
                 self.reads = reads;
             }
@@ -64,11 +68,11 @@ impl Client {
         answer.error_code
     }
 
-    fn beat(&mut self, room: &mut Room) -> i16 {
+    fn beat(&mut self, room: &mut CoordinatorHarness) -> i16 {
         let partitions = (!self.has_told).then(|| self.told());
         let request =
             ConsumerGroupHeartbeatRequest { topic_partitions: partitions, ..self.short() };
-        if self.epoch == JOINS {
+        if self.epoch == JOIN_EPOCH {
             let request = self.whole();
             return self.send(room, &request);
         }
@@ -78,7 +82,7 @@ impl Client {
 
 /// Sends heartbeats until the assignment is stable, and checks that no partition ever has two readers. Returns each
 /// client's partition count.
-fn settle(room: &mut Room, clients: &mut [Client]) -> Vec<usize> {
+fn settle(room: &mut CoordinatorHarness, clients: &mut [Client]) -> Vec<usize> {
     for _ in 0..5 {
         for at in 0..clients.len() {
             assert_eq!(clients[at].beat(room), error::NONE);
@@ -91,8 +95,8 @@ fn settle(room: &mut Room, clients: &mut [Client]) -> Vec<usize> {
 }
 
 /// Creates a stable group with three members.
-fn of_three() -> (Room, Vec<Client>) {
-    let mut room = Room::default();
+fn of_three() -> (CoordinatorHarness, Vec<Client>) {
+    let mut room = CoordinatorHarness::default();
     let mut clients = vec![Client::new("a")];
     assert_eq!(settle(&mut room, &mut clients), [6]);
     clients.push(Client::new("b"));
@@ -105,7 +109,8 @@ fn of_three() -> (Room, Vec<Client>) {
 #[test]
 fn a_failover_after_every_heartbeat_changes_no_epoch_and_no_assignment() {
     let run = |fails_over: bool| {
-        let (mut room, mut clients, mut history) = (Room::default(), Vec::new(), Vec::new());
+        let (mut room, mut clients, mut history) =
+            (CoordinatorHarness::default(), Vec::new(), Vec::new());
         for round in 0..30 {
             match round {
                 0 | 3 | 4 => clients.push(Client::new(&round.to_string())),
@@ -136,7 +141,7 @@ fn partitions_change_hands_once_their_reader_has_let_go() {
     let (mut room, mut clients) = of_three();
     // A member leaves.
     let mut left = clients.remove(0);
-    let request = ConsumerGroupHeartbeatRequest { member_epoch: LEAVES, ..left.short() };
+    let request = ConsumerGroupHeartbeatRequest { member_epoch: LEAVE_EPOCH, ..left.short() };
     assert_eq!(left.send(&mut room, &request), error::NONE);
     assert_eq!(settle(&mut room, &mut clients), [3, 3]);
     // A member's session expires, and its next heartbeat is rejected.
@@ -197,12 +202,12 @@ fn a_member_with_a_name_of_its_own_finds_its_partitions_again() {
     let request = named(&clients[0], clients[0].epoch);
     clients[0].send(&mut room, &request);
     let mut next = Client::new("z");
-    assert_eq!(next.clone().send(&mut room, &named(&next, JOINS)), error::UNRELEASED_INSTANCE);
-    let request = named(&clients[0], PAUSES);
+    assert_eq!(next.clone().send(&mut room, &named(&next, JOIN_EPOCH)), error::UNRELEASED_INSTANCE);
+    let request = named(&clients[0], STATIC_LEAVE_EPOCH);
     let epoch = clients[0].epoch;
     assert_eq!(clients[0].clone().send(&mut room, &request), error::NONE);
     assert_eq!(settle(&mut room, &mut clients[1..]), [2, 2], "they wait for it");
-    assert_eq!(next.send(&mut room, &named(&next, JOINS)), error::NONE);
+    assert_eq!(next.send(&mut room, &named(&next, JOIN_EPOCH)), error::NONE);
     assert_eq!((next.epoch, &next.reads), (epoch, &clients[0].reads));
     assert_eq!(
         clients[0].clone().send(&mut room, &named(&clients[0], epoch)),
@@ -212,7 +217,7 @@ fn a_member_with_a_name_of_its_own_finds_its_partitions_again() {
 
 #[test]
 fn topics_are_found_by_expressions_and_shared_in_ranges() {
-    let mut room = Room::default();
+    let mut room = CoordinatorHarness::default();
     room.topics = Logs(1, vec![("orders-a", 3), ("orders-b", 3), ("my-orders-a", 3)]);
     let mut clients = [Client::new("a"), Client::new("b"), Client::new("c")];
     for client in &mut clients {
@@ -259,11 +264,11 @@ fn administrators_see_the_group_with_its_type() {
 
     // Clients that support only classic groups can describe the group too.
     let request = DescribeGroupsRequest { groups: vec!["g".to_owned()], ..Default::default() };
-    let head = api::Head::of(&api::DESCRIBE_GROUPS);
+    let head = api::RequestHead::of(&api::DESCRIBE_GROUPS);
     let ticket = room.ask(&api::DESCRIBE_GROUPS, &request);
     let answer: crate::messages::groups::DescribeGroupsResponse =
         room.answer(&api::DESCRIBE_GROUPS, ticket).unwrap();
-    let found = members::read_members(head.answer(&answer)).unwrap();
+    let found = members::decode_group_members(head.encode_response(&answer)).unwrap();
     let numbers = |client: &Client| client.reads.iter().map(|it| it.1.cast_signed()).collect();
     let expected: Vec<_> =
         clients.iter().map(|client| vec![("orders".to_owned(), numbers(client))]).collect();

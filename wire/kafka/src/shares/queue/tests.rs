@@ -22,13 +22,13 @@ impl Queue {
     /// Acquires records from a partition of 100, locked until second 30. Returns the first offset, last offset and
     /// delivery count of each range.
     fn get(&mut self, member: &str, records: usize) -> Vec<(i64, i64, i16)> {
-        let room = &mut Room { records, is_empty: true };
+        let room = &mut ResponseCapacity { records, is_empty: true };
         let acquired = self.acquire(&lock(member, 30), 100, &settings(), room).into_iter();
         acquired.map(|it| (it.first_offset, it.last_offset, it.delivery_count)).collect()
     }
 
     /// Acknowledges a range of records. Renewed locks last until second 60.
-    fn say(
+    fn acknowledge_range(
         &mut self,
         member: &str,
         (first_offset, last_offset): (i64, i64),
@@ -48,7 +48,7 @@ impl Queue {
 fn only_released_records_come_again() {
     let mut queue = Queue::new(5);
     assert_eq!((queue.get("a", 4), queue.get("b", 1)), (vec![(5, 8, 1)], vec![(9, 9, 1)]));
-    queue.say("a", (5, 8), &[ACCEPT, RELEASE, REJECT, GAP]).unwrap();
+    queue.acknowledge_range("a", (5, 8), &[ACCEPT, RELEASE, REJECT, GAP]).unwrap();
     assert_eq!((queue.start(), queue.lag(&(0..100))), (6, 92));
     assert_eq!(queue.get("b", 3), [(6, 6, 2), (10, 11, 1)]);
 }
@@ -58,7 +58,7 @@ fn a_slow_record_takes_one_place_of_the_window() {
     let mut queue = Queue::new(0);
     queue.get("slow", 1);
     assert_eq!((queue.get("b", 50), queue.get("c", 50)), (vec![(1, 9, 1)], vec![]));
-    queue.say("b", (1, 9), &[ACCEPT]).unwrap();
+    queue.acknowledge_range("b", (1, 9), &[ACCEPT]).unwrap();
     assert_eq!((queue.get("c", 50), queue.start()), (vec![(10, 18, 1)], 0));
 }
 
@@ -66,12 +66,12 @@ fn a_slow_record_takes_one_place_of_the_window() {
 fn a_lock_expires_unless_it_is_renewed() {
     let mut queue = Queue::new(0);
     queue.get("a", 2);
-    queue.say("a", (1, 1), &[RENEW]).unwrap();
+    queue.acknowledge_range("a", (1, 1), &[RENEW]).unwrap();
     assert!(!queue.take_changed(), "locks are not stored");
     queue.at(30);
     assert_eq!(queue.get("b", 2), [(0, 0, 2), (2, 2, 1)]);
-    assert_eq!(queue.say("a", (0, 0), &[ACCEPT]), Err(error::INVALID_RECORD_STATE));
-    assert_eq!(queue.say("a", (1, 1), &[ACCEPT]), Ok(()));
+    assert_eq!(queue.acknowledge_range("a", (0, 0), &[ACCEPT]), Err(error::INVALID_RECORD_STATE));
+    assert_eq!(queue.acknowledge_range("a", (1, 1), &[ACCEPT]), Ok(()));
 }
 
 #[test]
@@ -80,11 +80,11 @@ fn a_record_comes_alone_at_its_last_attempt_and_is_then_given_up() {
     for attempt in 1..3 {
         assert_eq!((queue.get("a", 2), queue.at(30)), (vec![(0, 1, attempt)], vec![]));
     }
-    let behind_others = &mut Room { records: 1, is_empty: false };
+    let behind_others = &mut ResponseCapacity { records: 1, is_empty: false };
     let acquired = queue.clone().acquire(&lock("a", 30), 2, &settings(), behind_others);
     assert_eq!(acquired, []);
     assert_eq!((queue.get("a", 2), queue.get("b", 2)), (vec![(0, 0, 3)], vec![(1, 1, 3)]));
-    queue.say("b", (1, 1), &[ACCEPT]).unwrap();
+    queue.acknowledge_range("b", (1, 1), &[ACCEPT]).unwrap();
     assert_eq!((queue.at(30), queue.start()), (vec![0], 2));
 }
 
@@ -103,7 +103,11 @@ fn a_refused_acknowledgement_changes_nothing() {
         ((-1, 2), &[ACCEPT], error::INVALID_REQUEST),
     ];
     for (range, types, code) in refused {
-        assert_eq!((queue.say("a", range, types), &queue), (Err(code), &before), "{range:?}");
+        assert_eq!(
+            (queue.acknowledge_range("a", range, types), &queue),
+            (Err(code), &before),
+            "{range:?}"
+        );
     }
 }
 
@@ -112,7 +116,7 @@ fn a_refused_acknowledgement_changes_nothing() {
 fn the_format_is_what_it_was() {
     let mut queue = Queue::new(7);
     queue.get("a", 4);
-    queue.say("a", (9, 10), &[RELEASE, ACCEPT]).unwrap();
+    queue.acknowledge_range("a", (9, 10), &[RELEASE, ACCEPT]).unwrap();
     let bytes = queue.encode();
     let hex = format!("{bytes:02x?}").replace(['[', ',', ' ', ']'], "");
     assert_eq!(hex, "010b00000000000000070000000000000002000000090000000000000001000100");
@@ -135,9 +139,9 @@ struct Seen {
 }
 
 /// A queue, its last stored encoding, and the reference model.
-struct World(Queue, Vec<u8>, BTreeMap<i64, Seen>);
+struct QueueModel(Queue, Vec<u8>, BTreeMap<i64, Seen>);
 
-impl World {
+impl QueueModel {
     fn get(&mut self, member: &'static str, records: usize) {
         for (first, last, attempt) in self.0.get(member, records) {
             for offset in first..=last {
@@ -150,11 +154,11 @@ impl World {
         }
     }
 
-    fn say(&mut self, member: &'static str, offset: i64, kind: i8) {
+    fn acknowledge_range(&mut self, member: &'static str, offset: i64, kind: i8) {
         let is_past = offset.unsigned_abs() < self.0.start();
         let seen = self.2.get_mut(&offset).filter(|seen| seen.holder == Some(member));
         assert_eq!(
-            self.0.say(member, (offset, offset), &[kind]).is_ok(),
+            self.0.acknowledge_range(member, (offset, offset), &[kind]).is_ok(),
             is_past || seen.is_some()
         );
         if let Some(seen) = seen.filter(|_| kind != RENEW) {
@@ -184,14 +188,14 @@ impl World {
 fn every_record_has_one_holder_and_ends_once_whatever_members_and_restarts_do() {
     for seed in 0..300 {
         let dice = &mut Gen::from_size_and_seed(100, seed);
-        let mut world = World(Queue::new(0), Queue::new(0).encode(), BTreeMap::new());
+        let mut world = QueueModel(Queue::new(0), Queue::new(0).encode(), BTreeMap::new());
         for _ in 0..300 {
             let (member, number) = (*dice.choose(&["a", "b", "c"]).unwrap(), u8::arbitrary(dice));
             let offset = world.0.start() + u64::from(number % 12);
             match u8::arbitrary(dice) % 20 {
                 0..5 => world.get(member, (number % 6).into()),
                 5..17 => {
-                    world.say(
+                    world.acknowledge_range(
                         member,
                         offset.cast_signed(),
                         (u8::arbitrary(dice) % 5).cast_signed(),
@@ -199,7 +203,7 @@ fn every_record_has_one_holder_and_ends_once_whatever_members_and_restarts_do() 
                 }
                 17 => world.settle(member),
                 18 => {
-                    world.0.give_back(member, &(offset..offset + 1));
+                    world.0.release_unsent(member, &(offset..offset + 1));
                     let seen = world.2.entry(offset.cast_signed()).or_default();
                     seen.holder.take_if(|holder| *holder == member);
                 }
@@ -217,7 +221,7 @@ fn every_record_has_one_holder_and_ends_once_whatever_members_and_restarts_do() 
         }
         for offset in 0..100 {
             world.get("d", 1);
-            world.say("d", world.0.start().cast_signed(), ACCEPT);
+            world.acknowledge_range("d", world.0.start().cast_signed(), ACCEPT);
             assert!(world.2[&offset].is_done, "seed {seed}: {offset}");
         }
     }

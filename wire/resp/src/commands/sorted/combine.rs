@@ -3,11 +3,13 @@
 use indexmap::IndexMap;
 
 use super::{owned, replace, reply};
-use crate::commands::Done;
+use crate::commands::CommandResult;
 use crate::commands::sets::{Combine, limit};
-use crate::owner::Call;
-use crate::table::{Fields, Sets, Sorted, SortedSets, Table, Type as _};
-use crate::words::{Options, Refusal, SYNTAX, Words, float, integer, lower, refuse, shown};
+use crate::owner::CommandContext;
+use crate::table::{CollectionType as _, Fields, Sets, Sorted, SortedSets, Table};
+use crate::words::{
+    CommandError, Options, SYNTAX, Words, float, integer, lower, printable_argument, refuse,
+};
 
 #[derive(Clone, Copy)]
 enum Source<'t> {
@@ -17,7 +19,7 @@ enum Source<'t> {
 }
 
 /// The `WEIGHTS`, `AGGREGATE` and `WITHSCORES` options of a command.
-struct Recipe {
+struct CombineOptions {
     weights: Vec<f64>,
     join: fn(f64, f64) -> f64,
     with_scores: bool,
@@ -54,17 +56,17 @@ fn sources<'t, 'w>(
     table: &'t mut Table,
     name: &[u8],
     words: Words<'w>,
-) -> Result<(Vec<Source<'t>>, Options<'w>), Refusal> {
+) -> Result<(Vec<Source<'t>>, Options<'w>), CommandError> {
     let Ok(count @ 1..) = usize::try_from(integer(words[0])?) else {
         return refuse(format_args!(
             "at least 1 input key is needed for '{}' command",
-            shown(&lower(name))
+            printable_argument(&lower(name))
         ));
     };
     let (keys, rest) = words[1..].split_at_checked(count).ok_or(SYNTAX)?;
     let mut handles = Vec::new();
     for key in keys {
-        let is_plain = table.about(key).is_some_and(|about| about.kind == Sets::NAME);
+        let is_plain = table.key_metadata(key).is_some_and(|about| about.kind == Sets::NAME);
         handles.push(if is_plain {
             (table.handle::<Sets>(key)?, None)
         } else {
@@ -84,8 +86,8 @@ fn or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-impl Recipe {
-    fn read(mut options: Options<'_>, sources: usize, how: Combine) -> Result<Self, Refusal> {
+impl CombineOptions {
+    fn read(mut options: Options<'_>, sources: usize, how: Combine) -> Result<Self, CommandError> {
         let mut recipe =
             Self { weights: vec![1.0; sources], join: |a, b| or_zero(a + b), with_scores: false };
         while let Some(name) = options.name() {
@@ -94,7 +96,7 @@ impl Recipe {
                 b"weights" if how != Combine::Rest && options.0.len() >= sources => {
                     for weight in &mut recipe.weights {
                         *weight = float(options.value()?)
-                            .ok_or(Refusal::of("ERR weight value is not a float"))?;
+                            .ok_or(CommandError::of("ERR weight value is not a float"))?;
                     }
                 }
                 b"aggregate" if how != Combine::Rest => match &*lower(options.value()?) {
@@ -155,23 +157,28 @@ fn smallest<'t>(sources: &[Source<'t>]) -> Source<'t> {
     sources.iter().copied().min_by_key(|source| source.len()).unwrap_or(Source::Missing)
 }
 
-pub(super) fn show(call: &mut Call<'_>, words: Words<'_>, how: Combine) -> Done {
+pub(super) fn show(call: &mut CommandContext<'_>, words: Words<'_>, how: Combine) -> CommandResult {
     let (sources, options) = sources(call.table, words[0], &words[1..])?;
-    let recipe = Recipe::read(options, sources.len(), how)?;
+    let recipe = CombineOptions::read(options, sources.len(), how)?;
     reply(call.out, &recipe.apply(&sources, how), recipe.with_scores);
     Ok(())
 }
 
-pub(super) fn store(call: &mut Call<'_>, words: Words<'_>, how: Combine, event: &str) -> Done {
+pub(super) fn store(
+    call: &mut CommandContext<'_>,
+    words: Words<'_>,
+    how: Combine,
+    event: &str,
+) -> CommandResult {
     let (sources, options) = sources(call.table, words[0], &words[2..])?;
-    let recipe = Some(Recipe::read(options, sources.len(), how)?)
+    let recipe = Some(CombineOptions::read(options, sources.len(), how)?)
         .filter(|it| !it.with_scores)
         .ok_or(SYNTAX)?;
     let members = owned(recipe.apply(&sources, how));
     replace(call, words[1], &members, event)
 }
 
-pub(super) fn count(call: &mut Call<'_>, words: Words<'_>) -> Done {
+pub(super) fn count(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (sources, options) = sources(call.table, words[0], &words[1..])?;
     let is_common =
         |(member, _): &(&[u8], f64)| sources.iter().all(|source| source.score(member).is_some());

@@ -2,14 +2,14 @@
 
 use super::groups::{find, lag, no_group};
 use super::{between, bound, entries, reply, reply_entry};
-use crate::commands::Done;
-use crate::owner::Call;
-use crate::reply::Out;
+use crate::commands::CommandResult;
+use crate::owner::CommandContext;
+use crate::reply::ReplyWriter;
 use crate::table::Streams;
 use crate::table::stream::{Consumer, Group, Id, Stream};
-use crate::words::{NO_KEY, Options, Refusal, Words, integer, lower, size};
+use crate::words::{CommandError, NO_KEY, Options, Words, integer, lower, magnitude};
 
-pub(super) fn pending(call: &mut Call<'_>, words: Words<'_>) -> Done {
+pub(super) fn pending(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (now, out) = (call.table.now(), &mut *call.out);
     if words.len() == 3 {
         summary(out, find(call.table, words[1], words[2], "")?.1);
@@ -26,11 +26,11 @@ pub(super) fn pending(call: &mut Call<'_>, words: Words<'_>) -> Done {
         now.saturating_sub(pending.time) >= idle_min
             && consumer.is_none_or(|name| *name == *pending.consumer)
     });
-    let found: Vec<_> = found.take(size(count.max(0))).collect();
+    let found: Vec<_> = found.take(magnitude(count.max(0))).collect();
     out.list(found.len());
     for (id, pending) in found {
         out.list(4);
-        out.shown(id);
+        out.bulk_display(id);
         out.bulk(&pending.consumer);
         out.integer(now.saturating_sub(pending.time));
         out.integer(pending.deliveries);
@@ -38,7 +38,7 @@ pub(super) fn pending(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn summary(out: &mut Out, group: &Group) {
+fn summary(out: &mut ReplyWriter, group: &Group) {
     out.list(4);
     out.integer(group.pending.len());
     out.optional(group.pending.keys().next().map(Id::to_string));
@@ -55,12 +55,12 @@ fn summary(out: &mut Out, group: &Group) {
     }
 }
 
-pub(super) fn info(call: &mut Call<'_>, words: Words<'_>) -> Done {
+pub(super) fn info(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let (name, now, out) = (lower(words[1]), call.table.now(), &mut *call.out);
     let (key, rest) = match (&*name, words) {
         (b"stream" | b"groups", [_, _, key, rest @ ..]) => (key, rest),
         (b"consumers", [_, _, key, _]) => (key, &words[3..]),
-        _ => return Err(Refusal::subcommand(words)),
+        _ => return Err(CommandError::subcommand(words)),
     };
     let stream = call.table.view::<Streams>(key)?.ok_or(NO_KEY)?;
     match &*name {
@@ -103,15 +103,15 @@ pub(super) fn info(call: &mut Call<'_>, words: Words<'_>) -> Done {
     Ok(())
 }
 
-fn progress(out: &mut Out, stream: &Stream, group: &Group) {
-    out.field("last-delivered-id").shown(group.last);
+fn progress(out: &mut ReplyWriter, stream: &Stream, group: &Group) {
+    out.field("last-delivered-id").bulk_display(group.last);
     out.field("entries-read").optional_integer(group.read);
     out.field("lag").optional_integer(lag(stream, group));
 }
 
 /// Writes the reply to `XINFO STREAM`. With a `count`, writes the `FULL` form, limited to `count` entries and as many
 /// pending entries per list.
-fn describe(out: &mut Out, stream: &Stream, count: Option<usize>) {
+fn describe(out: &mut ReplyWriter, stream: &Stream, count: Option<usize>) {
     let (counts, all) = (stream.counts(), || entries(stream, Some(Id(0)..=Id::MAX)));
     out.map(if count.is_some() { 9 } else { 10 });
     out.field("length").integer(stream.entries().len());
@@ -119,10 +119,10 @@ fn describe(out: &mut Out, stream: &Stream, count: Option<usize>) {
     let nodes = stream.entries().len().div_ceil(100);
     out.field("radix-tree-keys").integer(nodes);
     out.field("radix-tree-nodes").integer(nodes);
-    out.field("last-generated-id").shown(counts.last);
-    out.field("max-deleted-entry-id").shown(counts.last_deleted);
+    out.field("last-generated-id").bulk_display(counts.last);
+    out.field("max-deleted-entry-id").bulk_display(counts.last_deleted);
     out.field("entries-added").integer(counts.added);
-    out.field("recorded-first-entry-id").shown(all().next().map_or(Id(0), |(id, _)| id));
+    out.field("recorded-first-entry-id").bulk_display(all().next().map_or(Id(0), |(id, _)| id));
     let Some(count) = count else {
         out.field("groups").integer(stream.groups().len());
         for (name, entry) in [("first-entry", all().next()), ("last-entry", all().next_back())] {
@@ -152,7 +152,7 @@ fn describe(out: &mut Out, stream: &Stream, count: Option<usize>) {
 }
 
 fn deliveries<'g>(
-    out: &mut Out,
+    out: &mut ReplyWriter,
     group: &Group,
     ids: impl ExactSizeIterator<Item = &'g Id>,
     (count, names): (usize, bool),
@@ -162,7 +162,7 @@ fn deliveries<'g>(
     for id in ids.take(count) {
         let pending = &group.pending[id];
         out.list(3 + usize::from(names));
-        out.shown(id);
+        out.bulk_display(id);
         if names {
             out.bulk(&pending.consumer);
         }

@@ -2,15 +2,16 @@
 
 use std::rc::Rc;
 
-use super::{Found, Reading, behind, bound, entries, id, ids, reply};
-use crate::commands::{Done, POP_BYTES_MAX, fitting};
+use super::{StreamReadOptions, StreamReadReply, bound, entries, id, ids, ids_after, reply};
+use crate::commands::{CommandResult, POP_BYTES_MAX, fitting};
 use crate::limits::KEY_BYTES_MAX;
-use crate::owner::Call;
-use crate::reply::Out;
+use crate::owner::CommandContext;
+use crate::reply::ReplyWriter;
 use crate::table::stream::{Group, Id, Pending, Stream};
 use crate::table::{Streams, Table};
 use crate::words::{
-    Options, Refusal, SYNTAX, Words, at_least, exceed, integer, lower, refuse, shown,
+    CommandError, Options, SYNTAX, Words, at_least, exceed, integer, lower, printable_argument,
+    refuse,
 };
 
 /// The names of a consumer group and one of its consumers.
@@ -22,21 +23,23 @@ pub(super) fn find<'t>(
     key: &[u8],
     group: &[u8],
     more: &str,
-) -> Result<(&'t Stream, &'t Group), Refusal> {
+) -> Result<(&'t Stream, &'t Group), CommandError> {
     let found =
         table.view::<Streams>(key)?.and_then(|stream| Some((stream, stream.groups().get(group)?)));
     found.ok_or_else(|| {
-        let (key, group) = (shown(key), shown(group));
-        Refusal::coded(format!("NOGROUP No such key '{key}' or consumer group '{group}'{more}"))
+        let (key, group) = (printable_argument(key), printable_argument(group));
+        CommandError::coded(format!(
+            "NOGROUP No such key '{key}' or consumer group '{group}'{more}"
+        ))
     })
 }
 
-pub(super) fn no_group(key: &[u8], group: &[u8]) -> Refusal {
-    let (key, group) = (shown(key), shown(group));
-    Refusal::coded(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
+pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
+    let (key, group) = (printable_argument(key), printable_argument(group));
+    CommandError::coded(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 
-fn check((group, consumer): Member<'_>) -> Done {
+fn check((group, consumer): Member<'_>) -> CommandResult {
     if group.len() + consumer.len() > KEY_BYTES_MAX {
         return exceed(format_args!(
             "the names of a group and a consumer must not exceed {KEY_BYTES_MAX} bytes in total"
@@ -71,12 +74,12 @@ pub(super) fn lag(stream: &Stream, group: &Group) -> Option<u64> {
 }
 
 /// Records a request from a consumer, and creates the consumer if necessary. Returns whether it was created.
-fn meet(
-    call: &mut Call<'_>,
+fn register_consumer(
+    call: &mut CommandContext<'_>,
     key: &[u8],
     member: Member<'_>,
     has_got: bool,
-) -> Result<bool, Refusal> {
+) -> Result<bool, CommandError> {
     check(member)?;
     if call.check_room().is_err()
         && !find(call.table, key, member.0, "")?.1.consumers.contains_key(member.1)
@@ -84,16 +87,16 @@ fn meet(
         call.check_room()?;
     }
     let now = call.table.now();
-    let is_new = call
-        .table
-        .change::<Streams, _>(key, |stream, log| stream.meet(log, member, now, has_got))?;
+    let is_new = call.table.change::<Streams, _>(key, |stream, log| {
+        stream.touch_consumer(log, member, now, has_got)
+    })?;
     if is_new {
-        call.tell(b't', "xgroup-createconsumer", key);
+        call.notify_key_event(b't', "xgroup-createconsumer", key);
     }
     Ok(is_new)
 }
 
-pub(super) fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
+pub(super) fn manage(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let name = lower(words[1]);
     let (key, group, rest) = match (&*name, words) {
         (b"create" | b"setid", [_, _, key, group, rest @ ..]) if !rest.is_empty() => {
@@ -101,7 +104,7 @@ pub(super) fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
         }
         (b"destroy", [_, _, key, group]) => (key, group, &[][..]),
         (b"createconsumer" | b"delconsumer", [_, _, key, group, _]) => (key, group, &words[4..]),
-        _ => return Err(Refusal::subcommand(words)),
+        _ => return Err(CommandError::subcommand(words)),
     };
     let stream = call.table.view::<Streams>(key)?;
     let creates_stream =
@@ -113,25 +116,25 @@ pub(super) fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
     }
     match (&*name, stream.is_some_and(|stream| stream.groups().contains_key(*group))) {
         (b"create", true) => {
-            return Err(Refusal::of("BUSYGROUP Consumer Group name already exists"));
+            return Err(CommandError::of("BUSYGROUP Consumer Group name already exists"));
         }
         (b"create", false) => {
             call.check_room()?;
-            position(call, (key, group), rest, "xgroup-create")?;
+            set_last_delivered_id(call, (key, group), rest, "xgroup-create")?;
         }
         (b"destroy", was_there) => {
             if call
                 .table
                 .change::<Streams, _>(key, |stream, log| stream.remove_group(log, group))?
             {
-                call.tell(b't', "xgroup-destroy", key);
+                call.notify_key_event(b't', "xgroup-destroy", key);
             }
             call.out.integer(was_there);
         }
         (_, false) => return Err(no_group(key, group)),
-        (b"setid", _) => position(call, (key, group), rest, "xgroup-setid")?,
+        (b"setid", _) => set_last_delivered_id(call, (key, group), rest, "xgroup-setid")?,
         (b"createconsumer", _) => {
-            let is_new = meet(call, key, (group, rest[0]), false)?;
+            let is_new = register_consumer(call, key, (group, rest[0]), false)?;
             call.out.integer(is_new);
         }
         _ => {
@@ -139,7 +142,7 @@ pub(super) fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
                 stream.remove_consumer(log, (group, rest[0]))
             })?;
             if pending.is_some() {
-                call.tell(b't', "xgroup-delconsumer", key);
+                call.notify_key_event(b't', "xgroup-delconsumer", key);
             }
             call.out.integer(pending.unwrap_or(0));
         }
@@ -148,12 +151,12 @@ pub(super) fn manage(call: &mut Call<'_>, words: Words<'_>) -> Done {
 }
 
 /// Sets the last delivered id of a consumer group to the id in `words[0]`, so that delivery continues after it.
-fn position(
-    call: &mut Call<'_>,
+fn set_last_delivered_id(
+    call: &mut CommandContext<'_>,
     (key, group): (&[u8], &[u8]),
     words: Words<'_>,
     event: &str,
-) -> Done {
+) -> CommandResult {
     let (mut options, mut read) = (Options(&words[1..]), None);
     while let Some(name) = options.name() {
         match &*name {
@@ -171,16 +174,17 @@ fn position(
     call.table.change::<Streams, _>(key, |stream, log| {
         let counts = stream.counts();
         stream.set_counts(log, counts); // Persists the counts if the stream is new.
-        stream.position(log, group, last.unwrap_or(counts.last), read);
+        stream.set_group_progress(log, group, last.unwrap_or(counts.last), read);
     })?;
-    call.tell(b't', event, key);
+    call.notify_key_event(b't', event, key);
     call.out.ok();
     Ok(())
 }
 
-pub(super) fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
-    let reading = Reading::read(words, true)?;
-    let member = reading.member.ok_or(Refusal::of("ERR Missing GROUP option for XREADGROUP"))?;
+pub(super) fn read(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
+    let reading = StreamReadOptions::read(words, true)?;
+    let member =
+        reading.member.ok_or(CommandError::of("ERR Missing GROUP option for XREADGROUP"))?;
     let mut histories = Vec::new();
     for (key, word) in reading.keys.iter().zip(reading.ids) {
         find(call.table, key, member.0, " in XREADGROUP with GROUP option")?;
@@ -189,20 +193,20 @@ pub(super) fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
             b"$" | b"+" => {
                 return refuse(format_args!(
                     "The {} ID is meaningless in the context of XREADGROUP: use > for new entries",
-                    shown(word)
+                    printable_argument(word)
                 ));
             }
             word => Some(id(word)?),
         });
     }
-    let mut found = Found(Out::new(call.out.is_resp3), 0);
+    let mut found = StreamReadReply(ReplyWriter::new(call.out.is_resp3), 0);
     for (key, history) in reading.keys.iter().zip(histories) {
-        meet(call, key, member, false)?;
+        register_consumer(call, key, member, false)?;
         let (stream, group) = find(call.table, key, member.0, "")?;
         let chosen: Vec<_> = match history {
-            None => entries(stream, behind(group.last)).take(reading.count).collect(),
+            None => entries(stream, ids_after(group.last)).take(reading.count).collect(),
             Some(after) => {
-                let own = behind(after)
+                let own = ids_after(after)
                     .into_iter()
                     .flat_map(|ids| group.consumers[member.1].pending.range(ids));
                 own.take(reading.count)
@@ -237,11 +241,11 @@ pub(super) fn read(call: &mut Call<'_>, words: Words<'_>) -> Done {
 /// Records the delivery of entries to a consumer. `are_pending` is `None` for a redelivery. For a first delivery, it
 /// specifies whether the entries become pending.
 fn deliver(
-    call: &mut Call<'_>,
+    call: &mut CommandContext<'_>,
     (key, member): (&[u8], Member<'_>),
     ids: &[Id],
     are_pending: Option<bool>,
-) -> Done {
+) -> CommandResult {
     let Some(last) = ids.last() else { return Ok(()) };
     let (time, consumer) = (call.table.now(), Rc::<[u8]>::from(member.1));
     call.table.change::<Streams, _>(key, |stream, log| {
@@ -267,14 +271,14 @@ fn deliver(
             before = *id;
         }
         if are_pending.is_some() {
-            stream.position(log, member.0, *last, read);
-            stream.meet(log, member, time, true);
+            stream.set_group_progress(log, member.0, *last, read);
+            stream.touch_consumer(log, member, time, true);
         }
     })?;
     Ok(())
 }
 
-pub(super) fn acknowledge(call: &mut Call<'_>, words: Words<'_>) -> Done {
+pub(super) fn acknowledge(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let ids = ids(&words[3..])?;
     call.out.integer(call.table.change::<Streams, _>(words[1], |stream, log| {
         ids.into_iter().filter(|id| stream.acknowledge(log, words[2], *id)).count()
@@ -293,7 +297,11 @@ struct Claim {
 }
 
 impl Claim {
-    fn new(call: &mut Call<'_>, words: Words<'_>, name: &str) -> Result<Self, Refusal> {
+    fn new(
+        call: &mut CommandContext<'_>,
+        words: Words<'_>,
+        name: &str,
+    ) -> Result<Self, CommandError> {
         let idle = integer(words[4])
             .or_else(|_| refuse(format_args!("Invalid min-idle-time argument for {name}")))?;
         let (idle_min, time) = (idle.max(0).unsigned_abs(), call.table.now());
@@ -304,13 +312,13 @@ impl Claim {
     /// deleted ids and the number of ids tried.
     fn apply(
         &self,
-        call: &mut Call<'_>,
+        call: &mut CommandContext<'_>,
         words: Words<'_>,
         ids: &[Id],
         most: usize,
-    ) -> Result<([Vec<Id>; 2], usize), Refusal> {
+    ) -> Result<([Vec<Id>; 2], usize), CommandError> {
         let (key, member) = (words[1], (words[2], words[3]));
-        meet(call, key, member, false)?;
+        register_consumer(call, key, member, false)?;
         let (now, consumer) = (call.table.now(), Rc::<[u8]>::from(member.1));
         let (mut claimed, mut deleted, mut tried) = (Vec::new(), Vec::new(), 0);
         call.table.change::<Streams, _>(key, |stream, log| {
@@ -340,12 +348,17 @@ impl Claim {
                 );
                 claimed.push(*id);
             }
-            stream.meet(log, member, now, !claimed.is_empty());
+            stream.touch_consumer(log, member, now, !claimed.is_empty());
         })?;
         Ok(([claimed, deleted], tried))
     }
 
-    fn reply(&self, call: &mut Call<'_>, words: Words<'_>, claimed: &[Id]) -> Done {
+    fn reply(
+        &self,
+        call: &mut CommandContext<'_>,
+        words: Words<'_>,
+        claimed: &[Id],
+    ) -> CommandResult {
         let (stream, _) = find(call.table, words[1], words[2], "")?;
         if self.only_ids {
             call.out.bulks(claimed.iter().map(Id::to_string));
@@ -356,7 +369,7 @@ impl Claim {
     }
 }
 
-pub(super) fn claim(call: &mut Call<'_>, words: Words<'_>) -> Done {
+pub(super) fn claim(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     let &Group { mut last, read, .. } = find(call.table, words[1], words[2], "")?.1;
     let (mut claim, before, now) = (Claim::new(call, words, "XCLAIM")?, last, call.table.now());
     let ids: Vec<_> = words[5..].iter().map_while(|word| id(word).ok()).collect();
@@ -370,19 +383,24 @@ pub(super) fn claim(call: &mut Call<'_>, words: Words<'_>) -> Done {
             b"time" => claim.time = number()?.unwrap_or(now).min(now),
             b"retrycount" => claim.deliveries = number()?,
             b"lastid" => last = last.max(id(options.value()?)?),
-            name => return refuse(format_args!("Unrecognized XCLAIM option '{}'", shown(name))),
+            name => {
+                return refuse(format_args!(
+                    "Unrecognized XCLAIM option '{}'",
+                    printable_argument(name)
+                ));
+            }
         }
     }
     let ([claimed, _], _) = claim.apply(call, words, &ids, usize::MAX)?;
     if last > before {
         call.table.change::<Streams, _>(words[1], |stream, log| {
-            stream.position(log, words[2], last, read);
+            stream.set_group_progress(log, words[2], last, read);
         })?;
     }
     claim.reply(call, words, &claimed)
 }
 
-pub(super) fn claim_idle(call: &mut Call<'_>, words: Words<'_>) -> Done {
+pub(super) fn claim_idle(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     /// The number of pending entries to examine per requested entry.
     const TRIES: usize = 10;
     let (mut claim, first) = (Claim::new(call, words, "XAUTOCLAIM")?, bound(words[5], false)?);
@@ -396,13 +414,13 @@ pub(super) fn claim_idle(call: &mut Call<'_>, words: Words<'_>) -> Done {
     }
     let tries = count
         .checked_mul(TRIES)
-        .ok_or(Refusal::of("ERR COUNT must be > 0, and this value is too large"))?;
+        .ok_or(CommandError::of("ERR COUNT must be > 0, and this value is too large"))?;
     let (_, group) = find(call.table, words[1], words[2], "")?;
     let ids: Vec<_> = group.pending.range(first..).take(tries + 1).map(|(id, _)| *id).collect();
     let ([claimed, deleted], next) =
         claim.apply(call, words, &ids[..ids.len().min(tries)], count)?;
     call.out.list(3);
-    call.out.shown(ids.get(next).copied().unwrap_or_default());
+    call.out.bulk_display(ids.get(next).copied().unwrap_or_default());
     claim.reply(call, words, &claimed)?;
     call.out.bulks(deleted.iter().map(Id::to_string));
     Ok(())

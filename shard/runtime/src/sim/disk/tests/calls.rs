@@ -6,15 +6,15 @@ use super::*;
 fn files_are_opened_as_asked() {
     let mut disk = Disk::new(1);
     let f = Path::new("/f");
-    assert_eq!(errno(disk.open(f, How::Existing)), Errno::NOENT);
-    let made = disk.open(f, How::CreateNew).unwrap();
-    assert_eq!(errno(disk.open(f, How::CreateNew)), Errno::EXIST);
-    let again = disk.open(f, How::OpenOrCreate).unwrap();
+    assert_eq!(errno(disk.open(f, OpenMode::Existing)), Errno::NOENT);
+    let made = disk.open(f, OpenMode::CreateNew).unwrap();
+    assert_eq!(errno(disk.open(f, OpenMode::CreateNew)), Errno::EXIST);
+    let again = disk.open(f, OpenMode::OpenOrCreate).unwrap();
     assert_ne!(made, again);
     assert_eq!(disk.path_of(again), f);
-    assert_eq!(errno(disk.open(Path::new("/no/f"), How::CreateNew)), Errno::NOENT);
-    assert_eq!(errno(disk.open(Path::new("/f/g"), How::CreateNew)), Errno::NOTDIR);
-    assert_eq!(errno(disk.open(Path::new("/"), How::OpenOrCreate)), Errno::ISDIR);
+    assert_eq!(errno(disk.open(Path::new("/no/f"), OpenMode::CreateNew)), Errno::NOENT);
+    assert_eq!(errno(disk.open(Path::new("/f/g"), OpenMode::CreateNew)), Errno::NOTDIR);
+    assert_eq!(errno(disk.open(Path::new("/"), OpenMode::OpenOrCreate)), Errno::ISDIR);
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn after_so_many_calls_nothing_has_effect_until_the_crash() {
         errno(disk.list(d)),
         errno(disk.metadata(d)),
         errno(disk.sync_dir(d)),
-        errno(disk.open(f, How::Existing)),
+        errno(disk.open(f, OpenMode::Existing)),
         errno(disk.write(handle, 0, &[2; BLOCK], false)),
         errno(disk.sync(handle)),
         errno(disk.sync_now(handle)),

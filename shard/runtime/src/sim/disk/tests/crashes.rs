@@ -198,7 +198,7 @@ fn a_sync_finds_what_it_covers_however_often_it_was_overwritten() {
 fn names_that_nobody_syncs_do_not_pile_up() {
     let mut disk = Disk::new(3);
     for _ in 0..2000 {
-        let handle = disk.open(Path::new("/f"), How::CreateNew).unwrap();
+        let handle = disk.open(Path::new("/f"), OpenMode::CreateNew).unwrap();
         disk.close(handle);
         disk.rename(Path::new("/f"), Path::new("/g")).unwrap();
     }

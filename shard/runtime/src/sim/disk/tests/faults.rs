@@ -139,7 +139,7 @@ fn what_was_cut_off_stays_away_whatever_sync_failed() {
 fn a_failed_sync_of_a_directory_may_be_tried_again() {
     for seed in SEEDS {
         let mut disk = Disk::new(seed);
-        disk.open(Path::new("/f"), How::CreateNew).unwrap();
+        disk.open(Path::new("/f"), OpenMode::CreateNew).unwrap();
         disk.set_faults(DiskFaults { sync_error: ALWAYS, ..DiskFaults::default() });
         assert_eq!(errno(disk.sync_dir(Path::new("/"))), Errno::IO);
         disk.set_faults(DiskFaults::default());
@@ -286,7 +286,7 @@ fn a_shield_knows_files_by_their_present_names() {
         write_error: ALWAYS,
         ..DiskFaults::default()
     });
-    disk.set_shield(Some(Rc::new(|path, fault| {
+    disk.set_fault_filter(Some(Rc::new(|path, fault| {
         path == Path::new("/renamed") && fault == DiskFault::SyncError
     })));
     disk.sync(handle).unwrap();
@@ -294,6 +294,6 @@ fn a_shield_knows_files_by_their_present_names() {
     assert_eq!(errno(disk.sync(handle)), Errno::IO);
     disk.sync(other).unwrap();
     disk.write(handle, 0, &[2; BLOCK], false).unwrap();
-    disk.set_shield(None);
+    disk.set_fault_filter(None);
     assert_eq!(errno(disk.sync(other)), Errno::IO);
 }

@@ -59,7 +59,7 @@ impl Arbitrary for Step {
 
 /// One historical value of a sector or a length.
 #[derive(Clone, Copy, Debug)]
-struct Moment {
+struct HistoricalValue {
     seq: u64,
     value: u64,
     /// Whether the value was certainly applied. After a failed write, it may or may not have been.
@@ -72,15 +72,21 @@ struct Moment {
 
 /// The history of a sector or a length, starting with its durable value.
 #[derive(Clone, Debug)]
-struct Past(Vec<Moment>);
+struct ValueHistory(Vec<HistoricalValue>);
 
-impl Past {
+impl ValueHistory {
     fn new(value: u64) -> Self {
-        Self(vec![Moment { seq: 0, value, certain: true, forsaken: false, journalled: false }])
+        Self(vec![HistoricalValue {
+            seq: 0,
+            value,
+            certain: true,
+            forsaken: false,
+            journalled: false,
+        }])
     }
 
     fn push(&mut self, seq: u64, value: u64, certain: bool, forsaken: bool) {
-        self.0.push(Moment { seq, value, certain, forsaken, journalled: false });
+        self.0.push(HistoricalValue { seq, value, certain, forsaken, journalled: false });
     }
 
     /// Returns the values that a reader may see.
@@ -90,7 +96,8 @@ impl Past {
     }
 
     fn synced(&mut self, seq: u64) {
-        let covered = |value: &Moment| value.seq <= seq && value.certain && !value.forsaken;
+        let covered =
+            |value: &HistoricalValue| value.seq <= seq && value.certain && !value.forsaken;
         let newest = self.0.iter().rposition(covered).unwrap_or(0);
         self.0.drain(..newest);
     }
@@ -110,9 +117,9 @@ impl Past {
 
 struct ModelFile {
     handle: Handle,
-    sectors: Vec<Past>,
+    sectors: Vec<ValueHistory>,
     /// History of the file length, in sectors.
-    len: Past,
+    len: ValueHistory,
     flying: Vec<(WriteId, Step, u64)>,
     syncing: Vec<(SyncId, u64)>,
 }
@@ -141,8 +148,8 @@ impl Model {
         let mut disk = Disk::new(seed);
         let files = FILES.map(|path| ModelFile {
             handle: disk.make(path),
-            sectors: vec![Past::new(0); SECTORS],
-            len: Past::new(0),
+            sectors: vec![ValueHistory::new(0); SECTORS],
+            len: ValueHistory::new(0),
             flying: Vec::new(),
             syncing: Vec::new(),
         });
@@ -181,7 +188,7 @@ impl Model {
             let durable = file.len.0[0].value.max(end);
             let since = file.len.0[1..].iter().filter(|len| len.value >= end).copied();
             file.len.0 = since.collect();
-            file.len.0.insert(0, Past::new(durable).0[0]);
+            file.len.0.insert(0, ValueHistory::new(durable).0[0]);
         }
     }
 
@@ -312,7 +319,7 @@ impl ModelFile {
         crash: Crash,
         seq: u64,
     ) -> bool {
-        let settle = |past: &mut Past, found: u64, in_flight: Vec<u64>| {
+        let settle = |past: &mut ValueHistory, found: u64, in_flight: Vec<u64>| {
             if crash == Crash::Power {
                 return past.settle(found, &in_flight);
             }

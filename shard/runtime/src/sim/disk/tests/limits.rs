@@ -90,7 +90,7 @@ fn shielded_files_feel_no_limit() {
     let mut disk = Disk::new(1);
     disk.set_capacity(Some(0));
     disk.set_file_size_limit(Some(0));
-    disk.set_shield(Some(std::rc::Rc::new(|_, _| false)));
+    disk.set_fault_filter(Some(std::rc::Rc::new(|_, _| false)));
     let handle = disk.make("/f");
     assert_eq!(disk.write(handle, 0, &[1; BLOCK], false).unwrap(), BLOCK);
     disk.preallocate(handle, 1 << 20).unwrap();

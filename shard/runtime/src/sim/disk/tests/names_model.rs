@@ -88,7 +88,7 @@ impl Model {
     fn step(&mut self, step: Step) -> bool {
         match step {
             Step::Create(dir, name) => {
-                let made = self.disk.open(&path((dir, name)), How::CreateNew);
+                let made = self.disk.open(&path((dir, name)), OpenMode::CreateNew);
                 assert_eq!(made.is_ok(), self.now((dir, name)).is_none());
                 if let Ok(handle) = made {
                     let tag = self.next;
@@ -196,7 +196,7 @@ quickcheck! {
             // Most calls fail, because most of the paths do not exist.
             match what % 8 {
                 0 | 1 => drop(disk.create_dir(&one)),
-                2 => drop(disk.open(&one, How::OpenOrCreate)),
+                2 => drop(disk.open(&one, OpenMode::OpenOrCreate)),
                 3 | 4 => drop(disk.rename(&one, &other)),
                 5 => drop(disk.remove_dir_all(&one)),
                 6 => drop(disk.sync_dir(if what > 128 { Path::new("/") } else { &one })),

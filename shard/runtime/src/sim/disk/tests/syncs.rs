@@ -77,7 +77,7 @@ fn a_new_file_is_there_for_sure_only_with_its_directory() {
     for (sync_dir, expected) in [(false, vec![false, true]), (true, vec![true])] {
         let seen = outcomes(|seed| {
             let mut disk = Disk::new(seed);
-            let handle = disk.open(Path::new("/f"), How::CreateNew).unwrap();
+            let handle = disk.open(Path::new("/f"), OpenMode::CreateNew).unwrap();
             disk.append_bytes(handle, b"abc").unwrap();
             disk.sync_now(handle).unwrap();
             if sync_dir {
@@ -110,7 +110,7 @@ fn a_new_directory_is_there_for_sure_only_with_the_one_above() {
 fn a_name_may_be_durable_before_its_content() {
     let seen = outcomes(|seed| {
         let mut disk = Disk::new(seed);
-        let handle = disk.open(Path::new("/new"), How::CreateNew).unwrap();
+        let handle = disk.open(Path::new("/new"), OpenMode::CreateNew).unwrap();
         disk.append_bytes(handle, b"abc").unwrap();
         disk.rename(Path::new("/new"), Path::new("/f")).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();

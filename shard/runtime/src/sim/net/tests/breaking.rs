@@ -126,7 +126,7 @@ fn fault_that_never_struck_can_be_switched_off_without_a_trace() {
             world.read(server);
         }
         assert!(world.struck(NetFault::ShortRead) > 0);
-        assert_eq!(world.net.struck().len(), 1);
+        assert_eq!(world.net.fault_counts().len(), 1);
         format!("{:?}", world.events)
     };
     let on = NetFaults {

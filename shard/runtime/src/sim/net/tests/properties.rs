@@ -62,7 +62,7 @@ impl Task {
     }
 
     /// Runs the task if it was woken, and returns whether it was.
-    fn go_on(&mut self, world: &mut World) -> bool {
+    fn run_if_woken(&mut self, world: &mut World) -> bool {
         if self.end.is_some() || self.seen == self.woken.get() {
             return false;
         }
@@ -143,7 +143,7 @@ fn transfers(world: &mut World, plans: &[(Plan, Plan)]) -> Vec<Task> {
 /// Advances the time to `end` and runs tasks when they are woken.
 fn run(world: &mut World, tasks: &mut [Task], end: u64) {
     loop {
-        while tasks.iter_mut().fold(false, |any, task| task.go_on(world) | any) {}
+        while tasks.iter_mut().fold(false, |any, task| task.run_if_woken(world) | any) {}
         match world.net.next_event().filter(|at| *at <= end) {
             Some(at) => world.run(at.saturating_sub(world.now)),
             None => break,
@@ -194,7 +194,7 @@ fn without_faults_everything_arrives_and_ends() {
 
 /// An action that the test applies to the network.
 #[derive(Clone, Copy, Debug)]
-enum Blow {
+enum NetworkAction {
     Cut(NodeId, NodeId),
     Heal(NodeId, NodeId),
     Crash(NodeId, bool),
@@ -206,7 +206,7 @@ enum Blow {
     Pass(u64),
 }
 
-impl Arbitrary for Blow {
+impl Arbitrary for NetworkAction {
     fn arbitrary(g: &mut Gen) -> Self {
         let (from, to) = if bool::arbitrary(g) { (A, B) } else { (B, A) };
         match u32::arbitrary(g) % 16 {
@@ -224,63 +224,73 @@ impl Arbitrary for Blow {
 
 /// The failures that the applications have experienced.
 #[derive(Default)]
-struct Fates {
+struct EndedStreams {
     /// Streams that were closed, or whose process or host crashed.
     ended: Vec<StreamId>,
 }
 
-fn strike(world: &mut World, tasks: &mut Vec<Task>, fates: &mut Fates, blow: Blow) {
+fn apply_action(
+    world: &mut World,
+    tasks: &mut Vec<Task>,
+    fates: &mut EndedStreams,
+    blow: NetworkAction,
+) {
     let now = world.now;
-    let end = |tasks: &mut Vec<Task>, fates: &mut Fates, stream: StreamId| {
+    let end = |tasks: &mut Vec<Task>, fates: &mut EndedStreams, stream: StreamId| {
         fates.ended.push(stream);
         for task in tasks.iter_mut().filter(|task| task.stream == stream) {
             task.end.get_or_insert(Err(ErrorKind::Other));
         }
     };
     match blow {
-        Blow::Cut(from, to) => world.net.cut(now, from, to),
-        Blow::Heal(from, to) => world.net.heal(now, from, to),
-        Blow::Crash(node, power) => {
+        NetworkAction::Cut(from, to) => world.net.cut(now, from, to),
+        NetworkAction::Heal(from, to) => world.net.heal(now, from, to),
+        NetworkAction::Crash(node, power) => {
             world.net.crash(now, node, power);
             let dead: Vec<_> = tasks.iter().filter(|t| t.node == node).map(|t| t.stream).collect();
             for stream in dead {
                 end(tasks, fates, stream);
             }
         }
-        Blow::Up(node) => world.net.up(node),
-        Blow::Close(index) => {
+        NetworkAction::Up(node) => world.net.up(node),
+        NetworkAction::Close(index) => {
             if let Some(index) = index.checked_rem(tasks.len()) {
                 let stream = tasks[index].stream;
                 world.net.close(now, stream);
                 end(tasks, fates, stream);
             }
         }
-        Blow::Resets(on) => {
+        NetworkAction::Resets(on) => {
             let reset = if on { 50_000 } else { 0 };
             world.net.set_faults(NetFaults { reset, ..NetFaults::default() });
         }
-        Blow::Pass(nanos) => run(world, tasks, now + nanos),
+        NetworkAction::Pass(nanos) => run(world, tasks, now + nanos),
     }
 }
 
 #[test]
 fn under_faults_readers_see_a_prefix_and_nobody_waits_for_nothing() {
     #[expect(clippy::needless_pass_by_value, reason = "quickcheck passes values")]
-    fn property(seed: u64, plans: Vec<(Plan, Plan)>, blows: Vec<Blow>) {
+    fn property(seed: u64, plans: Vec<(Plan, Plan)>, blows: Vec<NetworkAction>) {
         let mut world = World::new(seed);
         let mut tasks = transfers(&mut world, &plans[..plans.len().min(4)]);
-        let mut fates = Fates::default();
+        let mut fates = EndedStreams::default();
         for blow in blows {
-            strike(&mut world, &mut tasks, &mut fates, blow);
+            apply_action(&mut world, &mut tasks, &mut fates, blow);
         }
         // Stop all faults.
-        let calm =
-            [Blow::Resets(false), Blow::Up(A), Blow::Up(B), Blow::Heal(A, B), Blow::Heal(B, A)];
-        for blow in calm.into_iter().chain([Blow::Pass(1_000 * S)]) {
-            strike(&mut world, &mut tasks, &mut fates, blow);
+        let calm = [
+            NetworkAction::Resets(false),
+            NetworkAction::Up(A),
+            NetworkAction::Up(B),
+            NetworkAction::Heal(A, B),
+            NetworkAction::Heal(B, A),
+        ];
+        for blow in calm.into_iter().chain([NetworkAction::Pass(1_000 * S)]) {
+            apply_action(&mut world, &mut tasks, &mut fates, blow);
         }
         for task in &tasks {
-            judge(&world, task, &tasks, &fates);
+            check_task_result(&world, task, &tasks, &fates);
         }
         for task in &tasks {
             world.net.close(world.now, task.stream);
@@ -290,7 +300,7 @@ fn under_faults_readers_see_a_prefix_and_nobody_waits_for_nothing() {
     QuickCheck::new().tests(250).quickcheck(property as fn(_, _, _));
 }
 
-fn judge(world: &World, task: &Task, tasks: &[Task], fates: &Fates) {
+fn check_task_result(world: &World, task: &Task, tasks: &[Task], fates: &EndedStreams) {
     let mine = || tasks.iter().filter(|other| other.stream == task.stream);
     let broke = |task: &Task| matches!(task.end, Some(Err(_)));
     if task.writes {
