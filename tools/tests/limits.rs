@@ -91,9 +91,9 @@ const SECTIONS: [Section; 8] = [
             ("Members of a group", "kafka", "MEMBERS_MAX"),
             ("Partitions that all share groups together read", "kafka", "SHARE_QUEUES_MAX"),
             ("Records of a partition that a share group has open", "kafka", "SHARE_WINDOW_MAX"),
-            ("Schema", "http", "SCHEMA_BYTES_MAX"),
-            ("Versions of a subject", "http", "SCHEMA_VERSIONS_MAX"),
-            ("Schemas of all subjects together", "http", "REGISTRY_BYTES_MAX"),
+            ("Schema", "schemas", "SCHEMA_BYTES_MAX"),
+            ("Versions of a subject", "schemas", "SCHEMA_VERSIONS_MAX"),
+            ("Schemas of all subjects together", "schemas", "REGISTRY_BYTES_MAX"),
         ],
     ),
     (
@@ -124,7 +124,7 @@ const SECTIONS: [Section; 8] = [
 /// The name, value, unit and reason of a limit.
 type Row = (&'static str, u64, &'static str, &'static str);
 
-fn exported() -> [(&'static str, Vec<Row>); 12] {
+fn exported() -> [(&'static str, Vec<Row>); 13] {
     let own = |limits: Vec<pyralog_runtime::limits::Limit>| {
         limits.iter().map(|limit| (limit.name, limit.value, limit.unit, limit.why)).collect()
     };
@@ -140,6 +140,7 @@ fn exported() -> [(&'static str, Vec<Row>); 12] {
         ("wire", rows(pyralog_wire::limits::limits())),
         ("client", rows(pyralog_client::limits::limits())),
         ("http", rows(pyralog_http::limits::limits())),
+        ("schemas", rows(pyralog_schemas::limits::limits())),
         ("kafka", rows(pyralog_kafka::limits::limits())),
         ("resp", rows(pyralog_resp::limits::limits())),
         ("replication", rows(pyralog_replication::limits::limits())),

@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 16] = [
+const ARROWS: [(&str, &[&str]); 17] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -16,7 +16,8 @@ const ARROWS: [(&str, &[&str]); 16] = [
     ("pyralog-store", &["pyralog-log", "pyralog-runtime"]),
     ("pyralog-wire", &["pyralog-formats"]),
     ("pyralog-client", &["pyralog-wire", "pyralog-formats"]),
-    ("pyralog-http", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-schemas", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-http", &["pyralog-wire", "pyralog-formats", "pyralog-schemas"]),
     ("pyralog-kafka", &["pyralog-wire", "pyralog-formats"]),
     ("pyralog-resp", &["pyralog-wire", "pyralog-formats"]),
     ("pyralog-replication", &["pyralog-runtime", "pyralog-log", "pyralog-seq"]),

@@ -73,27 +73,6 @@ declare_limits! {
 
     /// Maximum depth, in fields, of the path to the key in a JSON document. Real documents are not nested this deeply.
     pub const KEY_PATH_DEPTH_MAX: usize = 16, "fields";
-
-    /// Maximum size of a schema's text. Handwritten schemas have a few KiB, and generated ones up to several hundred.
-    pub const SCHEMA_BYTES_MAX: usize = 1 << 20, "bytes";
-
-    /// Maximum size of a schema registry request body. It fits a schema with escaped quotes, plus its references.
-    pub const SCHEMA_REQUEST_BYTES_MAX: usize = 3 * SCHEMA_BYTES_MAX, "bytes";
-
-    /// Maximum number of versions per subject. Some compatibility levels compare a new version with every existing one.
-    pub const SCHEMA_VERSIONS_MAX: usize = 1000, "versions";
-
-    /// Maximum total size of the schemas of all subjects. Every node keeps them in memory.
-    pub const REGISTRY_BYTES_MAX: usize = 256 << 20, "bytes";
-
-    /// Maximum number of schemas that one schema references, directly or indirectly.
-    pub const SCHEMA_REFERENCES_MAX: usize = 500, "schemas";
-
-    /// Maximum nesting depth of types in a schema comparison. It fits a 2 MiB stack with some margin.
-    pub const SCHEMA_NESTING_MAX: usize = 500, "types";
-
-    /// Maximum number of type pairs examined when two schemas are compared. That many take a few tenths of a second.
-    pub const SCHEMA_STEPS_MAX: usize = 1_000_000, "pairs";
 }
 
 const _: () = assert!(STOP_GRACE.as_millis() < ANSWER_MAX.as_millis());

@@ -8,18 +8,17 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use pyralog_formats::batch::{
     BatchHeader, BuilderConfig, Record, RecordView, RowsBuilder, Session, restamp,
 };
 use pyralog_formats::ids::{LogId, Offset, PartitionId, SessionId};
+use pyralog_schemas::{Change, RegistryError, State};
 use pyralog_wire::message::{Acks, Append, CreateLog, Metadata};
 use pyralog_wire::name::SCHEMAS_LOG;
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, LogConfig};
 use tokio::sync::{Mutex, MutexGuard};
 
-use super::RegistryError;
-use super::state::{Change, State};
+use super::ErrorResponse;
 use crate::records::{NodeClock, RecordsContext, ask, read};
 
 /// The producer session that the registry uses on every node.
@@ -72,7 +71,7 @@ impl Store {
     }
 
     /// Reads the log to its current end, and returns the locked state.
-    pub(super) async fn catch_up(&self) -> Result<MutexGuard<'_, RegistryView>, RegistryError> {
+    pub(super) async fn catch_up(&self) -> Result<MutexGuard<'_, RegistryView>, ErrorResponse> {
         let mut known = self.known.lock().await;
         let service = &*self.records.service;
         let names = vec![SCHEMAS_LOG.to_owned()];
@@ -97,7 +96,7 @@ impl Store {
         &self,
         place: WritePosition,
         changes: &[Change],
-    ) -> Result<bool, RegistryError> {
+    ) -> Result<bool, ErrorResponse> {
         let service = &*self.records.service;
         let Some(log) = place.log else {
             let create = CreateLog { name: SCHEMAS_LOG.to_owned(), config: LogConfig::default() };
@@ -109,14 +108,12 @@ impl Store {
         };
         let create_time = NodeClock::from_service(service).await?.now();
         let mut builder = RowsBuilder::new(BuilderConfig::default());
-        for Change { key, value } in changes {
-            let key = serde_json::to_vec(key).expect("strings and numbers always serialize");
-            let value = value.as_ref().map(|value| value.to_string().into_bytes());
+        for (key, value) in changes.iter().map(Change::encode) {
             let record =
                 Record { key: Some(&key), value: value.as_deref(), create_time, headers: &[] };
-            builder.push(&record).map_err(|error| {
-                RegistryError::new(StatusCode::PAYLOAD_TOO_LARGE, 41301, error.to_string())
-            })?;
+            builder
+                .push(&record)
+                .map_err(|error| RegistryError::new(413, 41301, error.to_string()))?;
         }
         let mut batch = builder.finish(Some(place.session)).expect("there is at least one change");
         let mut outcome = self.append(log, batch.clone()).await;

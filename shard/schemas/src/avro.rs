@@ -7,11 +7,11 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
-use super::pairs::ComparedPairs;
+use crate::pairs::ComparedPairs;
 
 /// A parsed Avro schema with its named types.
 #[derive(Debug, Default)]
-pub(super) struct Schema {
+pub(crate) struct Schema {
     root: Type,
     named: Vec<NamedType>,
     by_name: HashMap<String, usize>,
@@ -65,7 +65,7 @@ struct Field {
 
 impl Schema {
     /// Parses the last text as the schema. The earlier texts define the types that it references.
-    pub(super) fn parse<'t>(texts: impl Iterator<Item = &'t str>) -> Result<Self, String> {
+    pub(crate) fn parse<'t>(texts: impl Iterator<Item = &'t str>) -> Result<Self, String> {
         let mut schema = Self::default();
         for text in texts {
             let json: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
@@ -75,7 +75,7 @@ impl Schema {
     }
 
     /// Checks that each default value matches the type of its field. Registries have not always required this.
-    pub(super) fn check_defaults(&self) -> Result<(), String> {
+    pub(crate) fn check_defaults(&self) -> Result<(), String> {
         match self.defaults.iter().find(|(_, kind, value)| !self.is_valid_default(kind, value)) {
             Some((field, _, value)) => Err(format!(
                 "the default value {value} of field {field} does not match the field's type"
@@ -85,7 +85,7 @@ impl Schema {
     }
 
     /// Checks that this schema can read all data written with `writer`. The error gives the reason if it cannot.
-    pub(super) fn reads(&self, writer: &Self) -> Result<(), String> {
+    pub(crate) fn reads(&self, writer: &Self) -> Result<(), String> {
         ComparedPairs::run_to_fixed_point(|pairs| {
             Resolution { writer, reader: self, pairs }.check(&writer.root, &self.root, 0)
         })

@@ -1,23 +1,24 @@
 //! Evaluates schema registry requests against the registry's state, without I/O.
 
+mod settings;
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::schema::{CompatibilityCheck, CompatibilityLevel, Format, ResolvedSchema, Schema};
-use super::state::{Change, Key, Mode, Reference, State, Version, Versions};
-use super::{RegistryError, RegistryRequest};
 use crate::limits::{
     REGISTRY_BYTES_MAX, SCHEMA_BYTES_MAX, SCHEMA_REFERENCES_MAX, SCHEMA_VERSIONS_MAX,
 };
+use crate::request::{RegistryError, RegistryRequest};
+use crate::schema::{CompatibilityCheck, CompatibilityLevel, Format, ResolvedSchema, Schema};
+use crate::state::{Change, Key, Mode, Reference, State, Version, Versions};
 
 /// The result of evaluating a request.
-pub(super) enum Outcome {
+#[derive(Debug)]
+pub enum Outcome {
     /// A response that needs no change to the registry.
     Known(Value),
     /// Changes to write, and the response to send afterwards.
@@ -27,7 +28,8 @@ pub(super) enum Outcome {
 }
 
 /// The action to take after a compatibility check.
-pub(super) enum AfterCheck {
+#[derive(Debug)]
+pub enum AfterCheck {
     /// Returns the result of the check to the client.
     Answer,
     /// Writes the change and sends the response, if the check found no problem.
@@ -48,10 +50,11 @@ struct SentSchema {
     others: Map<String, Value>,
 }
 
-pub(super) fn evaluate_request(
-    state: &State,
-    asked: &RegistryRequest,
-) -> Result<Outcome, RegistryError> {
+/// Evaluates a request against `state`.
+///
+/// # Errors
+/// Fails if the request is invalid, or names something that does not exist.
+pub fn evaluate_request(state: &State, asked: &RegistryRequest) -> Result<Outcome, RegistryError> {
     let path: Vec<&str> = asked.path.iter().map(String::as_str).collect();
     let document = match (asked.method.as_str(), &*path) {
         ("GET", ["schemas", "types"]) => json!(Format::ALL),
@@ -89,8 +92,8 @@ pub(super) fn evaluate_request(
         ("POST", ["compatibility", "subjects", subject, "versions", rest @ ..]) => {
             return compare(state, asked, (subject, rest));
         }
-        (_, ["config", rest @ ..]) => return configure(state, asked, rest),
-        (_, ["mode", rest @ ..]) => return change_mode(state, asked, rest),
+        (_, ["config", rest @ ..]) => return settings::configure(state, asked, rest),
+        (_, ["mode", rest @ ..]) => return settings::change_mode(state, asked, rest),
         _ => return Err(no_path()),
     };
     Ok(Outcome::Known(document))
@@ -98,11 +101,15 @@ pub(super) fn evaluate_request(
 
 impl AfterCheck {
     /// Returns the changes to write and the response to send afterwards, given the `problems` that the check found.
-    pub(super) fn apply_check_result(
+    ///
+    /// # Errors
+    /// Fails if the new schema is invalid, or is to be registered although it is incompatible.
+    pub fn apply_check_result(
         self,
         asked: &RegistryRequest,
-        problems: &[String],
+        problems: Result<Vec<String>, String>,
     ) -> Result<(Vec<Change>, Value), RegistryError> {
+        let problems = problems.map_err(invalid)?;
         match self {
             Self::Answer if asked.is_option_set("verbose") => {
                 let document =
@@ -116,7 +123,7 @@ impl AfterCheck {
                     "the schema is incompatible with an earlier one: {}",
                     problems.join("; ")
                 );
-                Err(RegistryError::new(StatusCode::CONFLICT, 409, text))
+                Err(RegistryError::new(409, 409, text))
             }
         }
     }
@@ -327,109 +334,6 @@ fn delete_version(
     Ok(Outcome::Changed(changes, json!(number)))
 }
 
-/// Handles `/config`, globally or for one subject.
-fn configure(
-    state: &State,
-    asked: &RegistryRequest,
-    rest: &[&str],
-) -> Result<Outcome, RegistryError> {
-    let subject = subject_of(rest)?;
-    let known = state.levels.get(&subject).copied();
-    let key = Key::Config { subject: subject.clone(), magic: 0 };
-    match asked.method.as_str() {
-        "GET" => {
-            let known = known.or_else(|| match &subject {
-                Some(subject) if asked.is_option_set("defaultToGlobal") => {
-                    Some(state.level(subject))
-                }
-                Some(_) => None,
-                None => Some(CompatibilityLevel::default()),
-            });
-            let level = known.ok_or_else(|| {
-                missing(40408, "the subject has no compatibility level of its own")
-            })?;
-            Ok(Outcome::Known(json!({ "compatibilityLevel": level })))
-        }
-        "PUT" => {
-            let level: CompatibilityLevel = setting(&asked.body, "compatibility", 42203)?;
-            let value = json!({ "subject": subject, "compatibilityLevel": level });
-            let changes = vec![Change { key, value: Some(value) }];
-            Ok(Outcome::Changed(changes, json!({ "compatibility": level })))
-        }
-        "DELETE" => {
-            let level = known.or(subject.is_none().then(CompatibilityLevel::default));
-            let level = level.ok_or_else(|| no_subject(rest.first().unwrap_or(&"")))?;
-            let changes = vec![Change { key, value: None }];
-            Ok(Outcome::Changed(changes, json!({ "compatibilityLevel": level })))
-        }
-        _ => Err(no_path()),
-    }
-}
-
-/// Handles `/mode`, globally or for one subject.
-fn change_mode(
-    state: &State,
-    asked: &RegistryRequest,
-    rest: &[&str],
-) -> Result<Outcome, RegistryError> {
-    let subject = subject_of(rest)?;
-    let known = state.modes.get(&subject).copied();
-    let key = Key::Mode { subject: subject.clone(), magic: 0 };
-    match asked.method.as_str() {
-        "GET" => {
-            let known = known.or_else(|| match &subject {
-                Some(subject) if asked.is_option_set("defaultToGlobal") => {
-                    Some(state.mode(subject))
-                }
-                Some(_) => None,
-                None => Some(Mode::default()),
-            });
-            let mode = known.ok_or_else(|| missing(40409, "the subject has no mode of its own"))?;
-            Ok(Outcome::Known(json!({ "mode": mode })))
-        }
-        "PUT" => {
-            let mode: Mode = setting(&asked.body, "mode", 42204)?;
-            let mut subjects = state.subjects.iter().filter(|(name, versions)| {
-                subject.as_ref().is_none_or(|subject| subject == *name)
-                    && versions.values().any(|version| !version.is_deleted)
-            });
-            if mode == Mode::Import && !asked.is_option_set("force") && subjects.next().is_some() {
-                let text = "schemas already exist: use force=true to import more alongside them";
-                return Err(RegistryError::unprocessable(42205, text));
-            }
-            let value = json!({ "subject": subject, "mode": mode });
-            Ok(Outcome::Changed(vec![Change { key, value: Some(value) }], json!({ "mode": mode })))
-        }
-        "DELETE" => {
-            let mode = known.or(subject.is_none().then(Mode::default));
-            let mode = mode.ok_or_else(|| no_subject(rest.first().unwrap_or(&"")))?;
-            Ok(Outcome::Changed(vec![Change { key, value: None }], json!({ "mode": mode })))
-        }
-        _ => Err(no_path()),
-    }
-}
-
-fn subject_of(rest: &[&str]) -> Result<Option<String>, RegistryError> {
-    match rest {
-        [] => Ok(None),
-        [subject] => Ok(Some((*subject).to_owned())),
-        _ => Err(no_path()),
-    }
-}
-
-/// Parses the field `name` of a settings request. Fails if any other field is set.
-fn setting<T: DeserializeOwned>(body: &Value, name: &str, code: u32) -> Result<T, RegistryError> {
-    let fields = body.as_object().into_iter().flatten();
-    let mut others = fields.filter(|(field, value)| *field != name && !value.is_null());
-    if let Some((field, _)) = others.next() {
-        let text = format!("the setting {field} is not supported: only {name} can be set");
-        return Err(RegistryError::unprocessable(code, text));
-    }
-    let value = body.get(name).and_then(Value::as_str).unwrap_or_default().to_ascii_uppercase();
-    serde_json::from_value(json!(value))
-        .map_err(|error| RegistryError::unprocessable(code, format!("{name}: {error}")))
-}
-
 fn read_schema(body: &Value) -> Result<(Schema, SentSchema), RegistryError> {
     let mut sent: SentSchema =
         serde_json::from_value(body.clone()).map_err(|error| invalid(error.to_string()))?;
@@ -603,15 +507,15 @@ fn check_capacity(state: &State, schema: &Schema, versions: usize) -> Result<(),
     } else {
         return Ok(());
     };
-    Err(RegistryError::new(StatusCode::INSUFFICIENT_STORAGE, 507, text))
+    Err(RegistryError::new(507, 507, text))
 }
 
-pub(super) fn invalid(why: impl fmt::Display) -> RegistryError {
+fn invalid(why: impl fmt::Display) -> RegistryError {
     RegistryError::unprocessable(42201, format!("the schema is invalid: {why}"))
 }
 
 fn missing(code: u32, message: impl Into<String>) -> RegistryError {
-    RegistryError::new(StatusCode::NOT_FOUND, code, message)
+    RegistryError::new(404, code, message)
 }
 
 fn no_subject(subject: &str) -> RegistryError {

@@ -9,7 +9,7 @@ use std::ptr;
 
 use serde_json::Value;
 
-use super::pairs::ComparedPairs;
+use crate::pairs::ComparedPairs;
 
 /// Keywords whose meaning does not depend on other keywords. Equal values in both schemas are enough for compatibility.
 const INDEPENDENT_KEYWORDS: [&str; 10] = [
@@ -40,7 +40,7 @@ const ANYTHING: Value = Value::Bool(true);
 
 /// A parsed JSON Schema with the documents that it references.
 #[derive(Debug)]
-pub(super) struct Schema {
+pub(crate) struct Schema {
     /// The documents, each with the name by which it is referenced. The last one is the schema itself.
     documents: Vec<(String, Value)>,
     /// Whether a subschema has its own `$id`, which changes how the references in it resolve.
@@ -52,7 +52,7 @@ type Subschema<'s> = (usize, &'s Value);
 
 impl Schema {
     /// Parses the last `(name, text)` pair as the schema. The earlier pairs are the documents that it references.
-    pub(super) fn parse<'t>(
+    pub(crate) fn parse<'t>(
         texts: impl Iterator<Item = (&'t str, &'t str)>,
     ) -> Result<Self, String> {
         let (mut documents, mut has_names) = (Vec::new(), false);
@@ -68,7 +68,7 @@ impl Schema {
     }
 
     /// Checks that this schema accepts every document that `writer` accepts. The error gives the reason if it does not.
-    pub(super) fn reads(&self, writer: &Self) -> Result<(), String> {
+    pub(crate) fn reads(&self, writer: &Self) -> Result<(), String> {
         if self.documents == writer.documents {
             return Ok(());
         }

@@ -16,7 +16,7 @@ use protox::prost_reflect::{
 };
 use protox::{Compiler, Error};
 
-use super::pairs::ComparedPairs;
+use crate::pairs::ComparedPairs;
 
 /// The file name of the root schema. Referenced schemas have the names by which they are imported.
 const NAME: &str = "schema.proto";
@@ -25,7 +25,7 @@ const NAME: &str = "schema.proto";
 const NESTING_MAX: usize = 100;
 
 /// A compiled Protobuf schema with all its imports.
-pub(super) struct Schema(FileDescriptor);
+pub(crate) struct Schema(FileDescriptor);
 
 /// An import resolver for the files of a schema.
 struct Files(Vec<FileDescriptorProto>);
@@ -40,7 +40,7 @@ impl FileResolver for Files {
 
 impl Schema {
     /// Parses the last `(name, text)` pair as the schema. The earlier pairs are the files that it imports.
-    pub(super) fn parse<'t>(
+    pub(crate) fn parse<'t>(
         texts: impl Iterator<Item = (&'t str, &'t str)>,
     ) -> Result<Self, String> {
         let told = |error: &dyn fmt::Display| error.to_string();
@@ -59,18 +59,18 @@ impl Schema {
     }
 
     /// Returns the file descriptor in base64, as Python clients expect it.
-    pub(super) fn serialized(&self) -> String {
+    pub(crate) fn serialized(&self) -> String {
         STANDARD.encode(self.0.encode_to_vec())
     }
 
     /// Returns a canonical encoding of the schema that ignores whitespace and comments.
-    pub(super) fn canonical_descriptor(text: &str) -> Result<Vec<u8>, String> {
+    pub(crate) fn canonical_descriptor(text: &str) -> Result<Vec<u8>, String> {
         let file = FileDescriptorProto { source_code_info: None, ..read(NAME, text)? };
         Ok(file.encode_to_vec())
     }
 
     /// Checks that this schema can read all data written with `writer`. The error gives the reason if it cannot.
-    pub(super) fn reads(&self, writer: &Self) -> Result<(), String> {
+    pub(crate) fn reads(&self, writer: &Self) -> Result<(), String> {
         ComparedPairs::run_to_fixed_point(|pairs| {
             writer.0.messages().try_for_each(|written| {
                 let mut messages = self.0.messages();

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::state::Reference;
-use super::{avro, json_schema, protobuf};
+use crate::state::Reference;
+use crate::{avro, json_schema, protobuf};
 
 /// The language that a schema is written in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub(super) enum Format {
+pub(crate) enum Format {
     #[default]
     Avro,
     Json,
@@ -22,7 +22,7 @@ pub(super) enum Format {
 /// subject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub(super) enum CompatibilityLevel {
+pub(crate) enum CompatibilityLevel {
     None,
     /// The new schema can read data written with the latest version.
     #[default]
@@ -36,32 +36,32 @@ pub(super) enum CompatibilityLevel {
 }
 
 /// A hash of a schema. Schemas with the same hash get the same id.
-pub(super) type Identity = [u8; 32];
+pub(crate) type Identity = [u8; 32];
 
 /// A schema that is registered or is about to be registered.
 #[derive(Clone, Debug)]
-pub(super) struct Schema {
+pub(crate) struct Schema {
     /// The schema id, or 0 if none is assigned yet.
-    pub(super) id: u32,
-    pub(super) format: Format,
+    pub(crate) id: u32,
+    pub(crate) format: Format,
     /// The text as it was first registered.
-    pub(super) text: String,
-    pub(super) references: Vec<Reference>,
-    pub(super) identity: Identity,
+    pub(crate) text: String,
+    pub(crate) references: Vec<Reference>,
+    pub(crate) identity: Identity,
 }
 
 /// A schema and all the schemas that it references, each with its reference name. They are in dependency order, so the
 /// schema itself is last.
 #[derive(Clone, Debug)]
-pub(super) struct ResolvedSchema(pub(super) Vec<(String, Arc<Schema>)>);
+pub(crate) struct ResolvedSchema(pub(crate) Vec<(String, Arc<Schema>)>);
 
 /// A pending compatibility check of a new schema.
 #[derive(Debug)]
-pub(super) struct CompatibilityCheck {
-    pub(super) new: ResolvedSchema,
+pub struct CompatibilityCheck {
+    pub(crate) new: ResolvedSchema,
     /// The versions that the new schema must be compatible with, newest first.
-    pub(super) others: Vec<(u32, ResolvedSchema)>,
-    pub(super) level: CompatibilityLevel,
+    pub(crate) others: Vec<(u32, ResolvedSchema)>,
+    pub(crate) level: CompatibilityLevel,
 }
 
 /// A parsed schema of any format.
@@ -72,10 +72,10 @@ enum ParsedSchema {
 }
 
 impl Format {
-    pub(super) const ALL: [Self; 3] = [Self::Avro, Self::Json, Self::Protobuf];
+    pub(crate) const ALL: [Self; 3] = [Self::Avro, Self::Json, Self::Protobuf];
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-    pub(super) fn is_avro(&self) -> bool {
+    pub(crate) fn is_avro(&self) -> bool {
         *self == Self::Avro
     }
 }
@@ -96,7 +96,7 @@ impl CompatibilityLevel {
     }
 
     /// Returns how many of the newest versions must be checked.
-    pub(super) fn versions_to_check(self) -> usize {
+    pub(crate) fn versions_to_check(self) -> usize {
         match self.check_directions() {
             [false, false, _] => 0,
             [_, _, is_transitive] => {
@@ -111,7 +111,7 @@ impl CompatibilityLevel {
 }
 
 impl Schema {
-    pub(super) fn new(format: Format, text: String, references: Vec<Reference>) -> Self {
+    pub(crate) fn new(format: Format, text: String, references: Vec<Reference>) -> Self {
         let mut hasher = blake3::Hasher::new();
         let references_text =
             serde_json::to_string(&references).expect("strings and numbers always serialize");
@@ -123,7 +123,7 @@ impl Schema {
     }
 
     /// Returns the approximate memory usage in bytes.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.text.len() + 256
     }
 }
@@ -144,7 +144,7 @@ fn canonical_bytes(format: Format, text: &str) -> Vec<u8> {
 
 impl ResolvedSchema {
     /// Returns a Protobuf schema in the format of [`protobuf::Schema::serialized`], and any other schema as its text.
-    pub(super) fn serialized(&self) -> Result<String, String> {
+    pub(crate) fn serialized(&self) -> Result<String, String> {
         Ok(match self.parse()? {
             ParsedSchema::Protobuf(schema) => schema.serialized(),
             ParsedSchema::Avro(_) | ParsedSchema::Json(_) => self.schema().text.clone(),
@@ -188,7 +188,7 @@ impl CompatibilityCheck {
     ///
     /// # Errors
     /// Fails if the new schema is invalid.
-    pub(super) fn run(&self) -> Result<Vec<String>, String> {
+    pub fn run(&self) -> Result<Vec<String>, String> {
         let new = self.new.parse()?;
         if let ParsedSchema::Avro(schema) = &new {
             schema.check_defaults()?;

@@ -10,7 +10,7 @@ use crate::limits::{SCHEMA_NESTING_MAX, SCHEMA_STEPS_MAX};
 
 /// The results for the type pairs of one schema comparison.
 #[derive(Debug, Default)]
-pub(super) struct ComparedPairs {
+pub(crate) struct ComparedPairs {
     assumed: HashSet<(usize, usize)>,
     /// The incompatible pairs, each with the reason.
     refused: HashMap<(usize, usize), String>,
@@ -19,7 +19,7 @@ pub(super) struct ComparedPairs {
 
 impl ComparedPairs {
     /// Runs `compare` repeatedly, until it fails or finds no new incompatible pair.
-    pub(super) fn run_to_fixed_point(
+    pub(crate) fn run_to_fixed_point(
         mut compare: impl FnMut(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {
         let mut pairs = Self::default();
@@ -34,7 +34,7 @@ impl ComparedPairs {
     }
 
     /// Counts a step. Fails if the step limit or the depth limit is exceeded.
-    pub(super) fn step(&mut self, depth: usize) -> Result<(), String> {
+    pub(crate) fn step(&mut self, depth: usize) -> Result<(), String> {
         self.steps += 1;
         if self.is_exhausted() || depth > SCHEMA_NESTING_MAX {
             return Err("the schemas are too complex to be compared".to_owned());
@@ -43,20 +43,20 @@ impl ComparedPairs {
     }
 
     /// Returns whether the step limit is exceeded.
-    pub(super) fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.steps > SCHEMA_STEPS_MAX
     }
 
     /// Returns the known or assumed result for a pair. On `None`, the caller must compare the pair and then [record the
     /// result](Self::record_result).
-    pub(super) fn cached_result(&mut self, pair: (usize, usize)) -> Option<Result<(), String>> {
+    pub(crate) fn cached_result(&mut self, pair: (usize, usize)) -> Option<Result<(), String>> {
         match self.refused.get(&pair) {
             Some(why) => Some(Err(why.clone())),
             None => (!self.assumed.insert(pair)).then_some(Ok(())),
         }
     }
 
-    pub(super) fn record_result(&mut self, pair: (usize, usize), outcome: &Result<(), String>) {
+    pub(crate) fn record_result(&mut self, pair: (usize, usize), outcome: &Result<(), String>) {
         if let Err(why) = outcome {
             self.refused.insert(pair, why.clone());
         }

@@ -17,21 +17,21 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::schema::{CompatibilityLevel, Format, Identity, Schema};
+use crate::schema::{CompatibilityLevel, Format, Identity, Schema};
 
 /// A reference from one schema to a version of a subject.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Reference {
+pub(crate) struct Reference {
     /// The name that the referencing schema uses.
-    pub(super) name: String,
-    pub(super) subject: String,
-    pub(super) version: u32,
+    pub(crate) name: String,
+    pub(crate) subject: String,
+    pub(crate) version: u32,
 }
 
 /// The key of a record in the registry's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "keytype", rename_all = "SCREAMING_SNAKE_CASE")]
-pub(super) enum Key {
+pub(crate) enum Key {
     Schema { subject: String, version: u32, magic: u8 },
     DeleteSubject { subject: String, magic: u8 },
     Config { subject: Option<String>, magic: u8 },
@@ -58,7 +58,7 @@ struct StoredVersion {
 /// The mode of a subject or of the registry, which controls whether schemas may be registered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub(super) enum Mode {
+pub(crate) enum Mode {
     /// Schemas may be registered, and this registry assigns their ids.
     #[default]
     ReadWrite,
@@ -69,47 +69,47 @@ pub(super) enum Mode {
 
 /// A record to append to the registry's log.
 #[derive(Clone, Debug)]
-pub(super) struct Change {
-    pub(super) key: Key,
-    pub(super) value: Option<Value>,
+pub struct Change {
+    pub(crate) key: Key,
+    pub(crate) value: Option<Value>,
 }
 
 /// A version of a subject.
 #[derive(Clone, Debug)]
-pub(super) struct Version {
-    pub(super) schema: Arc<Schema>,
+pub(crate) struct Version {
+    pub(crate) schema: Arc<Schema>,
     /// Whether the version is soft-deleted: it is no longer listed, but its schema can still be fetched by id.
-    pub(super) is_deleted: bool,
+    pub(crate) is_deleted: bool,
 }
 
 /// A schema and the number of versions, across all subjects, that use it.
 #[derive(Debug)]
-pub(super) struct SchemaEntry {
-    pub(super) schema: Arc<Schema>,
+pub(crate) struct SchemaEntry {
+    pub(crate) schema: Arc<Schema>,
     versions: usize,
 }
 
 /// The versions of a subject, by version number.
-pub(super) type Versions = BTreeMap<u32, Version>;
+pub(crate) type Versions = BTreeMap<u32, Version>;
 
 /// The contents of the registry.
 #[derive(Debug, Default)]
-pub(super) struct State {
-    pub(super) subjects: BTreeMap<String, Versions>,
+pub struct State {
+    pub(crate) subjects: BTreeMap<String, Versions>,
     /// The schemas that at least one subject uses, by id.
-    pub(super) schemas: BTreeMap<u32, SchemaEntry>,
+    pub(crate) schemas: BTreeMap<u32, SchemaEntry>,
     ids: HashMap<Identity, u32>,
     /// The compatibility level by subject. The key `None` holds the global level.
-    pub(super) levels: BTreeMap<Option<String>, CompatibilityLevel>,
-    pub(super) modes: BTreeMap<Option<String>, Mode>,
-    pub(super) highest_id: u32,
+    pub(crate) levels: BTreeMap<Option<String>, CompatibilityLevel>,
+    pub(crate) modes: BTreeMap<Option<String>, Mode>,
+    pub(crate) highest_id: u32,
     /// The total size of all schemas, in bytes.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl State {
     /// Applies a record to the state. Ignores records in an unknown format.
-    pub(super) fn apply_record(&mut self, key: &[u8], value: Option<&[u8]>) {
+    pub fn apply_record(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Ok(key) = serde_json::from_slice(key) else { return };
         let field = |name| {
             let value: Value = serde_json::from_slice(value?).ok()?;
@@ -184,24 +184,24 @@ impl State {
     }
 
     /// Returns the id of `schema` if any subject has it.
-    pub(super) fn id_of(&self, schema: &Schema) -> Option<u32> {
+    pub(crate) fn id_of(&self, schema: &Schema) -> Option<u32> {
         self.ids.get(&schema.identity).copied()
     }
 
     /// Returns the effective compatibility level of a subject.
-    pub(super) fn level(&self, subject: &str) -> CompatibilityLevel {
+    pub(crate) fn level(&self, subject: &str) -> CompatibilityLevel {
         let own = self.levels.get(&Some(subject.to_owned()));
         own.or(self.levels.get(&None)).copied().unwrap_or_default()
     }
 
     /// Returns the effective mode of a subject.
-    pub(super) fn mode(&self, subject: &str) -> Mode {
+    pub(crate) fn mode(&self, subject: &str) -> Mode {
         let own = self.modes.get(&Some(subject.to_owned()));
         own.or(self.modes.get(&None)).copied().unwrap_or_default()
     }
 
     /// Returns the ids of the schemas that reference a version and are not deleted.
-    pub(super) fn referrers(&self, subject: &str, version: u32) -> BTreeSet<u32> {
+    pub(crate) fn referrers(&self, subject: &str, version: u32) -> BTreeSet<u32> {
         let refers = |it: &Reference| it.subject == subject && it.version == version;
         let versions = self.subjects.values().flat_map(Versions::values);
         let current = versions.filter(|version| !version.is_deleted).map(|it| &it.schema);
@@ -211,8 +211,15 @@ impl State {
 }
 
 impl Change {
+    /// Returns the key and the value of the record. A tombstone has no value.
+    #[must_use]
+    pub fn encode(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+        let key = serde_json::to_vec(&self.key).unwrap_or_default(); // Strings and numbers always serialize.
+        (key, self.value.as_ref().map(|value| value.to_string().into_bytes()))
+    }
+
     /// Creates the record that stores a version.
-    pub(super) fn version(subject: &str, number: u32, version: &Version) -> Self {
+    pub(crate) fn version(subject: &str, number: u32, version: &Version) -> Self {
         let Version { schema, is_deleted } = version;
         let stored = StoredVersion {
             subject: subject.to_owned(),
@@ -228,18 +235,18 @@ impl Change {
     }
 
     /// Creates the tombstone that permanently deletes a version.
-    pub(super) fn forget(subject: &str, version: u32) -> Self {
+    pub(crate) fn forget(subject: &str, version: u32) -> Self {
         Self { key: Key::version(subject, version), value: None }
     }
 
     /// Creates the record that soft-deletes the versions of a subject up to `version`. They can still be looked up.
-    pub(super) fn delete(subject: &str, version: u32) -> Self {
+    pub(crate) fn delete(subject: &str, version: u32) -> Self {
         let key = Key::DeleteSubject { subject: subject.to_owned(), magic: 0 };
         Self { key, value: Some(json!({ "subject": subject, "version": version })) }
     }
 
     /// Creates the record that preserves the highest id across deletions.
-    pub(super) fn highest_id(id: u32) -> Self {
+    pub(crate) fn highest_id(id: u32) -> Self {
         Self { key: Key::Noop { magic: 0 }, value: Some(json!({ "highestId": id })) }
     }
 }

@@ -1,0 +1,35 @@
+//! The limits of the schema registry, each with its unit and derivation.
+
+use pyralog_formats::limits::{Limit, declare_limits};
+
+declare_limits! {
+    /// All limits, in the order in which they are printed.
+    list LISTED;
+
+    /// Maximum size of a schema's text. Handwritten schemas have a few KiB, and generated ones up to several hundred.
+    pub const SCHEMA_BYTES_MAX: usize = 1 << 20, "bytes";
+
+    /// Maximum size of a schema registry request body. It fits a schema with escaped quotes, plus its references.
+    pub const SCHEMA_REQUEST_BYTES_MAX: usize = 3 * SCHEMA_BYTES_MAX, "bytes";
+
+    /// Maximum number of versions per subject. Some compatibility levels compare a new version with every existing one.
+    pub const SCHEMA_VERSIONS_MAX: usize = 1000, "versions";
+
+    /// Maximum total size of the schemas of all subjects. Every node keeps them in memory.
+    pub const REGISTRY_BYTES_MAX: usize = 256 << 20, "bytes";
+
+    /// Maximum number of schemas that one schema references, directly or indirectly.
+    pub const SCHEMA_REFERENCES_MAX: usize = 500, "schemas";
+
+    /// Maximum nesting depth of types in a schema comparison. It fits a 2 MiB stack with some margin.
+    pub const SCHEMA_NESTING_MAX: usize = 500, "types";
+
+    /// Maximum number of type pairs examined when two schemas are compared. That many take a few tenths of a second.
+    pub const SCHEMA_STEPS_MAX: usize = 1_000_000, "pairs";
+}
+
+/// Returns all limits, in the order in which they are printed.
+#[must_use]
+pub fn limits() -> Vec<Limit> {
+    LISTED.to_vec()
+}
