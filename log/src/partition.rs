@@ -75,7 +75,7 @@ use crate::segment::FilePosition;
 use crate::sessions::Sessions;
 use crate::tail::Tail;
 use crate::transactions::Transactions;
-use append::DuplicateAppend;
+use append::DependentAppend;
 use gathered::WriteGroupQueue;
 use group::WriteGroup;
 use write::GroupInFlight;
@@ -255,7 +255,7 @@ pub(crate) struct PartitionStateMachine {
     clean: bool,
     /// The pending appends, indexed by the codes of [`Acks`] and [`Durability`].
     waiting: [[VecDeque<WaitingAppend>; 3]; 3],
-    repeats: Vec<DuplicateAppend>,
+    repeats: Vec<DependentAppend>,
     answers: Vec<AppendOutcome>,
     sessions: Sessions,
     transactions: Transactions,

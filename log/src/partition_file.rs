@@ -261,7 +261,14 @@ impl Partition {
         ticket: Ticket,
     ) -> ImmediateAppendResult {
         let acks = Acks::Quorum;
-        let wanted = PartitionAppendRequest { batches, is_sound: false, level, acks, ticket };
+        let wanted = PartitionAppendRequest {
+            batches,
+            is_sound: false,
+            level,
+            acks,
+            expected_end: None,
+            ticket,
+        };
         self.append_with_ids(wanted, &mut NoIds)
     }
 

@@ -68,6 +68,7 @@ Exit codes:
   3    no server responded
   4    verification failed: the data read differs from the data written
   5    the key does not exist (log get, kv get, kv del)
+  6    the partition does not end at the expected offset (produce --if-end)
   130  stopped by Ctrl-C";
 
 const FIRST_STEPS: &str = "\

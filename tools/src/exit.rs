@@ -22,6 +22,8 @@ pub(crate) enum Status {
     VerificationFailed = 4,
     /// The key does not exist.
     NoSuchKey = 5,
+    /// The partition does not end at the offset that a conditional append expects. Nothing was appended.
+    ConditionFailed = 6,
     /// The command was stopped by Ctrl-C or a termination signal. The code follows the shell convention (128 + SIGINT).
     Interrupted = 130,
 }
@@ -36,6 +38,7 @@ impl Status {
             Self::Unavailable => "unavailable",
             Self::VerificationFailed => "verification_failed",
             Self::NoSuchKey => "no_such_key",
+            Self::ConditionFailed => "condition_failed",
             Self::Interrupted => "interrupted",
         }
     }

@@ -6,6 +6,7 @@
 //! signal it sends the records already read. In both cases it waits for the outcome of every sent record, and then
 //! reports how many are in the log.
 
+mod conditional;
 mod input;
 mod pace;
 mod record;
@@ -36,6 +37,7 @@ use crate::stopwatch::{Stopwatch, pause};
 
 pub(crate) use input::Charset;
 
+use conditional::ConditionalAppend;
 use input::{Input, InputMessage, InputSharedState};
 use pace::Pace;
 use record::{LineFormat, ParsedLine};
@@ -72,11 +74,13 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
     let connected = connect(session, &args.client)?;
     let config = producer_config(args)?;
     let client = connected.client.with_acks(args.acks.into());
+    let conditional = ConditionalAppend::of(args, &client, &config)?;
     let producer = client.producer(&args.log, config).map_err(|error| explain(&error))?;
     let mut work = ProduceLoop {
         args,
         output: session.output,
         producer,
+        conditional,
         pace: args.rate.map(Pace::new),
         progress: Progress::start(session.output, "produce", total_bytes, args.quiet),
         watch: Stopwatch::start(),
@@ -155,6 +159,8 @@ struct ProduceLoop<'a> {
     args: &'a ProduceArgs,
     output: Output,
     producer: Producer,
+    /// Collects the records instead of the producer, if `--if-end` is given.
+    conditional: Option<ConditionalAppend>,
     pace: Option<Pace>,
     progress: Progress,
     watch: Stopwatch,
@@ -277,6 +283,9 @@ impl ProduceLoop<'_> {
     }
 
     fn send(&mut self, record: Record<'_>) -> Result<(), InputStopReason> {
+        if let Some(conditional) = &mut self.conditional {
+            return conditional.push(record).map_err(InputStopReason::Line);
+        }
         loop {
             match self.producer.try_send_detached(record) {
                 Ok(()) => return Ok(()),
@@ -312,7 +321,7 @@ impl ProduceLoop<'_> {
         if !self.is_interrupted && self.shared.interrupted.load(Ordering::Relaxed) {
             self.is_interrupted = true;
             self.pace = None;
-            if !self.args.quiet && !self.output.json() {
+            if !self.args.quiet && !self.output.json() && self.conditional.is_none() {
                 self.output.note(
                     "interrupted: sending the records already read and waiting for their \
                      acknowledgement; press Ctrl-C again to exit immediately",
@@ -323,6 +332,15 @@ impl ProduceLoop<'_> {
 
     /// Waits for the outcome of every record and prints the summary.
     fn finish(mut self, outcome: Result<(), Failure>) -> Result<(), Failure> {
+        if let Some(conditional) = self.conditional.take() {
+            self.progress.finish();
+            // Ctrl-C also ends the program that writes to the pipe, so a truncated input can look complete.
+            let interrupted = || Failure::new(Status::Interrupted, "interrupted");
+            let is_complete = !self.shared.interrupted.load(Ordering::Relaxed);
+            let input = outcome.and_then(|()| is_complete.then_some(()).ok_or_else(interrupted));
+            input.map_err(|failure| failure.hint("nothing was appended"))?;
+            return conditional.append(self.args, self.output);
+        }
         let flushed = self.flush();
         let elapsed = self.watch.elapsed();
         self.progress.finish();

@@ -265,6 +265,9 @@ codes! {
     /// The batch is a duplicate, but it is so old that its offsets are no longer stored.
     DuplicateTooOld = 403, Never,
         "the batch was already appended, but too long ago for its offsets to be known";
+    /// The partition does not end at the offset that a conditional append expects. Nothing was appended.
+    ConditionFailed = 412, Never,
+        "the partition does not end at the expected offset: read the new records, then try again";
 
     /// The server has reached a memory or load limit.
     Busy = 500, AfterDelay,
@@ -375,6 +378,11 @@ pub enum ErrorDetail {
         /// The offset up to which records are committed on the replica.
         committed: Offset,
     },
+    /// The actual end of the partition, for [`ErrorCode::ConditionFailed`].
+    ConditionFailed {
+        /// The offset at which the partition ended. All records below it are committed.
+        end: Offset,
+    },
     /// The supported protocol versions, for [`ErrorCode::UnsupportedVersion`].
     UnsupportedVersion {
         /// The oldest version that the server supports.
@@ -397,6 +405,7 @@ impl ErrorDetail {
             Self::SequenceGap { expected } => (expected, 0),
             Self::WrongEpoch { current } => (current.get(), 0),
             Self::OutOfTurn { expected } => (expected.get(), 0),
+            Self::ConditionFailed { end } => (end.get(), 0),
             Self::LacksFinalRecords { agreed, committed } => (agreed.get(), committed.get()),
             Self::UnsupportedVersion { min, max } => (min as u64, max as u64),
         }
@@ -415,6 +424,7 @@ impl ErrorDetail {
             ErrorCode::SequenceGap => Self::SequenceGap { expected: a },
             ErrorCode::WrongEpoch => Self::WrongEpoch { current: Epoch::new(a) },
             ErrorCode::OutOfTurn => Self::OutOfTurn { expected: first },
+            ErrorCode::ConditionFailed => Self::ConditionFailed { end: first },
             ErrorCode::LacksFinalRecords => {
                 Self::LacksFinalRecords { agreed: first, committed: second }
             }

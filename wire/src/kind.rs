@@ -61,6 +61,8 @@ kinds! {
     FetchEncrypted = 22,
     /// Reads one committed batch, even if its transaction is open or was aborted.
     FetchBatch = 23,
+    /// Appends the batches of the payload only if the partition ends at a given offset.
+    AppendIf = 29,
     /// Returns the owners of the partitions of the given logs.
     Metadata = 32,
     /// Creates a log.
@@ -182,6 +184,7 @@ impl Kind {
         matches!(
             self,
             Self::Append
+                | Self::AppendIf
                 | Self::AskCoordinator
                 | Self::AskSpace
                 | Self::Consensus

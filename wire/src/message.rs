@@ -43,8 +43,8 @@ pub use counters::{
     ListCounters, NumbersTaken, RaiseCounter, TakeNumbers,
 };
 pub use data::{
-    Append, Appended, AskCoordinator, CoordinatorAnswered, Fetch, FetchBatch, FetchFrom, Fetched,
-    FindOffset, OffsetFound, ReadLevel,
+    Append, AppendIf, Appended, AskCoordinator, CoordinatorAnswered, Fetch, FetchBatch, FetchFrom,
+    Fetched, FindOffset, OffsetFound, ReadLevel,
 };
 pub use encryption::{
     CreateEncryptedLog, DescribeKey, FetchEncrypted, KeyDescription, RewrapKey, WrappedKey,
@@ -185,6 +185,7 @@ messages! {
     GroupHeartbeat => GroupHeartbeat, GroupAssignment;
     FetchEncrypted => FetchEncrypted, Fetched;
     FetchBatch => FetchBatch, Fetched;
+    AppendIf => AppendIf, Appended;
     Metadata => Metadata, Routes;
     CreateLog => CreateLog, LogDescription;
     DescribeLog => DescribeLog, LogDescription;

@@ -581,6 +581,7 @@ const fn reply_bytes_max(kind: u16) -> u64 {
             kind,
             Kind::Ping
                 | Kind::Append
+                | Kind::AppendIf
                 | Kind::Fetch
                 | Kind::FetchEncrypted
                 | Kind::FetchBatch

@@ -366,6 +366,11 @@ pub enum AppendError {
         /// The next expected offset.
         expected: Offset,
     },
+    /// The partition does not end at the offset that a conditional append expects. Nothing was appended.
+    ConditionFailed {
+        /// The offset at which the partition ended. All records below it are committed.
+        end: Offset,
+    },
     /// The log is an in-memory log, so it cannot provide the requested durability.
     Unsupported {
         /// The requested durability level.
@@ -418,6 +423,9 @@ impl fmt::Display for AppendError {
             }
             Self::OutOfTurn { expected } => {
                 write!(formatter, "the batches do not begin at offset {expected}, where the log ends")
+            }
+            Self::ConditionFailed { end } => {
+                write!(formatter, "the partition ends at offset {end}, not at the expected offset")
             }
             Self::Unsupported { requested } => {
                 write!(formatter, "a memory-only log does not support `{requested}` durability")

@@ -47,16 +47,27 @@ pub struct PartitionAppendRequest<'a> {
     pub level: Durability,
     /// The replicas that must reach that level.
     pub acks: Acks,
+    /// The offset at which the partition must end, if the append is conditional. Duplicates are exempt.
+    pub expected_end: Option<Offset>,
     /// Identifies the append in its result.
     pub ticket: Ticket,
 }
 
-/// A duplicate append. It waits until the original has the durability and replication that the duplicate requests.
+/// An append that adds no records, and whose result depends on earlier records: a duplicate, or a conditional append
+/// that is rejected. It waits until those records have the durability and replication that it requests.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct DuplicateAppend {
+pub(super) struct DependentAppend {
     pub(super) acks: Acks,
     pub(super) level: Durability,
     pub(super) waiting: WaitingAppend,
+}
+
+impl DependentAppend {
+    pub(super) const fn result(&self) -> Result<Appended, AppendError> {
+        let appended = self.waiting.appended;
+        let end = appended.next_offset;
+        if appended.duplicate { Ok(appended) } else { Err(AppendError::ConditionFailed { end }) }
+    }
 }
 
 impl PartitionStateMachine {
@@ -87,18 +98,25 @@ impl PartitionStateMachine {
         now: ClockReadings,
     ) -> ImmediateAppendResult {
         let acks = Acks::Quorum;
-        let wanted = PartitionAppendRequest { batches, is_sound: false, level, acks, ticket };
+        let wanted = PartitionAppendRequest {
+            batches,
+            is_sound: false,
+            level,
+            acks,
+            expected_end: None,
+            ticket,
+        };
         self.append(wanted, &mut super::NoIds, now)
     }
 
     fn try_append(
         &mut self,
-        PartitionAppendRequest { batches, is_sound, level, acks, ticket }: PartitionAppendRequest<
-            '_,
-        >,
+        wanted: PartitionAppendRequest<'_>,
         ids: &mut dyn RecordIds,
         now: ClockReadings,
     ) -> Result<ImmediateAppendResult, AppendError> {
+        let PartitionAppendRequest { batches, is_sound, level, acks, expected_end, ticket } =
+            wanted;
         if !self.role.accepts_appends() {
             return Err(AppendError::NotLeader);
         }
@@ -112,6 +130,8 @@ impl PartitionStateMachine {
             // A corrupt header can cause any error, so report a verification failure in preference to that error.
             Err(error) => return Err(verify(&first, rest).err().map_or(error, AppendError::from)),
         };
+        // The condition comes after the duplicate check, because the original has moved the end.
+        let original = original.or_else(|| self.check_condition(expected_end?));
         let is_busy = match &original {
             Some(original) => {
                 self.acknowledged(acks, level) < original.next_offset
@@ -126,20 +146,16 @@ impl PartitionStateMachine {
         if !is_sound {
             verify(&first, rest)?;
         }
-        if let Some(original) = original {
-            let waiting = WaitingAppend { ticket, appended: original };
-            return Ok(self.handle_duplicate(DuplicateAppend { acks, level, waiting }));
+        if let Some(appended) = original {
+            let waiting = WaitingAppend { ticket, appended };
+            return Ok(self.handle_dependent(DependentAppend { acks, level, waiting }));
         }
         self.make_room(batches.len(), level)?;
         self.append_time = self.append_time.max(now.wall);
         let base_offset = self.end;
         self.copy_and_seal_batches(batches, ids, now.monotonic);
         let taken = self.end.since(base_offset);
-        assert_eq!(
-            taken,
-            records + skipped,
-            "the appended offsets must match the headers that were checked"
-        );
+        assert_eq!(taken, records + skipped, "the offsets must match the checked headers");
         if count > 1 && self.role == Role::Leader {
             self.joined.push_back(base_offset..self.end);
         }
@@ -349,18 +365,29 @@ impl PartitionStateMachine {
         if is_full { Err(AppendError::TooManyTransactions) } else { Ok(()) }
     }
 
-    /// Responds to a duplicate with the original's position, once the original has the durability and replication that
-    /// the duplicate requests.
-    fn handle_duplicate(&mut self, repeat: DuplicateAppend) -> ImmediateAppendResult {
-        let DuplicateAppend { acks, level, waiting: WaitingAppend { appended, .. } } = repeat;
+    /// Returns an empty append at the end of the partition if the partition does not end at `expected_end`.
+    ///
+    /// The rejection waits for that position like a duplicate. The last records may still be truncated, and the writer
+    /// would then wait for records that never become readable, or wrongly conclude that an earlier attempt has failed.
+    fn check_condition(&self, expected_end: Offset) -> Option<Appended> {
+        let (end, append_time) = (self.end, self.append_time);
+        let empty = Appended { base_offset: end, next_offset: end, append_time, duplicate: false };
+        (end != expected_end).then_some(empty)
+    }
+
+    /// Responds to a duplicate or a failed condition, once the records that the result depends on are safe.
+    fn handle_dependent(&mut self, repeat: DependentAppend) -> ImmediateAppendResult {
+        let DependentAppend { acks, level, waiting: WaitingAppend { appended, .. } } = repeat;
+        self.stats.duplicates += u64::from(appended.duplicate);
+        self.stats.refused += u64::from(!appended.duplicate);
         if self.acknowledged(acks, level) >= appended.next_offset {
-            self.stats.duplicates += 1;
             // The original may have requested more than `memory` and may not be written yet. Its write group now counts
             // as acknowledged.
             self.mark_pending_as_acknowledged(appended.next_offset);
-            return ImmediateAppendResult::Done(appended);
+            return repeat
+                .result()
+                .map_or_else(ImmediateAppendResult::Refused, ImmediateAppendResult::Done);
         }
-        self.stats.duplicates += 1;
         self.repeats.push(repeat);
         if level == Durability::Synced {
             self.sync_wanted = self.sync_wanted.max(appended.next_offset);

@@ -1,6 +1,7 @@
 //! Tests the partition state machine against a model of its log, on a simulated disk that tears writes, loses unsynced
 //! data, fills up and fails.
 
+mod conditional;
 mod disk;
 mod unwritten;
 mod world;
@@ -391,6 +392,7 @@ fn new_batches_get_the_id_of_their_first_record_and_repeats_keep_theirs() {
         is_sound: false,
         level,
         acks,
+        expected_end: None,
         ticket: Ticket(1, 0),
     };
     let mut ids = SequentialIds { next: 700, is_ready: false };

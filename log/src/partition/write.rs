@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyralog_runtime::buffer::Buffer;
 use pyralog_runtime::time::Monotonic;
 
-use super::append::DuplicateAppend;
+use super::append::DependentAppend;
 use super::group::{FinishedWriteGroup, GroupPosition, WriteGroup};
 use super::{
     AppendError, AppendOutcome, ClockReadings, ClosedSegment, PartitionConfigChanges,
@@ -507,11 +507,12 @@ impl PartitionStateMachine {
                 answers.push((done.ticket, Ok(done.appended)));
             }
         }
-        self.repeats.retain(|DuplicateAppend { acks, level, waiting }| {
+        self.repeats.retain(|repeat| {
+            let DependentAppend { acks, level, waiting } = repeat;
             let reached = reached[usize::from(acks.code())][usize::from(level.code())];
             let done = waiting.appended.next_offset <= reached;
             if done {
-                answers.push((waiting.ticket, Ok(waiting.appended)));
+                answers.push((waiting.ticket, repeat.result()));
             }
             !done
         });

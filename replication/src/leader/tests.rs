@@ -192,7 +192,14 @@ impl Bench {
             builder.push(&Record { value: Some(&[7; 100]), ..Record::default() }).unwrap();
             let batches = &builder.finish(None).unwrap();
             let (level, ticket) = (Durability::Synced, Ticket(number, 0));
-            let wanted = PartitionAppendRequest { batches, is_sound: false, level, acks, ticket };
+            let wanted = PartitionAppendRequest {
+                batches,
+                is_sound: false,
+                level,
+                acks,
+                expected_end: None,
+                ticket,
+            };
             assert_eq!(leader.append_with_ids(wanted, &mut NoIds), ImmediateAppendResult::Pending);
         }
         loop {

@@ -152,7 +152,9 @@ async fn authorize_request(
         (Request::AskSpace(asked), _) => {
             Ok(AccessDecision::CarryOut(CompletionAction::Deliver(asked.log)))
         }
-        (Request::Append(_), _) => Ok(AccessDecision::CarryOut(CompletionAction::Nothing)),
+        (Request::Append(_) | Request::AppendIf(_), _) => {
+            Ok(AccessDecision::CarryOut(CompletionAction::Nothing))
+        }
         _ => {
             let change = audit::AuditedChange::of(shard, visitor, request);
             Ok(AccessDecision::CarryOut(change.map(CompletionAction::Record).unwrap_or_default()))

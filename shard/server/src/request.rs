@@ -15,6 +15,7 @@ use crate::service::{CoreReply, Outcome, PendingRequest};
 use crate::shard::Shard;
 
 pub(crate) mod append;
+pub(crate) mod append_if;
 pub(crate) mod errors;
 mod export;
 mod fetch;

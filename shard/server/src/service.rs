@@ -31,10 +31,10 @@ use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::{Class, spawn, spawn_into, time};
 use pyralog_seq::pharaoh::Role;
 use pyralog_wire::message::{
-    Append, AskCoordinator, AskSpace, CommitRecords, CopyTree, CreateCounter, DescribeCounter,
-    Fetch, FetchBatch, FetchEncrypted, FetchKey, FindFile, FindOffset, FollowLeader, GetCheckpoint,
-    KeepCheckpoint, ProveConsistency, ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate,
-    Scrub, TakeNumbers, TruncateLog,
+    Append, AppendIf, AskCoordinator, AskSpace, CommitRecords, CopyTree, CreateCounter,
+    DescribeCounter, Fetch, FetchBatch, FetchEncrypted, FetchKey, FindFile, FindOffset,
+    FollowLeader, GetCheckpoint, KeepCheckpoint, ProveConsistency, ProveRecord, RaiseCounter,
+    ReadReplica, ReadTree, Replicate, Scrub, TakeNumbers, TruncateLog,
 };
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request, Response};
 
@@ -52,6 +52,8 @@ use crate::shard::{Phase, Shard};
 use crate::spaces;
 
 pub(crate) use pending::{Caller, CallerCapacity, CoreReply, Outcome, Payload, PendingRequest};
+
+const IN_FLIGHT_FULL: &str = "the core has reached its limit of in-flight bytes";
 
 /// The target of a request, which determines the core that executes it.
 #[derive(Debug, Clone, Copy)]
@@ -91,6 +93,7 @@ impl<'r> RequestTarget<'r> {
     pub(crate) fn of(request: &'r Request) -> Self {
         match request {
             Request::Append(Append { log, partition, .. })
+            | Request::AppendIf(AppendIf { log, partition, .. })
             | Request::Fetch(Fetch { log, partition, .. })
             | Request::FindOffset(FindOffset { log, partition, .. })
             | Request::FindFile(FindFile { log, partition, .. })
@@ -305,14 +308,11 @@ fn dispatch_append(
         _ => {}
     }
     if !pending.hold(payload.len()) {
-        return Err(DeferredAppend {
-            pending,
-            reason: "the core has reached its limit of in-flight bytes",
-        });
+        return Err(DeferredAppend { pending, reason: IN_FLIGHT_FULL });
     }
     match location {
         RequestRoute::Partition(owned) => {
-            return request::append::submit_to_partition(pending, &owned, append, payload);
+            return request::append::submit_to_partition(pending, &owned, append, None, payload);
         }
         RequestRoute::There(owner) => forward(pending, owner, append.into(), payload.to_vec()),
         RequestRoute::Node(_) | RequestRoute::Proxy(_) => {
@@ -325,8 +325,11 @@ fn dispatch_append(
     Ok(())
 }
 
-/// Starts any request other than an append. The response is sent asynchronously.
-fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
+/// Starts any request other than a plain append. The response is sent asynchronously.
+fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
+    if matches!(request, Request::AppendIf(_)) && !pending.hold(payload.len()) {
+        return pending.refuse(busy(IN_FLIGHT_FULL));
+    }
     let shard = Rc::clone(pending.shard());
     match shard.locate(&pending, &request) {
         RequestRoute::Nowhere(error) => pending.refuse(error),
@@ -346,6 +349,9 @@ fn start(pending: PendingRequest, request: Request, payload: &[u8]) {
                 return coordinator::handle_coordinator_request(pending, asked, payload.to_vec());
             }
             match request {
+                Request::AppendIf(append) => {
+                    return request::append_if::handle(pending, owned, append, payload);
+                }
                 Request::AskSpace(asked) => {
                     return spaces::handle_space_request(pending, &owned, asked, payload);
                 }

@@ -70,6 +70,7 @@ Examples:
   echo alice= | pyralog produce users --key-separator = --tombstones
   pyralog produce people people.tsv --key-separator '\\t' --header source=crm
   pyralog produce notes windows.txt --text --encoding windows-1252
+  echo withdrawn | pyralog produce account-7 --if-end 42
   pyralog produce access access.log --rate 10000 --durability written")]
 pub(crate) struct ProduceArgs {
     /// Name of the log
@@ -102,6 +103,10 @@ pub(crate) struct ProduceArgs {
     /// Append to this partition [default: chosen by key, or per batch for records without a key]
     #[arg(long, short = 'p', value_name = "N")]
     pub(crate) partition: Option<u32>,
+    /// Append the whole input atomically, and only if the partition ends at this offset; otherwise exit with code 6.
+    /// Requires a synced log, and at most 8 MiB of input
+    #[arg(long, value_name = "OFFSET", conflicts_with_all = ["rate", "durability", "token", "batch_bytes", "linger"])]
+    pub(crate) if_end: Option<u64>,
     /// Send at most this many records per second
     #[arg(
         long,

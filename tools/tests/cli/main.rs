@@ -7,6 +7,7 @@ mod backup;
 mod bench;
 mod cluster;
 mod compacted_backup;
+mod conditional;
 mod day;
 mod encryption;
 mod first_hour;

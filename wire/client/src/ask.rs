@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyralog_formats::batch::Buffer;
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{LogRoute, Reply, Response};
-use pyralog_wire::{ErrorCode, ErrorReply, Request};
+use pyralog_wire::{ErrorCode, ErrorReply, Request, Retry};
 use tokio::sync::oneshot;
 
 use crate::client::Client;
@@ -80,6 +80,11 @@ pub(crate) fn is_temporary(reply: &ErrorReply) -> bool {
     matches!(reply.code(), Some(ErrorCode::Busy | ErrorCode::NotOwner | ErrorCode::ShuttingDown))
 }
 
+/// Returns whether the same request may succeed later, without another request before it.
+pub(crate) fn is_transient(error: &ClientError) -> bool {
+    error.is_retryable() && error.reply().is_none_or(|reply| reply.retry != Retry::Same)
+}
+
 /// Whether a request may be retried when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetrySafety {
@@ -110,6 +115,14 @@ pub(crate) struct CallResponse {
     pub(crate) cluster: ClusterId,
     pub(crate) response: Response,
     pub(crate) payload: Buffer,
+}
+
+/// The result of a request that may have been sent several times.
+pub(crate) struct RetriedCall {
+    /// The result of the last attempt.
+    pub(crate) result: Result<(Response, Buffer), ClientError>,
+    /// The error of the last attempt that may have taken effect although it failed.
+    pub(crate) unknown: Option<ClientError>,
 }
 
 /// Extracts the response of the given kind, or returns `ClientError::Unexpected` if the server sent another kind.
@@ -232,6 +245,62 @@ impl Client {
         };
         tracing::debug!(log = log.name(), %partition, %error, "no answer");
         Ok(None)
+    }
+
+    /// Sends an idempotent request to the owner of a partition. Retries across failovers, and starts no attempt after
+    /// `after` has elapsed.
+    pub(crate) async fn call_owner(
+        &self,
+        (log, partition): (&mut RoutedLog, PartitionId),
+        request: Request,
+        payload: Option<Arc<Vec<u8>>>,
+        after: Duration,
+    ) -> RetriedCall {
+        let (operation, until) = (request.kind().name(), self.host().now() + after);
+        let (backoff, mut rng, mut failures, mut unknown) =
+            (self.config().backoff(), self.rng(), 0, None);
+        loop {
+            let by = self.deadline(operation, self.config().request_timeout.min(after));
+            let answered = match self.link(log.owner(partition), Some(log), by).await {
+                Ok(link) => self.request_on_link(&link, request.clone(), payload.clone(), by).await,
+                Err(error) => Err(RequestFailure::Unsent(error)),
+            };
+            let error = match answered {
+                Ok(Answered { reply: Reply::Done(response), payload }) => {
+                    return RetriedCall {
+                        result: Ok((response, payload.unwrap_or_default())),
+                        unknown,
+                    };
+                }
+                Ok(Answered { reply: Reply::Refused(reply), .. }) => {
+                    // A partition that closes abruptly also fails appends that it has already written.
+                    if reply.retry == Retry::UnknownOutcome || reply.is(ErrorCode::ShuttingDown) {
+                        let retry = Retry::UnknownOutcome;
+                        unknown = Some(ClientError::Server(ErrorReply { retry, ..reply.clone() }));
+                    }
+                    ClientError::Server(reply)
+                }
+                Err(RequestFailure::Unsent(error)) => error,
+                Err(RequestFailure::Lost(error)) => {
+                    let timeout = || by.deadline_timeout_error();
+                    unknown = Some(
+                        Some(error.clone())
+                            .filter(ClientError::is_outcome_unknown)
+                            .unwrap_or_else(timeout),
+                    );
+                    error
+                }
+            };
+            failures += 1;
+            let delay = backoff.delay(failures, &mut rng);
+            if !is_transient(&error) || self.host().now() + delay >= until {
+                return RetriedCall { result: Err(error), unknown };
+            }
+            self.host().sleep(delay).await;
+            if let Err(error) = self.reroute(log).await {
+                return RetriedCall { result: Err(error), unknown };
+            }
+        }
     }
 
     /// Refreshes the route of a log, which lists the shards that own its partitions.

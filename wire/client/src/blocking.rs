@@ -150,7 +150,9 @@ macro_rules! tells {
 }
 
 // This module is declared after the macros because it uses them.
+mod conditional;
 mod spaces;
+pub use conditional::ConditionalWriter;
 pub use spaces::{KeyWatcher, Space};
 
 types! {

@@ -46,6 +46,7 @@ mod accounts;
 mod ask;
 mod client;
 mod cluster;
+mod conditional;
 mod config;
 mod consumer;
 mod counters;
@@ -81,6 +82,7 @@ mod trust_file;
 mod verify;
 
 pub use client::Client;
+pub use conditional::{ConditionalConfig, ConditionalOutcome, ConditionalWriter};
 pub use config::{
     ClientConfig, ConsumerConfig, OnOutOfRange, ProducerConfig, StartFrom, Stop, Verify,
 };

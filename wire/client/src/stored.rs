@@ -11,13 +11,13 @@ use fastrand::Rng;
 use pyralog_formats::batch::{BatchError, Buffer, Item, Items};
 use pyralog_formats::durability::Acks;
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
+use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{
     Append, CatalogExport, CatalogSection, ExportCatalog, Fetch, FetchEncrypted, Fetched,
     ReadLevel, Reply, Request, Response,
 };
-use pyralog_wire::{ErrorCode, Retry};
 
-use crate::ask::{RetrySafety, RoutedLog, answer};
+use crate::ask::{RetrySafety, RoutedLog, answer, is_transient};
 use crate::client::Client;
 use crate::config::{OnOutOfRange, StartFrom, Stop};
 use crate::cursor::{Cursor, Next};
@@ -118,40 +118,18 @@ impl Client {
         partition: PartitionId,
         batches: Vec<u8>,
     ) -> Result<Offset, ClientError> {
-        let by = self.deadline("Append", self.config().request_timeout);
-        let (batches, acks) = (Arc::new(batches), Acks::Quorum);
-        let (backoff, mut rng, mut failures) = (self.config().backoff(), self.rng(), 0);
         let mut log = self.route_to(log, partition).await?;
-        loop {
-            let append = Append { log: log.route.id, partition, durability: None, acks };
-            let answered = match self.link(log.owner(partition), Some(&log), by).await {
-                Ok(link) => {
-                    let payload = Some(Arc::clone(&batches));
-                    self.request_on_link(&link, append.into(), payload, by)
-                        .await
-                        .map_err(ClientError::from)
-                }
-                Err(error) => Err(error),
-            };
-            match answered {
-                Ok(Answered { reply: Reply::Done(response), .. }) => {
-                    let appended = answer!(Append, response, "an acknowledgement")?;
-                    return Ok(appended.next_offset);
-                }
-                Ok(Answered { reply: Reply::Refused(reply), .. })
-                    if matches!(reply.retry, Retry::Never | Retry::Same) =>
-                {
-                    return Err(ClientError::Server(reply));
-                }
-                Err(error @ (ClientError::LogReplaced { .. } | ClientError::Timeout { .. })) => {
-                    return Err(error);
-                }
-                _ => {}
+        let append = Append { log: log.route.id, partition, durability: None, acks: Acks::Quorum };
+        let (batches, after) = (Some(Arc::new(batches)), self.config().request_timeout);
+        let sent = self.call_owner((&mut log, partition), append.into(), batches, after).await;
+        let (response, _) = sent.result.map_err(|error| {
+            if is_transient(&error) {
+                ClientError::Timeout { operation: "Append", after }
+            } else {
+                error
             }
-            failures += 1;
-            self.pause(backoff.delay(failures, &mut rng), by).await?;
-            self.reroute(&mut log).await?;
-        }
+        })?;
+        Ok(answer!(Append, response, "an acknowledgement")?.next_offset)
     }
 }
 

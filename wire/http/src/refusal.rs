@@ -77,7 +77,11 @@ impl From<ErrorReply> for Refusal {
             _ => (status == StatusCode::SERVICE_UNAVAILABLE).then_some(Duration::ZERO),
         };
         let name = code.map_or("Unknown", ErrorCode::name);
-        Self { retry_after: wait, ..Self::new(status, name, error.message) }
+        let refusal = Self { retry_after: wait, ..Self::new(status, name, error.message) };
+        match error.detail {
+            ErrorDetail::ConditionFailed { end } => refusal.with("end", end.get()),
+            _ => refusal,
+        }
     }
 }
 
@@ -126,6 +130,7 @@ fn status(code: ErrorCode) -> StatusCode {
         | ErrorCode::NotInTree => StatusCode::NOT_FOUND,
         ErrorCode::LoginRequired | ErrorCode::LoginFailed => StatusCode::UNAUTHORIZED,
         ErrorCode::Denied => StatusCode::FORBIDDEN,
+        ErrorCode::ConditionFailed => StatusCode::PRECONDITION_FAILED,
         ErrorCode::OverQuota => StatusCode::TOO_MANY_REQUESTS,
         ErrorCode::OffsetOutOfRange => StatusCode::RANGE_NOT_SATISFIABLE,
         ErrorCode::BatchTooLarge | ErrorCode::FrameTooLarge => StatusCode::PAYLOAD_TOO_LARGE,

@@ -69,6 +69,7 @@ impl Request {
             | Self::ListAccounts(_)
             | Self::ExportCatalog(_)
             | Self::Append(_)
+            | Self::AppendIf(_)
             | Self::FindOffset(_)
             | Self::FindReplicas(_)
             | Self::FindFile(_)

@@ -24,7 +24,23 @@ pub struct Append {
     pub acks: Acks,
 }
 
-/// The response to an [`Append`], with the offsets assigned to its batches.
+/// Appends like [`Append`], but only if the partition ends at `expected_end`. The log must be `synced`.
+///
+/// The append is always `synced` on a write quorum. A duplicate is acknowledged before the condition is checked. The
+/// request has its own kind, so that an older server rejects it instead of ignoring the condition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct AppendIf {
+    /// The log id.
+    pub log: LogId,
+    /// The partition within the log.
+    pub partition: PartitionId,
+    /// The offset after the leader's last record, including uncommitted records and transaction markers.
+    pub expected_end: Offset,
+    /// Whether the acknowledgement waits for [`Acks::All`] instead of [`Acks::Quorum`].
+    pub waits_for_all: bool,
+}
+
+/// The response to an [`Append`] or an [`AppendIf`], with the offsets assigned to its batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Appended {
     /// Offset of the first record.

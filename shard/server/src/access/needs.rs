@@ -7,11 +7,11 @@ use pyralog_kafka::{COORDINATOR_SESSIONS, producer_id};
 use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{
-    AccountKind, AddPartitions, AlterLog, AlterSpace, Append, CatalogSection, ChangeAccount,
-    CreateEncryptedLog, CreateLog, CreateLogWith, CreateSpace, DeleteLog, DescribeKey, DescribeLog,
-    DescribePartition, FetchBatch, FetchEncrypted, FindFile, FindOffset, FindReplicas,
-    GetCheckpoint, ListReplicas, MeasureLogs, Metadata, ProveConsistency, ProveRecord, ReadTree,
-    Scrub, SetReplicas, TruncateLog,
+    AccountKind, AddPartitions, AlterLog, AlterSpace, Append, AppendIf, CatalogSection,
+    ChangeAccount, CreateEncryptedLog, CreateLog, CreateLogWith, CreateSpace, DeleteLog,
+    DescribeKey, DescribeLog, DescribePartition, FetchBatch, FetchEncrypted, FindFile, FindOffset,
+    FindReplicas, GetCheckpoint, ListReplicas, MeasureLogs, Metadata, ProveConsistency,
+    ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
 };
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
 use pyralog_wire::positions::PositionKey;
@@ -35,10 +35,14 @@ pub(super) fn check(
     payload: &[u8],
 ) -> Allowed {
     match request {
-        Request::Append(append) if is_audit_log(shard, append.log) => {
+        Request::Append(Append { log, .. }) | Request::AppendIf(AppendIf { log, .. })
+            if is_audit_log(shard, *log) =>
+        {
             Err(ErrorReply::new(ErrorCode::Denied, "only the server writes to the audit log"))
         }
-        Request::Append(Append { log, .. }) | Request::TruncateLog(TruncateLog { log, .. })
+        Request::Append(Append { log, .. })
+        | Request::AppendIf(AppendIf { log, .. })
+        | Request::TruncateLog(TruncateLog { log, .. })
             if shard.catalog.borrow().space(*log).is_some() =>
         {
             PermissionChecker { shard, rights }.by_id(*log, |name| {
@@ -54,7 +58,7 @@ pub(super) fn check(
         }
         _ if rights.are_unlimited() => Ok(()),
         // The Kafka listener is exempt, because it derives the producer session from the account.
-        Request::Append(_)
+        Request::Append(_) | Request::AppendIf(_)
             if visitor.protocol != "kafka"
                 && Items::new(payload)
                     .batches()
@@ -124,10 +128,11 @@ impl PermissionChecker<'_> {
                 self.by_id(*log, |_| Ok(()))
             }
 
-            Request::Append(append) => self.by_id(append.log, |name| match name {
-                POSITIONS_LOG => self.check_offset_commits(payload),
-                name => on_log(Write)(name),
-            }),
+            Request::Append(Append { log, .. }) | Request::AppendIf(AppendIf { log, .. }) => self
+                .by_id(*log, |name| match name {
+                    POSITIONS_LOG => self.check_offset_commits(payload),
+                    name => on_log(Write)(name),
+                }),
             Request::Fetch(fetch) => self.by_id(fetch.log, |name| match name {
                 POSITIONS_LOG => rights.require(Read, Scope::Group, "*"),
                 name => on_log(Read)(name),

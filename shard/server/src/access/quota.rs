@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_runtime::time::{self, Monotonic};
-use pyralog_wire::message::Quota;
+use pyralog_wire::message::{Append, AppendIf, Quota};
 use pyralog_wire::name::{is_internal, user_of};
 use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Request};
@@ -94,10 +94,12 @@ impl Meter {
         request: &Request,
         bytes: usize,
     ) -> Result<(), ErrorReply> {
-        if let Request::Append(append) = request {
+        if let Request::Append(Append { log, .. }) | Request::AppendIf(AppendIf { log, .. }) =
+            request
+        {
             let (most, stored) = (self.quota.get().stored_bytes, self.sum(|it| it.stored_bytes));
             let counts =
-                || shard.catalog.borrow().get(append.log).is_none_or(|it| !is_internal(&it.name));
+                || shard.catalog.borrow().get(*log).is_none_or(|it| !is_internal(&it.name));
             if most > 0 && stored >= most && counts() {
                 let text = format!(
                     "the logs that the user may write to hold {stored} bytes, and the storage \

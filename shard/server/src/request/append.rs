@@ -8,6 +8,7 @@
 use std::rc::Rc;
 
 use pyralog_log::batch::Items;
+use pyralog_log::ids::Offset;
 use pyralog_log::partition::{AppendError, ImmediateAppendResult, PartitionAppendRequest};
 use pyralog_wire::message::Append;
 use pyralog_wire::{ErrorCode, ErrorReply};
@@ -42,11 +43,12 @@ impl Drop for AbortOnPanic {
 }
 
 /// Submits the batches in `payload` to the partition. The response is sent asynchronously, once they reach the
-/// durability that `append` requests.
+/// durability that `append` requests. With `expected_end`, the append is conditional.
 pub(crate) fn submit_to_partition(
     pending: PendingRequest,
     owned: &OwnedPartition,
     append: Append,
+    expected_end: Option<Offset>,
     payload: &[u8],
 ) -> Result<(), DeferredAppend> {
     let shard = Rc::clone(pending.shard());
@@ -87,8 +89,14 @@ pub(crate) fn submit_to_partition(
     let key = shard.flights.borrow_mut().insert(operation);
     let guard = AbortOnPanic;
     let ticket = PendingOperation::ticket(key);
-    let wanted =
-        PartitionAppendRequest { batches: payload, is_sound, level, acks: append.acks, ticket };
+    let wanted = PartitionAppendRequest {
+        batches: payload,
+        is_sound,
+        level,
+        acks: append.acks,
+        expected_end,
+        ticket,
+    };
     let now = partition.append_with_ids(wanted, &mut ids);
     drop(guard);
     match now {

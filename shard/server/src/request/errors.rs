@@ -21,6 +21,8 @@ pub(crate) fn append_error(error: &AppendError) -> ErrorReply {
         AppendError::OutOfTurn { expected } => {
             reply(ErrorCode::OutOfTurn).with_detail(ErrorDetail::OutOfTurn { expected: *expected })
         }
+        AppendError::ConditionFailed { end } => reply(ErrorCode::ConditionFailed)
+            .with_detail(ErrorDetail::ConditionFailed { end: *end }),
         AppendError::Unsupported { .. } => reply(ErrorCode::DurabilityUnavailable),
         AppendError::SequenceGap { expected } => reply(ErrorCode::SequenceGap)
             .with_detail(ErrorDetail::SequenceGap { expected: *expected }),

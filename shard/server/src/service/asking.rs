@@ -82,7 +82,7 @@ pub(crate) fn append_here(
         visitor: None,
     });
     let pending = PendingRequest::new(shard, Rc::<LocalCaller>::clone(&asking), 0, Kind::Append);
-    match request::append::submit_to_partition(pending, owned, append, batches) {
+    match request::append::submit_to_partition(pending, owned, append, None, batches) {
         Ok(()) => Some(ResponseFuture { receiver, asking }),
         Err(refused) => {
             refused.pending.refuse(super::busy(refused.reason));

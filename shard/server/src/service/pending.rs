@@ -206,6 +206,10 @@ impl PendingRequest {
         &self.shard
     }
 
+    pub(crate) fn kind(&self) -> Kind {
+        self.kind
+    }
+
     pub(crate) fn was_forwarded(&self) -> bool {
         self.was_forwarded
     }

@@ -12,8 +12,8 @@ use pyralog_log::partition::{
 use pyralog_log::partition_file::ReadAhead;
 use pyralog_runtime::channel::OnceSender;
 use pyralog_runtime::{buffer, time};
-use pyralog_wire::Response;
 use pyralog_wire::message::Appended as AppendedMessage;
+use pyralog_wire::{Kind, Response};
 
 use crate::admission::Budget;
 use crate::metrics::Counter;
@@ -109,12 +109,16 @@ impl Shard {
                     } else {
                         self.metrics.record_append(level, records, bytes, took);
                     }
-                    let response = Response::Append(AppendedMessage {
+                    let message = AppendedMessage {
                         base_offset: appended.base_offset,
                         next_offset: appended.next_offset,
                         append_time: appended.append_time,
                         duplicate: appended.duplicate,
-                    });
+                    };
+                    let response = match pending.kind() {
+                        Kind::AppendIf => Response::AppendIf(message),
+                        _ => Response::Append(message),
+                    };
                     pending.answer(Ok(response.into()));
                 }
                 Err(error) => pending.refuse(append_error(&error)),

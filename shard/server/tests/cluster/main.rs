@@ -3,6 +3,7 @@
 
 mod accounts;
 mod comparing;
+mod conditional;
 mod counters;
 mod forwarding;
 mod kafka;

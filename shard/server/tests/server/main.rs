@@ -6,6 +6,7 @@ mod admin;
 mod ahead;
 mod bad_input;
 mod clients;
+mod conditional;
 mod durable;
 mod files;
 mod kafka;

@@ -103,6 +103,7 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         .into(),
         FetchEncrypted { log, partition, from: offset, bytes_max: 1 }.into(),
         FetchBatch { log, partition, offset }.into(),
+        AppendIf { log, partition, expected_end: offset, waits_for_all: false }.into(),
         Metadata { names: names() }.into(),
         CreateLog { name: name(), config }.into(),
         DescribeLog { name: name() }.into(),

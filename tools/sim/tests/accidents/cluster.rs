@@ -141,7 +141,7 @@ impl Cluster {
         at: usize,
         work: impl AsyncFnOnce(SimClient) -> Result<T, ClientError> + 'static,
     ) -> Result<T, ClientError> {
-        self.run(self.address(at), work, |job| self.start_client(&[], job))
+        self.run(self.address(at), work, |job| _ = self.start_client(&[], job))
     }
 
     /// Runs a client that can reach only node `at`.
@@ -152,19 +152,37 @@ impl Cluster {
     ) -> Result<T, ClientError> {
         let mut others = self.machines.clone();
         others.remove(at);
-        self.run(self.address(at), work, |job| self.start_client(&others, job))
+        self.run(self.address(at), work, |job| _ = self.start_client(&others, job))
     }
 
     fn address(&self, at: usize) -> SocketAddr {
         SocketAddr::new(self.sim.address(self.machines[at]), 7400)
     }
 
-    fn start_client(&self, unreachable: &[NodeId], job: Job) {
+    /// Starts a client that runs while the test injects faults. Returns its host.
+    pub(crate) fn spawn_client(
+        &self,
+        seed: u64,
+        work: impl AsyncFnOnce(SimClient) + 'static,
+    ) -> NodeId {
+        let addresses: Vec<_> = (0..self.machines.len()).map(|at| self.address(at)).collect();
+        let job = async move {
+            let config =
+                ClientConfig { request_timeout: Duration::from_secs(2), ..ClientConfig::default() };
+            let identity = Identity { number: 0, seed, security: Security::default() };
+            work(SimClient::connect(&addresses, config, identity, Rc::default()).await.unwrap())
+                .await;
+        };
+        self.start_client(&[], Box::pin(job))
+    }
+
+    fn start_client(&self, unreachable: &[NodeId], job: Job) -> NodeId {
         let (machine, job) = (self.sim.add_node("client"), Cell::new(Some(job)));
         for node in unreachable {
             self.sim.cut(machine, *node);
         }
         self.sim.boot(machine, &MachineConfig::default(), |_core| job.take().unwrap());
+        machine
     }
 
     fn run<T: 'static>(

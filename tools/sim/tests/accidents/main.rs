@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test binary")]
 
 mod cluster;
+mod conditional;
 
 use std::time::Duration;
 

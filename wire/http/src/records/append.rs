@@ -4,6 +4,8 @@
 //! length therefore needs memory for only a few batches, and the records of a partition stay in order. An invalid line
 //! stops the upload, and the lines buffered with it are not appended. So a body smaller than a batch is appended either
 //! completely or not at all.
+//!
+//! With `if_end`, the whole body is buffered and becomes one conditional append.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use pyralog_formats::batch::{BuilderConfig, PushError, Record, RowsBuilder};
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_formats::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, RECORD_BYTES_MAX};
 use pyralog_formats::partitioner::partition_of_key;
-use pyralog_wire::message::{Acks, Append, Appended, LogRoute};
+use pyralog_wire::message::{Acks, Append, AppendIf, Appended, LogRoute};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, LogStorage, Retry};
 use serde_json::{Map, Value, json};
 use tokio::sync::SemaphorePermit;
@@ -90,6 +92,8 @@ struct Upload<'r> {
     /// The partition for all records if `is_fixed`, otherwise for records without a key.
     partition: u32,
     is_fixed: bool,
+    /// The offset at which the partition must end, if the append is conditional.
+    expected_end: Option<Offset>,
     batches: BTreeMap<u32, RowsBuilder>,
     /// The partition of each line buffered since the last append. `None` marks a blank line.
     gathered: Vec<Option<u32>>,
@@ -115,7 +119,7 @@ impl<'r> Upload<'r> {
     ) -> Result<(Self, SemaphorePermit<'r>), Refusal> {
         let permit = records.admit()?;
         check_content(&request.headers)?;
-        let (mut key_field, mut partition) = (None, None);
+        let (mut key_field, mut partition, mut expected_end) = (None, None, None);
         for (name, value) in parameters(&request.uri) {
             match &*name {
                 "key" => {
@@ -125,13 +129,19 @@ impl<'r> Upload<'r> {
                     key_field = Some(path);
                 }
                 "partition" => partition = Some(number(&name, &value)?),
-                _ => return Err(unknown_parameter(&name, "key or partition")),
+                "if_end" => expected_end = Some(Offset::new(number(&name, &value)?)),
+                _ => return Err(unknown_parameter(&name, "key, partition or if_end")),
             }
         }
         let log = records.log(name).await?;
         let partitions = log.config.partitions;
         if let Some(partition) = partition.filter(|partition| *partition >= partitions) {
             return Err(no_partition(&log, partition));
+        }
+        if expected_end.is_some() && partition.is_none() && partitions > 1 {
+            let text =
+                format!("log {name} has {partitions} partitions, so if_end requires partition=N");
+            return Err(Refusal::invalid(text));
         }
         // An in-memory partition accepts at most a quarter of its memory budget in one append. The buffered lines are
         // limited to half of the batch size, because a batch stores each key twice and adds headers.
@@ -147,11 +157,13 @@ impl<'r> Upload<'r> {
             key_field,
             partition: partition.unwrap_or_else(turn),
             is_fixed: partition.is_some(),
+            expected_end,
             batches: BTreeMap::new(),
             gathered: Vec::new(),
             due: Instant::now(),
             bytes: 0,
-            bytes_max: BATCH_BYTES_DEFAULT.min(batch_bytes_max / 2),
+            bytes_max: expected_end
+                .map_or(BATCH_BYTES_DEFAULT.min(batch_bytes_max / 2), |_| usize::MAX),
             builder: BuilderConfig { batch_bytes_max, ..BuilderConfig::default() },
             lines: 0,
             blank: 0,
@@ -167,7 +179,7 @@ impl<'r> Upload<'r> {
     async fn run(&mut self, body: &mut BodyDataStream) -> Result<(), Refusal> {
         let mut lines = Lines::new(RECORD_BYTES_MAX);
         loop {
-            let piece = if self.gathered.is_empty() {
+            let piece = if self.gathered.is_empty() || self.expected_end.is_some() {
                 body.next().await
             } else if let Ok(piece) = timeout_at(self.due, body.next()).await {
                 piece
@@ -191,13 +203,28 @@ impl<'r> Upload<'r> {
         if let Some(line) = lines.last_line() {
             self.buffer_line(line).await?;
         }
+        if self.expected_end.is_some() && self.batches.is_empty() {
+            return Err(Refusal::invalid("if_end requires a body with at least one record"));
+        }
         self.flush().await
+    }
+
+    /// Appends the buffered records to make room for more. Fails if the body must be one append.
+    async fn make_room(&mut self) -> Result<(), Refusal> {
+        if self.expected_end.is_none() {
+            return self.flush().await;
+        }
+        let text = format!(
+            "with if_end, the body must fit in one batch: at most {APPEND_LINES_MAX} lines and {} bytes",
+            self.builder.batch_bytes_max
+        );
+        Err(ErrorReply::new(ErrorCode::BatchTooLarge, text).into())
     }
 
     /// Parses a line and buffers its record.
     async fn buffer_line(&mut self, line: &[u8]) -> Result<(), Refusal> {
         if self.gathered.len() == APPEND_LINES_MAX || self.bytes + line.len() > self.bytes_max {
-            self.flush().await?;
+            self.make_room().await?;
         }
         if self.gathered.is_empty() {
             self.due = Instant::now() + APPEND_LINGER;
@@ -222,7 +249,7 @@ impl<'r> Upload<'r> {
             let new = || RowsBuilder::new(self.builder);
             match self.batches.entry(partition).or_insert_with(new).push(&record) {
                 Ok(()) => break,
-                Err(PushError::Full) => self.flush().await?,
+                Err(PushError::Full) => self.make_room().await?,
                 Err(error) => return Err(self.bad_line(&error.to_string())),
             }
         }
@@ -233,17 +260,17 @@ impl<'r> Upload<'r> {
 
     /// Appends the buffered records to all their partitions concurrently.
     async fn flush(&mut self) -> Result<(), Refusal> {
-        let (records, log) = (self.records, self.log.id);
+        let (records, log, expected_end) = (self.records, self.log.id, self.expected_end);
         let filled = self.batches.iter_mut().filter(|(_, batch)| !batch.is_empty());
-        let appends =
-            filled.map(|(&partition, batch)| {
-                let count = batch.len();
-                let batch =
-                    batch.finish(None).expect("the batch is not empty and has no producer session");
-                async move {
-                    (partition, count, append_with_retry(records, log, partition, batch).await)
-                }
-            });
+        let appends = filled.map(|(&partition, batch)| {
+            let count = batch.len();
+            let batch =
+                batch.finish(None).expect("the batch is not empty and has no producer session");
+            async move {
+                let appended = append_with_retry(records, (log, partition), expected_end, batch);
+                (partition, count, appended.await)
+            }
+        });
         let outcomes = join_all(appends).await;
         let (mut failed, mut refusal) = (BTreeMap::new(), None);
         for (partition, count, outcome) in outcomes {
@@ -343,19 +370,21 @@ fn extend(ranges: &mut LineRanges, line: u64) {
 /// Appends a batch. Retries for up to `BUSY_MAX` while the server is busy.
 async fn append_with_retry(
     records: &RecordsContext,
-    log: LogId,
-    partition: u32,
+    (log, partition): (LogId, u32),
+    expected_end: Option<Offset>,
     batch: Vec<u8>,
 ) -> Result<Appended, ErrorReply> {
-    let append = Append {
-        log,
-        partition: PartitionId::new(partition),
-        durability: None,
-        acks: Acks::Quorum,
-    };
+    let partition = PartitionId::new(partition);
     let deadline = Instant::now() + BUSY_MAX;
     loop {
-        match ask!(records.service, Append, append, batch.clone()) {
+        let outcome = if let Some(expected_end) = expected_end {
+            let append = AppendIf { log, partition, expected_end, waits_for_all: false };
+            ask!(records.service, AppendIf, append, batch.clone())
+        } else {
+            let append = Append { log, partition, durability: None, acks: Acks::Quorum };
+            ask!(records.service, Append, append, batch.clone())
+        };
+        match outcome {
             Err(error) if error.is(ErrorCode::Busy) && Instant::now() < deadline => {
                 let ms = match error.detail {
                     ErrorDetail::RetryAfter { ms } => ms,

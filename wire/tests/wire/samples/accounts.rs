@@ -38,6 +38,17 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
             FetchBatch { log: LOG, partition: PARTITION, offset: Offset::new(9) }.into(),
             0,
         ),
+        (
+            "append-if",
+            AppendIf {
+                log: LOG,
+                partition: PARTITION,
+                expected_end: Offset::new(9),
+                waits_for_all: true,
+            }
+            .into(),
+            192,
+        ),
         ("login", Login::plain("bob", "pencil").into(), 0),
         ("who-am-i", WhoAmI {}.into(), 0),
         ("list-accounts", ListAccounts { after: "ann".to_owned() }.into(), 0),
@@ -88,6 +99,16 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
             "batch-fetched",
             Response::FetchBatch(Fetched { first_offset, next_offset, low, high }),
             192,
+        ),
+        (
+            "appended-if",
+            Response::AppendIf(Appended {
+                base_offset: first_offset,
+                next_offset,
+                append_time: TIME,
+                duplicate: false,
+            }),
+            0,
         ),
         ("encrypted-log-created", Response::CreateEncryptedLog(description(Vec::new())), 0),
         ("key-rewrapped", Response::RewrapKey(description(Vec::new())), 0),
