@@ -10,9 +10,11 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use pyralog_formats::quantity;
+
 use crate::result::{CeilingName, Run, Unit};
 use crate::statistics::median;
-use crate::{quantity, words};
+use crate::words;
 
 /// The utilization at which a resource counts as saturated. The remainder is within the noise and the gaps between
 /// batches.

@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use pyralog_formats::quantity::nanoseconds;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
@@ -16,7 +17,6 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
 use crate::limits::SPIN_BELOW;
-use crate::quantity::nanoseconds;
 
 /// A clock that counts from the start of a run. All copies show the same time.
 #[derive(Clone, Copy, Debug)]

@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
+use pyralog_formats::quantity::many;
 use serde::Serialize;
 
 use crate::bench::OutputFormat;
 use crate::failure::Failure;
-use crate::quantity::many;
 use crate::statistics::{median, spread};
 use crate::summary;
 

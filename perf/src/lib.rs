@@ -34,7 +34,6 @@ mod memory;
 mod own_core;
 pub mod page;
 mod payload;
-pub mod quantity;
 mod recorder;
 pub mod result;
 pub mod result_file;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _, stderr};
 
-use crate::quantity::{bytes, many, ns_human, to_f64};
+use pyralog_formats::quantity::{bytes, many, ns_human, to_f64};
+
 use crate::result::{Latency, Second};
 
 /// The delay after the end of a second until all threads have reported it, in nanoseconds.

@@ -5,11 +5,11 @@
 
 use std::process::{Command, Stdio};
 
+use pyralog_formats::quantity::parse_size;
 use pyralog_log::budget::unwritten_share;
 use pyralog_runtime::memory;
 use serde::Deserialize;
 
-use crate::quantity::parse_size;
 use crate::result::MemoryBudget;
 use crate::scenario::{DurabilityLevel, Scenario, Storage};
 

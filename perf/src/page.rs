@@ -11,9 +11,9 @@ mod tests;
 use std::fmt::Write as _;
 
 use plot::{Axis, Line, figure};
+use pyralog_formats::quantity::{many, ns_human, to_f64};
 
 use crate::compare::compare;
-use crate::quantity::{many, ns_human, to_f64};
 use crate::recorder::merged;
 use crate::result::{Latency, ResultFile, Run, Second, Step};
 use crate::table::{Table, escape};

@@ -1,9 +1,9 @@
 //! Generates record keys and values from a seed. Values are slices of one pool, so generating one is almost free.
 
 use fastrand::Rng;
+use pyralog_formats::quantity::to_f64;
 
 use crate::limits::{POOL_BYTES, STAMP_BYTES};
-use crate::quantity::to_f64;
 use crate::scenario::{Keys, Payload, Scenario, Sizes, Workload};
 
 /// The size of a key in bytes. A key is an index in hexadecimal digits.

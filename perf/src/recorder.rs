@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use hdrhistogram::Histogram;
+use pyralog_formats::quantity::{nanoseconds, to_f64};
 
 use crate::limits::{LATENCY_DIGITS, LATENCY_MAX};
-use crate::quantity::{nanoseconds, to_f64};
 use crate::result::{Latency, Second, Totals};
 
 /// The interval that a latency measures.

@@ -17,13 +17,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pyralog_client::{Client, Security};
+use pyralog_formats::quantity::{bytes, many, nanoseconds, ns_human, to_f64};
 
 use crate::driver::client::{connect_with, recreate, remove};
 use crate::driver::lookup::write_keys;
 use crate::failure::Failure;
 use crate::limits::{MEASURE_MAX, STEP_DRAIN_MAX, STEPS_MAX};
 use crate::live::ProgressDisplay;
-use crate::quantity::{bytes, many, nanoseconds, ns_human, to_f64};
 use crate::result::{Run, Step};
 use crate::scenario::{Arrivals, Driver, Scenario, Workload};
 

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use pyralog_formats::quantity::{nanoseconds, to_f64};
 
-use crate::quantity::{nanoseconds, to_f64};
 use crate::scenario::Arrivals;
 
 /// A set of records that are scheduled for the same instant.

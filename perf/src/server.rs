@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use anyhow::{Context as _, anyhow, bail};
+use pyralog_formats::quantity::{duration_exact, size_exact};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde::Deserialize;
@@ -15,7 +16,6 @@ use tempfile::TempDir;
 use crate::clock::{Clock, pause};
 use crate::failure::Failure;
 use crate::limits::SERVER_STOP_MAX;
-use crate::quantity::{duration_exact, size_exact};
 use crate::scenario::{Scenario, Storage};
 
 /// `TMPFS_MAGIC` and `RAMFS_MAGIC` of `linux/magic.h`.

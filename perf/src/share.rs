@@ -1,6 +1,7 @@
 //! Computes a result's share of the machine's ceilings.
 
-use crate::quantity::to_f64;
+use pyralog_formats::quantity::to_f64;
+
 use crate::result::{Ceiling, CeilingName, Run, Share, Unit};
 use crate::scenario::{Arrivals, DurabilityLevel, Scenario, Storage, Workload};
 use crate::statistics::median;

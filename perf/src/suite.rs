@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use pyralog_formats::quantity::to_f64;
+
 use crate::args::{CeilingArgs, PlacementArgs};
 use crate::bench::{BenchHost, OutputFormat, file, on_own_server};
 use crate::ceiling::{self, CeilingOptions};
@@ -12,7 +14,6 @@ use crate::clock::unix_us;
 use crate::failure::Failure;
 use crate::limits::RATE_MIN;
 use crate::live::ProgressDisplay;
-use crate::quantity::to_f64;
 use crate::result::{Ceiling, Run};
 use crate::scenario::{Arrivals, Scenario, built_in};
 use crate::server::pin;

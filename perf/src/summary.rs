@@ -4,12 +4,12 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use pyralog_formats::quantity::{bytes, many, ns_human, percent, to_f64};
 
 use crate::args::{CompareArgs, PlacementArgs, ReportArgs};
 use crate::bench::OutputFormat;
 use crate::compare::Measure;
 use crate::failure::Failure;
-use crate::quantity::{bytes, many, ns_human, percent, to_f64};
 use crate::result::{ResourceUsage, ResultFile, Run, Share, Unit};
 use crate::table::Table;
 use crate::{bottleneck, ceiling, compare, page, result_file, store, words};

@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use crate::quantity::to_f64;
+use pyralog_formats::quantity::to_f64;
+
 use crate::result::ResourceUsage;
 
 /// A snapshot of a process's resource counters.

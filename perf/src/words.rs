@@ -1,8 +1,8 @@
 //! Formats the values of a result for display.
 
 use chrono::DateTime;
+use pyralog_formats::quantity::{bytes, bytes_human, many, ns_human, percent};
 
-use crate::quantity::{bytes, bytes_human, many, ns_human, percent};
 use crate::result::{CeilingName, Run, Unit};
 
 /// Formats the server's peak resident set size and, if known, its memory budget: "287 MB of 711 MB".

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
+use pyralog_auth::tls::{Certificates, TlsConfig};
 use pyralog_client::{ClientError, Security, Tls};
-use pyralog_http::tls::{Certificates, TlsConfig};
 use pyralog_query::limits::{MEMORY_DEFAULT, MEMORY_MIN, QUERIES_DEFAULT, SERVER_TIMEOUT_DEFAULT};
 use pyralog_query::output::Format;
 use pyralog_query::{Failure, ServerSettings, Settings};

@@ -10,7 +10,7 @@ use std::path;
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use pyralog_http::tls::Certificate;
+use pyralog_auth::tls::Certificate;
 use pyralog_query::output::{Printer, plain};
 use pyralog_query::{Bridge, Failure, Listening, Session, Settings, Status, parse, prql};
 use terminal_size::{Width, terminal_size_of};

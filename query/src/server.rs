@@ -40,8 +40,8 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use pyralog_auth::tls::Certificates;
 use pyralog_client::{ErrorCode, Permission, Scope, Security, VIEWS_LOG};
-use pyralog_http::tls::Certificates;
 use pyralog_http::{HttpConfig, Refusal};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -202,7 +202,7 @@ pub async fn serve(
 
 /// Answers the HTTP requests of a connection.
 async fn answer(stream: TcpStream, certificates: Certificates, routes: Router) {
-    let Ok((stream, peer)) = certificates.accept(stream).await else { return };
+    let Ok((stream, peer)) = pyralog_http::tls::accept(&certificates, stream).await else { return };
     let routes = TowerToHyperService::new(routes);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());

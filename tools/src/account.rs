@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{Account, AccountKind, ChangeAccount, Grant, Quota, Timestamp};
+use pyralog_formats::quantity::{parse_duration, parse_size};
 use pyralog_runtime::file::blocking;
 use pyralog_shard::DataConfig;
 use pyralog_wire::name::{self, MACHINE_ACCOUNT, MACHINE_FILE};
@@ -22,7 +23,6 @@ use crate::connect::{Connected, connect, connect_as, explain, servers};
 use crate::credentials::{self, Credentials};
 use crate::exit::Failure;
 use crate::output::{Output, Tone, plain};
-use crate::quantity::{parse_duration, parse_size};
 use crate::session::Session;
 
 pub(crate) use show::whoami;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use pyralog_client::PartitionId;
 use pyralog_client::blocking::Client;
+use pyralog_formats::quantity::counted;
 use pyralog_log::ids::Offset;
 use pyralog_log::proof::auditor::{Alarm, Auditor, Coverage, Kind};
 use pyralog_log::proof::{PublicKey, Subject, Trust};
@@ -22,7 +23,6 @@ use crate::connect::{connect, explain};
 use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone, plain};
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
-use crate::quantity::counted;
 use crate::session::Session;
 use crate::stopwatch::pause;
 use server::ServerPartitionSource;

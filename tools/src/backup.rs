@@ -18,6 +18,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use pyralog_client::{Integrity, LogDescription, LogStorage, PartitionId};
+use pyralog_formats::quantity::{bytes_human, counted, seconds_human};
 use pyralog_runtime::file::FileLock;
 use pyralog_runtime::file::blocking::{self, Locking};
 use pyralog_shard::catalog::{self, Command};
@@ -31,7 +32,6 @@ use crate::limits::{BACKUP_ID_MARGIN_MS, LOCK_BYTES_MAX};
 use crate::output::{Output, Tone};
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::progress::{Progress, rates};
-use crate::quantity::{bytes_human, counted, seconds_human};
 use crate::session::Session;
 use files::{failed, name, parse_name};
 pub(crate) use verify::verified;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientConfig, ClientError, ErrorCode, Security, Tls};
+use pyralog_formats::quantity::{duration_exact, parse_duration};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -14,7 +15,6 @@ use crate::args::{ClientArgs, DurabilityArg};
 use crate::credentials::Credentials;
 use crate::exit::{Failure, Status};
 use crate::output::Output;
-use crate::quantity::{duration_exact, parse_duration};
 use crate::session::Session;
 use crate::settings::{ClientTls, Settings};
 use crate::stopwatch::{Stopwatch, pause};

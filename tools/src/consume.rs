@@ -17,6 +17,7 @@ use pyralog_client::{
     ClientError, ConsumerConfig, ErrorCode, FetchedBatch, FetchedRecord, Integrity, Offset,
     PartitionId, PublicKey, StartFrom, Stop, Timestamp, Verify,
 };
+use pyralog_formats::quantity::counted;
 use pyralog_http::start::Start;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -25,7 +26,6 @@ use crate::connect::{connect, explain};
 use crate::exit::{Failure, Status};
 use crate::limits::WRITE_BYTES;
 use crate::output::{Output, Tone};
-use crate::quantity::counted;
 use crate::session::Session;
 
 use format::{Formatter, OutRecord};

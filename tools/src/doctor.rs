@@ -7,12 +7,12 @@ mod facts;
 mod judge;
 mod probe;
 
+use pyralog_formats::quantity::counted;
 use serde_json::{Value, json};
 
 use crate::args::DoctorArgs;
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
-use crate::quantity::counted;
 use crate::session::Session;
 
 use judge::{DoctorCheckResult, Level};

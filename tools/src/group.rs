@@ -7,7 +7,8 @@ use pyralog_client::{
     ClientError, CommittedPosition, ErrorCode, GroupProgress, LogDescription, Offset, PartitionId,
     PartitionInfo, StartFrom,
 };
-use pyralog_http::moment::rfc3339;
+use pyralog_formats::moment::rfc3339;
+use pyralog_formats::quantity::{count_human, counted};
 use pyralog_http::start::Start;
 use pyralog_kafka::Malformed;
 use pyralog_kafka::members::{self, Member};
@@ -18,7 +19,6 @@ use crate::connect::{connect, explain};
 use crate::consume::{common_start_position, last};
 use crate::exit::Failure;
 use crate::output::{Output, Tone, plain};
-use crate::quantity::{count_human, counted};
 use crate::session::Session;
 
 /// Runs one of the `group` commands.

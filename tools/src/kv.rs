@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pyralog_client::blocking::{Client, Space};
 use pyralog_client::{ClientError, CreateSpace, Durability, KeyChange, SpaceConfig, SpaceInfo};
+use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
 use pyralog_http::json_record::bytes_field;
 use pyralog_log::limits::VALUE_BYTES_MAX;
 use serde_json::{Map, Value, json};
@@ -17,7 +18,6 @@ use crate::args::{
 use crate::connect::{connect, explain};
 use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone, plain};
-use crate::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
 use crate::session::Session;
 
 /// Runs one of the `kv` commands.

@@ -14,7 +14,8 @@ use pyralog_client::blocking::Client;
 use pyralog_client::{
     ClientError, ErrorCode, Integrity, LogConfig, LogDescription, LogStorage, PartitionInfo,
 };
-use pyralog_http::moment::rfc3339;
+use pyralog_formats::moment::rfc3339;
+use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
 use pyralog_wire::Request;
 use pyralog_wire::message::SetReplicas;
 use pyralog_wire::name::is_internal;
@@ -24,7 +25,6 @@ use crate::args::{ClientArgs, DeleteArgs, ListArgs, LogCommand, ReplicaArgs};
 use crate::connect::{connect, explain};
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
-use crate::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
 use crate::session::Session;
 use usage::Usage;
 

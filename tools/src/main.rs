@@ -52,7 +52,6 @@ use args::{Cli, Command, CompletionsArgs, GlobalArgs};
 use exit::{Failure, Status};
 use output::Output;
 use pyralog_client::ChangeAccount;
-use pyralog_perf::quantity;
 use session::Session;
 
 /// The global allocator. The servers and load generators in this program use it to keep their I/O data in huge pages.

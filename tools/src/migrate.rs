@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use pyralog_formats::quantity::counted;
 use pyralog_kafka::source::{Source, SourceError, Topology};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -25,7 +26,6 @@ use crate::connect::{check_address, connect};
 use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone, plain};
 use crate::progress::Progress;
-use crate::quantity::counted;
 use crate::session::Session;
 use crate::stopwatch::pause;
 use copy::{MigrationContext, MigrationProgress, assign_to_workers};

@@ -8,7 +8,7 @@ pub(crate) use notarize::notarize;
 use std::fs::OpenOptions;
 use std::path::Path;
 
-use pyralog_http::moment::rfc3339;
+use pyralog_formats::moment::rfc3339;
 use pyralog_log::proof::notary::hash_of;
 use pyralog_log::proof::{ProvenRecord, PublicKey, Receipt};
 use serde_json::json;

@@ -5,6 +5,7 @@ mod node;
 use std::fmt::Write as _;
 
 use pyralog_client::{ClientError, CounterConfig, CounterInfo, CounterMode, ErrorCode};
+use pyralog_formats::quantity::{bytes_human, count_human, duration_exact};
 use serde_json::{Value, json};
 
 use crate::args::{
@@ -14,7 +15,6 @@ use crate::args::{
 use crate::connect::{connect, explain};
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
-use crate::quantity::{bytes_human, count_human, duration_exact};
 use crate::session::Session;
 
 /// Runs one of the `obelisk` commands.

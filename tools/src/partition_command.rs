@@ -5,6 +5,7 @@ use pyralog_client::{
     ClusterDescription, EpochBegan, LogReplicas, Offset, PartitionDescription, PartitionReplicas,
     ReplicaDescription,
 };
+use pyralog_formats::quantity::counted;
 use serde_json::{Value, json};
 
 use crate::args::{PartitionCommand, PartitionListArgs, PartitionTransferArgs};
@@ -12,7 +13,6 @@ use crate::cluster_command::{find, name_of};
 use crate::connect::{connect, explain};
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
-use crate::quantity::counted;
 use crate::session::Session;
 
 /// Runs one of the `partition` commands.

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use pyralog_client::blocking::Producer;
 use pyralog_client::{ClientError, Codec, PartitionId, Partitioner, ProducerConfig, Record};
+use pyralog_formats::quantity::counted;
 use pyralog_http::json_record::InRecord;
 use pyralog_http::lines::Lines;
 use pyralog_log::ids::Timestamp;
@@ -31,7 +32,6 @@ use crate::connect::{connect, explain};
 use crate::exit::{Failure, Status};
 use crate::output::Output;
 use crate::progress::Progress;
-use crate::quantity::counted;
 use crate::session::Session;
 use crate::stopwatch::{Stopwatch, pause};
 
@@ -100,8 +100,11 @@ fn producer_config(args: &ProduceArgs) -> Result<ProducerConfig, Failure> {
     const DELIVERY_TIMEOUT: Duration = Duration::from_mins(1);
     let defaults = ProducerConfig::default();
     // An invalid value is reported when the command connects.
-    let timeout =
-        args.client.timeout.as_deref().and_then(|text| crate::quantity::parse_duration(text).ok());
+    let timeout = args
+        .client
+        .timeout
+        .as_deref()
+        .and_then(|text| pyralog_formats::quantity::parse_duration(text).ok());
     let timeout = timeout.filter(|timeout| *timeout > args.linger);
     let batch_bytes = usize::try_from(args.batch_bytes).unwrap_or(usize::MAX);
     let config = ProducerConfig {

@@ -5,10 +5,10 @@ pub(crate) mod interrupt;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use pyralog_formats::quantity::{bytes_human, count_human, counted, rate_human};
 
 use crate::limits::PROGRESS_LINE_SECONDS;
 use crate::output::Output;
-use crate::quantity::{bytes_human, count_human, counted, rate_human};
 use crate::stopwatch::Stopwatch;
 
 /// The progress display of one operation, measured in records and bytes.

@@ -1,5 +1,6 @@
 //! `pyralog restore`: creates a data directory from a backup, without a running server.
 
+use pyralog_formats::quantity::{bytes_human, counted, seconds_human};
 use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_seq::clock::BACK_MS_MAX;
 use pyralog_shard::data_dir::offline::restore::{
@@ -16,7 +17,6 @@ use crate::backup::{tree, verified};
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
-use crate::quantity::{bytes_human, counted, seconds_human};
 use crate::session::Session;
 use crate::stopwatch::Stopwatch;
 

@@ -6,6 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use pyralog_formats::quantity::bytes_human;
 use pyralog_seq::pharaoh::Role;
 use pyralog_shard::{DataConfig, DataDirError, Server, ServerConfig, StartError};
 use serde_json::{Value, json};
@@ -18,7 +19,6 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::args::ServeArgs;
 use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
-use crate::quantity::bytes_human;
 use crate::session::Session;
 use crate::settings::Settings;
 

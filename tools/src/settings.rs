@@ -15,7 +15,7 @@ mod value;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pyralog_http::tls::TlsConfig;
+use pyralog_auth::tls::TlsConfig;
 use pyralog_shard::{
     ClusterConfig, DataConfig, EncryptionConfig, HousekeepingConfig, IdsConfig, KafkaConfig,
     MemoryConfig, RedisConfig, ServerConfig, ServerLimits, TierConfig,

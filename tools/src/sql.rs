@@ -10,10 +10,11 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
+use pyralog_formats::quantity::{duration_exact, size_exact};
+
 use crate::args::{ColorWhen, GlobalArgs, SqlArgs};
 use crate::credentials::Credentials;
 use crate::exit::Failure;
-use crate::quantity::{duration_exact, size_exact};
 use crate::session::Session;
 use crate::settings::Settings;
 

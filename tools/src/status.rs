@@ -1,13 +1,13 @@
 //! `pyralog status`: shows the health and statistics of a running server.
 
 use pyralog_client::{ErrorCode, NodeHealth, NodeStats, ServerInfo, ShardStats};
+use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_human};
 use serde_json::{Value, json};
 
 use crate::args::StatusArgs;
 use crate::connect::{connect, explain};
 use crate::exit::Failure;
 use crate::output::{Output, Tone, plain};
-use crate::quantity::{bytes_human, count_human, counted, duration_human};
 use crate::session::Session;
 
 /// Runs `pyralog status`.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pyralog_http::tls::{
+use pyralog_auth::tls::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Certificate, DAY_SECONDS, FOLDER, KEY_FILE, Subject,
     TlsConfig, date, now,
 };
@@ -180,7 +180,7 @@ fn issue(output: Output, folder: &Path, args: &TlsIssueArgs) -> Result<(), Failu
         return output.document(&issued);
     }
     output.line(&format!("wrote {file} and {key_file}, valid until {}", date(expires)))?;
-    let ca = folder.join(pyralog_http::tls::AUTHORITY_FILE);
+    let ca = folder.join(pyralog_auth::tls::AUTHORITY_FILE);
     output.note(&format!(
         "the server accepts this certificate if tls.client_ca is {}:",
         ca.display()

@@ -3,7 +3,7 @@
 use pyralog_client::ClientError;
 use pyralog_client::Timestamp;
 use pyralog_client::blocking::Client;
-use pyralog_http::moment::rfc3339;
+use pyralog_formats::moment::rfc3339;
 use pyralog_kafka::{Malformed, TransactionStatus};
 use serde_json::{Value, json};
 

@@ -36,9 +36,9 @@ const SECTIONS: [Section; 8] = [
         &[
             ("Name of a log", "wire", "NAME_BYTES_MAX"),
             ("Partitions of a log", "wire", "PARTITIONS_MAX"),
-            ("Partitions of a server", "shard", "PARTITIONS_TOTAL_MAX"),
-            ("Logs of a server", "shard", "LOGS_MAX"),
-            ("Definitions of all logs and accounts together", "shard", "CATALOG_BYTES_MAX"),
+            ("Partitions of a server", "catalog", "PARTITIONS_TOTAL_MAX"),
+            ("Logs of a server", "catalog", "LOGS_MAX"),
+            ("Definitions of all logs and accounts together", "catalog", "CATALOG_BYTES_MAX"),
             ("Smallest segment", "wire", "SEGMENT_BYTES_MIN"),
             ("Largest segment", "wire", "SEGMENT_BYTES_MAX"),
             ("Shortest `--segment-age`", "wire", "SEGMENT_AGE_MS_MIN"),
@@ -99,15 +99,15 @@ const SECTIONS: [Section; 8] = [
     (
         "Key-value spaces",
         &[
-            ("Key, field or member", "resp", "KEY_BYTES_MAX"),
-            ("String, element, or entry of a stream", "resp", "VALUE_BYTES_MAX"),
-            ("Command", "resp", "COMMAND_BYTES_MAX"),
-            ("Reply", "resp", "REPLY_BYTES_MAX"),
-            ("Pattern", "resp", "PATTERN_BYTES_MAX"),
-            ("Keys of a partition", "resp", "KEYS_MAX"),
-            ("Messages that wait for a subscriber", "resp", "MAILBOX_BYTES_MAX"),
-            ("Time of a script", "resp", "SCRIPT_TIME_MAX"),
-            ("Memory of the scripts of a partition", "resp", "SCRIPT_BYTES_MAX"),
+            ("Key, field or member", "kv", "KEY_BYTES_MAX"),
+            ("String, element, or entry of a stream", "kv", "VALUE_BYTES_MAX"),
+            ("Command", "kv", "COMMAND_BYTES_MAX"),
+            ("Reply", "kv", "REPLY_BYTES_MAX"),
+            ("Pattern", "kv", "PATTERN_BYTES_MAX"),
+            ("Keys of a partition", "kv", "KEYS_MAX"),
+            ("Messages that wait for a subscriber", "kv", "MAILBOX_BYTES_MAX"),
+            ("Time of a script", "kv", "SCRIPT_TIME_MAX"),
+            ("Memory of the scripts of a partition", "kv", "SCRIPT_BYTES_MAX"),
         ],
     ),
     (
@@ -124,7 +124,7 @@ const SECTIONS: [Section; 8] = [
 /// The name, value, unit and reason of a limit.
 type Row = (&'static str, u64, &'static str, &'static str);
 
-fn exported() -> [(&'static str, Vec<Row>); 13] {
+fn exported() -> [(&'static str, Vec<Row>); 17] {
     let own = |limits: Vec<pyralog_runtime::limits::Limit>| {
         limits.iter().map(|limit| (limit.name, limit.value, limit.unit, limit.why)).collect()
     };
@@ -144,6 +144,10 @@ fn exported() -> [(&'static str, Vec<Row>); 13] {
         ("kafka", rows(pyralog_kafka::limits::limits())),
         ("resp", rows(pyralog_resp::limits::limits())),
         ("replication", rows(pyralog_replication::limits::limits())),
+        ("links", rows(pyralog_links::limits::limits())),
+        ("kv", rows(pyralog_kv::limits::limits())),
+        ("auth", rows(pyralog_auth::limits::limits())),
+        ("catalog", rows(pyralog_catalog::limits::limits())),
         ("shard", rows(pyralog_shard::limits::limits())),
     ]
 }

@@ -1,4 +1,4 @@
-//! The data formats that clients and servers share: batches, ids and proofs.
+//! The data formats that clients and servers share: batches, ids, proofs, and sizes and times as text.
 //!
 //! This crate contains only plain values, and uses no file, socket, clock or thread on any platform. The log stores
 //! these formats, the native protocol carries them, and clients build, read and verify them.
@@ -11,8 +11,11 @@ pub mod layout;
 pub mod limits;
 pub mod mark;
 pub mod merkle;
+#[cfg(feature = "time")]
+pub mod moment;
 pub mod partitioner;
 pub mod pharaoh;
 pub mod proof;
+pub mod quantity;
 pub mod scarab;
 pub mod segment;

@@ -1,7 +1,8 @@
 //! Formats ceilings for display: a description of each measurement, and a table.
 
+use pyralog_formats::quantity::to_f64;
+
 use super::{Plan, disk, memory, tcp};
-use crate::quantity::to_f64;
 use crate::result::{Ceiling, CeilingName};
 use crate::statistics::median;
 use crate::table::Table;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use pyralog_formats::quantity::{bytes, ns_human, percent, ratio};
 use serde::{Serialize, Serializer};
 
-use crate::quantity::{bytes, ns_human, percent, ratio};
 use crate::result::{CeilingName, Run, Unit};
 use crate::words;
 

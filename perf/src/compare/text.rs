@@ -2,8 +2,9 @@
 
 use std::fmt;
 
+use pyralog_formats::quantity::{counted, percent, ratio};
+
 use super::{CeilingComparison, Comparison, MeasureComparison, Verdict};
-use crate::quantity::{counted, percent, ratio};
 use crate::statistics::PAIRS_MIN;
 use crate::table::Table;
 use crate::words;

@@ -7,10 +7,10 @@ use pyralog_client::{
     Client, ClientConfig, ClientError, Codec, Delivery, ErrorCode, LogConfig, PartitionId,
     Partitioner as Chooser, Producer, ProducerConfig, Record, Retention, Security,
 };
+use pyralog_formats::quantity::{duration_exact, size_exact};
 
 use super::{AcceptedRecord, Counters, DeliveryOutcome, Outgoing, SendRejection, Target};
 use crate::failure::Failure;
-use crate::quantity::{duration_exact, size_exact};
 use crate::recorder::LatencyKind;
 use crate::scenario::{Keys, Partitioner, Scenario, Workload};
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use pyralog_formats::quantity::to_f64;
 use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_log::compaction::{CompactionPolicy, CompactionStats};
 use pyralog_log::ids::{LogId, PartitionId, Timestamp};
@@ -16,7 +17,6 @@ use pyralog_runtime::{spawn_blocking, time};
 use super::Bench;
 use super::bound_core::{fill, ignore, on_core, scratch};
 use crate::failure::Failure;
-use crate::quantity::to_f64;
 
 /// The number of distinct keys. Each is written twice, the second time in a different order.
 const KEYS: u64 = 10_000_000;

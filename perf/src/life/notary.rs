@@ -7,6 +7,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use pyralog_client::{Client, LogConfig, PartitionId, ProducerConfig, Record};
+use pyralog_formats::quantity::to_f64;
 use pyralog_log::proof::notary::Committed;
 use pyralog_wire::config::Integrity;
 
@@ -14,7 +15,6 @@ use super::Bench;
 use crate::clock::Clock;
 use crate::driver::client::{connect, remove, to_failure};
 use crate::failure::Failure;
-use crate::quantity::to_f64;
 use crate::run::block_on_calls;
 use crate::scenario::Scenario;
 

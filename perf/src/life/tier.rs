@@ -15,6 +15,7 @@ use anyhow::Context as _;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::local::LocalFileSystem;
 use object_store::{ObjectStore as _, ObjectStoreExt as _};
+use pyralog_formats::quantity::to_f64;
 use pyralog_log::ids::{LogId, Offset, PartitionId};
 use pyralog_log::limits::{
     FETCH_READ_BYTES_MAX, REMOTE_AHEAD_BLOCKS, REMOTE_BLOCK_BYTES, TIER_CACHE_BYTES_DEFAULT,
@@ -32,7 +33,6 @@ use super::Bench;
 use super::bound_core::{batch, fill, ignore, on_core, scratch};
 use crate::clock::Clock;
 use crate::failure::Failure;
-use crate::quantity::to_f64;
 use crate::server::pin;
 
 /// The total bytes of values in the store.

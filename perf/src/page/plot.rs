@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use crate::quantity::{many, ns_human};
+use pyralog_formats::quantity::{many, ns_human};
+
 use crate::table::escape;
 
 /// The width of the plot area. `HEIGHT` is its height, and `LEFT` is the margin for labels on its left.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use pyralog_formats::quantity::{nanoseconds, to_f64};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -18,7 +19,6 @@ use crate::driver::connection::IdleConnections;
 use crate::failure::Failure;
 use crate::limits::RAMP_STEPS;
 use crate::live::ProgressDisplay;
-use crate::quantity::{nanoseconds, to_f64};
 use crate::recorder::{LatencyKind, Recorded, Recorder, SecondSlice, merged};
 use crate::result::{Latency, ResourceUsage, Second};
 use crate::scenario::{Arrivals, Driver, Scenario, Workload};

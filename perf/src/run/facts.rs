@@ -1,8 +1,9 @@
 //! Describes a run's settings and additional measurements in human-readable form.
 
+use pyralog_formats::quantity::{bytes, bytes_human, counted, duration_exact, size_exact, to_f64};
+
 use super::outcome::Outcome;
 use crate::driver::client::client_facts;
-use crate::quantity::{bytes, bytes_human, counted, duration_exact, size_exact, to_f64};
 use crate::scenario::{Driver, DurabilityLevel, Proofs, Scenario, Storage, Workload};
 
 /// Returns the descriptions as pairs of a name and a text.

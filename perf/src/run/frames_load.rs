@@ -8,12 +8,13 @@
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::{Builder, JoinHandle, scope};
 
+use pyralog_formats::quantity::nanoseconds;
+
 use super::block_on_calls;
 use super::drive::{Event, Load};
 use crate::clock::Clock;
 use crate::driver::frames::{Frames, FramesThreadContext, RequestTimes};
 use crate::failure::Failure;
-use crate::quantity::nanoseconds;
 use crate::recorder::{Recorded, SecondSlice};
 use crate::scenario::Arrivals;
 use crate::schedule::{Part, Schedule};

@@ -1,7 +1,8 @@
 //! Decides whether a run is valid, as a pure function of its measurements.
 
+use pyralog_formats::quantity::{nanoseconds, ns_human, to_f64};
+
 use crate::limits::{KEPT_UP_MIN, LATENESS_MAX, THREAD_BUSY_MAX};
-use crate::quantity::{nanoseconds, ns_human, to_f64};
 use crate::result::{Latency, Totals};
 
 /// The kind of load that a run puts on the server.

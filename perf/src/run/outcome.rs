@@ -1,9 +1,10 @@
 //! The measurements of a run, and their conversion into a result.
 
+use pyralog_formats::quantity::to_f64;
+
 use super::judge::{self, LoadKind, ValidityInputs};
 use super::{facts, judge::Verdict};
 use crate::limits::KEPT_UP_MIN;
-use crate::quantity::to_f64;
 use crate::recorder::{LatencyKind, Recorded, latency_of};
 use crate::result::{ResourceUsage, Run, Second, Step};
 use crate::scenario::{Arrivals, Scenario};

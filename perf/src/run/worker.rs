@@ -7,6 +7,7 @@ use std::thread::{self, Builder};
 use std::time::Duration;
 
 use pyralog_client::{Client, Consumer};
+use pyralog_formats::quantity::nanoseconds;
 use tokio::task::{JoinHandle, LocalSet};
 
 use super::drive::{Event, Load};
@@ -19,7 +20,6 @@ use crate::driver::{Target, ThreadState, spawn as start};
 use crate::failure::Failure;
 use crate::limits::DRAIN_MAX;
 use crate::payload::Records;
-use crate::quantity::nanoseconds;
 use crate::recorder::{Recorded, Recorder};
 use crate::scenario::{Arrivals, Scenario, Workload};
 use crate::schedule::{Part, Schedule};

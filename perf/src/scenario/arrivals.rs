@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::quantity::{
+use pyralog_formats::quantity::{
     count_exact, duration_exact, parse_count, parse_duration, parse_size, size_exact,
 };
 

@@ -3,6 +3,7 @@
 
 use std::ops::RangeInclusive;
 
+use pyralog_formats::quantity::{count_exact, duration_exact, size_exact};
 use pyralog_wire::limits as wire;
 
 use super::{Arrivals, Driver, DurabilityLevel, Keys, Payload, Scenario, Storage, Workload};
@@ -11,7 +12,6 @@ use crate::limits::{
     MEASURE_MAX, PER_ARRIVAL_MAX, PRODUCERS_MAX, RATE_MAX, RATE_MIN, RECORD_BYTES_MAX,
     REPETITIONS_MAX, STAMP_BYTES,
 };
-use crate::quantity::{count_exact, duration_exact, size_exact};
 
 impl Scenario {
     /// Validates the scenario and returns the first error.

@@ -23,7 +23,7 @@ fn written<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Erro
 pub(super) mod bytes {
     use serde::{Deserializer, Serializer, de::Error as _};
 
-    use crate::quantity::{parse_size, size_exact};
+    use pyralog_formats::quantity::{parse_size, size_exact};
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     pub(crate) fn serialize<S: Serializer>(value: &u64, serializer: S) -> Result<S::Ok, S::Error> {
@@ -41,7 +41,7 @@ pub(super) mod duration {
 
     use serde::{Deserializer, Serializer, de::Error as _};
 
-    use crate::quantity::{duration_exact, parse_duration};
+    use pyralog_formats::quantity::{duration_exact, parse_duration};
 
     pub(crate) fn serialize<S: Serializer>(value: &Duration, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&duration_exact(*value))

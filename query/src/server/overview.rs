@@ -6,7 +6,7 @@ use axum::extract::{Path, Request};
 use axum::http::StatusCode;
 use axum::response::Response;
 use pyralog_client::{ClientError, CommittedPosition, Permission, Scope, StartFrom, Timestamp};
-use pyralog_http::moment::Moment;
+use pyralog_formats::moment::Moment;
 use pyralog_http::{Refusal, answer, json_line};
 use serde_json::{Value, json};
 

@@ -36,6 +36,7 @@ use std::fmt;
 use std::rc::{Rc, Weak};
 
 use futures_util::future::{LocalBoxFuture, select};
+use pyralog_links::{Health, Links};
 use pyralog_replication::failover::Failover;
 use pyralog_replication::ids::{GroupId, NodeId};
 use pyralog_replication::raft::{Group, Host, RaftStore, Timing, Transport, Unreachable};
@@ -48,7 +49,6 @@ use crate::catalog::Catalog;
 use crate::config::DataConfig;
 use crate::data_dir::membership::{self, BootstrapInfo};
 use crate::limits::CALL_WAIT;
-use crate::links::{Health, Links};
 use crate::partitions::recycle_folder;
 use crate::shard::{Phase, Shard};
 

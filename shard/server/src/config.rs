@@ -13,8 +13,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pyralog_auth::tls::TlsConfig;
 use pyralog_http::HttpConfig;
-use pyralog_http::tls::TlsConfig;
 use pyralog_log::limits::TIER_CACHE_BYTES_DEFAULT;
 use pyralog_log::limits::{COMPACTION_DIRTY_PERCENT_DEFAULT, COMPACTION_MEMORY_BYTES_DEFAULT};
 use pyralog_replication::members::NodeLimits;

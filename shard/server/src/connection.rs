@@ -9,9 +9,7 @@
 //! ([`Connection::overdue`]).
 
 pub(crate) mod accept;
-pub(crate) mod outbox;
 pub(crate) mod reader;
-pub(crate) mod receive;
 pub(crate) mod tls;
 pub(crate) mod watchdog;
 pub(crate) mod writer;
@@ -24,6 +22,8 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use pyralog_links::Links;
+use pyralog_links::outbox::{Outbox, Piece};
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::net::PeerKey;
 use pyralog_runtime::time::{self, Monotonic};
@@ -36,9 +36,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, Kind};
 
 use crate::access::Principal;
 use crate::config::ServerLimits;
-use crate::connection::outbox::{Outbox, Piece};
 use crate::limits::SEND_STALL_MAX;
-use crate::links::Links;
 use crate::service::{Caller, CallerCapacity, CoreReply, Outcome, Payload};
 use crate::shard::Shard;
 
@@ -461,3 +459,6 @@ pub(crate) async fn run_until_interrupted<F: Future>(
     })
     .await
 }
+
+#[cfg(test)]
+mod tests;

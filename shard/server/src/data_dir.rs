@@ -522,7 +522,7 @@ fn create_directory(path: &Path) -> Result<(), DataDirError> {
 /// Fails if the directory contains anything other than the files that an interrupted first start may leave.
 fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
     let entries = blocking::list_dir(path).map_err(|source| failed(path, source))?;
-    let ours = [LOCK_FILE, NODE_FILE_NEW, "cluster", pyralog_http::tls::FOLDER, "lost+found"];
+    let ours = [LOCK_FILE, NODE_FILE_NEW, "cluster", pyralog_auth::tls::FOLDER, "lost+found"];
     match entries.into_iter().find(|entry| !ours.contains(&entry.name.as_str())) {
         Some(entry) => Err(DataDirError::NotOurs { path: path.into(), entry: entry.name }),
         None => Ok(()),

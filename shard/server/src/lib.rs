@@ -34,7 +34,6 @@ mod access;
 mod cluster;
 mod connection;
 mod encryption;
-mod links;
 mod node;
 mod partitions;
 mod protocols;

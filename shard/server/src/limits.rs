@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pyralog_catalog::limits::{CATALOG_BYTES_MAX, PARTITIONS_TOTAL_MAX};
 use pyralog_log::limits::{self as log, Limit, declare_limits};
 use pyralog_replication::limits as replication;
 use pyralog_wire::limits as wire;
@@ -17,11 +18,6 @@ declare_limits! {
     pub const CONNECTIONS_PER_SHARD: usize = 1024, "connections";
     /// The highest configurable connection limit per shard: the default maximum of file descriptors for one process.
     pub const CONNECTIONS_PER_SHARD_MAX: usize = 65_536, "connections";
-    /// The initial size of a connection's receive buffer, to which it also shrinks. It is large enough to receive 64
-    /// requests of 1 KiB in one call, and small enough for a thousand connections.
-    pub const RECEIVE_BYTES: usize = 64 << 10, "bytes";
-    /// The number of consecutive frames that must fit in [`RECEIVE_BYTES`] before a grown receive buffer shrinks.
-    pub const SMALL_FRAMES_TO_SHRINK: u32 = 64, "frames";
     /// The bytes of appends and forwarded requests that one core holds before it responds with `Busy`: four connections
     /// at full credit.
     pub const IN_FLIGHT_BYTES: u64 = 4 * wire::CREDIT_BYTES, "bytes";
@@ -39,9 +35,6 @@ declare_limits! {
     pub const FORWARDED_FETCH_BYTES_MAX: u32 = 1 << 20, "bytes";
     /// The time for which a fetch waits for memory budget on its core before it fails with `Busy`.
     pub const GRANT_WAIT: Duration = Duration::from_secs(5), "ms";
-    /// The longest slice of records that is copied next to its header. Copying saves a system call and a packet, and
-    /// releases the write group buffer. Longer slices are sent without copying.
-    pub const COPY_BYTES_MAX: usize = 16 << 10, "bytes";
     /// The time for which a connection's reader waits for a full partition before it responds with `Busy`: a few group
     /// commits.
     pub const APPEND_WAIT: Duration = Duration::from_millis(50), "ms";
@@ -65,9 +58,6 @@ declare_limits! {
     /// The default time without a response after which a node counts as unresponsive. It is longer than the pauses that
     /// a busy host or a neighbour's garbage collection causes.
     pub const SILENCE: Duration = Duration::from_secs(1), "ms";
-    /// The initial backoff before an unreachable node is dialled again. It doubles, and stays within the heartbeat
-    /// interval.
-    pub const REDIAL_PAUSE: Duration = Duration::from_millis(2), "ms";
     /// The maximum number of administrative requests (create, alter, delete) queued on shard 0.
     pub const ADMIN_WAITING_MAX: usize = 256, "requests";
     /// The maximum number of partitions in one response about log sizes, unless a single log has more. At 45 bytes
@@ -84,16 +74,9 @@ declare_limits! {
     pub const COUNTERS_PER_SHARD_MAX: usize = 65_536, "counters";
     /// The maximum number of open counters per core. Each uses a file descriptor, and a process has 1024 by default.
     pub const COUNTERS_OPEN_MAX: usize = 128, "counters";
-    /// The maximum number of logs in the catalog. Every core holds a replica in memory, at about 400 bytes per log.
-    pub const LOGS_MAX: usize = 100_000, "logs";
-    /// The maximum size of the definitions of all logs and accounts: half of a snapshot of the global Raft group. A log
-    /// uses 160 bytes plus its name.
-    pub const CATALOG_BYTES_MAX: usize = replication::SNAPSHOT_BYTES_MAX / 2, "bytes";
     /// The highest log id that can be restored. Every unused id below it costs two catalog commands, to create and
     /// delete a log, which takes a minute at this limit. A backup with a higher id was edited by hand.
     pub const RESTORED_LOG_ID_MAX: u64 = 1 << 20, "id";
-    /// The maximum number of partitions of all logs. Each open partition uses file handles and buffers on its core.
-    pub const PARTITIONS_TOTAL_MAX: u64 = 100_000, "partitions";
     /// The number of partitions that one core opens concurrently at startup: enough to keep a disk busy with scans.
     pub const OPENING_AT_ONCE: usize = 8, "partitions";
     /// The maximum number of committed offsets that the HTTP listener tracks to report consumer group lag. Each uses a
@@ -244,11 +227,11 @@ declare_limits! {
     pub const OBJECTS_LATE_MAX: Duration = Duration::from_mins(5), "ms";
 }
 
-const _: () = assert!(RECEIVE_BYTES > wire::HELLO_BODY_BYTES_MAX as usize + wire::HEADER_BYTES);
 const _: () = assert!(
     IN_FLIGHT_BYTES >= 2 * wire::FRAME_BYTES_MAX as u64,
     "the in-flight budget must fit one request"
 );
+const _: () = assert!(CATALOG_BYTES_MAX == replication::SNAPSHOT_BYTES_MAX / 2);
 const _: () = assert!(FETCHED_BYTES >= wire::OUTBOX_BYTES_MAX);
 const _: () = assert!(LANE_MESSAGES >= wire::CREDIT_REQUESTS as usize);
 const _: () = assert!(PARTITIONS_TOTAL_MAX >= wire::PARTITIONS_MAX as u64);

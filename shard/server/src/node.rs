@@ -15,7 +15,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use futures_util::future::{Either, LocalBoxFuture, pending, select};
-use pyralog_http::tls::Certificates;
+use pyralog_auth::tls::Certificates;
+use pyralog_links::MemberProcess;
 use pyralog_log::budget::unwritten_share;
 use pyralog_log::proof::{NodeKey, PublicKey};
 use pyralog_log::remote::RemoteStore;
@@ -30,7 +31,6 @@ use crate::data_dir::membership;
 use crate::data_dir::node_key;
 use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, Identity, identity_of};
 use crate::limits::{LANE_MESSAGES, MEMORY_ONLY_IO_BYTES, NODE_ID_MAX};
-use crate::links::MemberProcess;
 use crate::node::server::{Addresses, StartError};
 use crate::ownership::CATALOG_SHARD;
 use crate::partitions::tier_owner;
@@ -134,7 +134,9 @@ impl Node {
         let identity = data.as_ref().map_or_else(|| new_identity(&config), DataDir::identity);
         let key = open_key(data.as_ref())?;
         let member = data.as_ref().filter(|data| data.is_member());
-        let member = member.map(|data| MemberProcess::open(data.path())).transpose();
+        let member = member
+            .map(|data| crate::data_dir::membership::open_member_process(data.path()))
+            .transpose();
         let member = member.map_err(StartError::DataDir)?;
         if let Some(data) = data.as_ref().filter(|_| member.is_some()) {
             let first =

@@ -17,7 +17,7 @@ use pyralog_seq::ankh::{AnkhRing, Member};
 /// The log that holds the catalog's commands.
 pub const CATALOG_LOG: LogId = LogId::ZERO;
 /// The core that owns the catalog.
-pub const CATALOG_SHARD: usize = 0;
+pub const CATALOG_SHARD: usize = pyralog_links::CONTROL_SHARD;
 
 thread_local! {
     /// The cached ring of the last lookup. A core always uses the same number of shards, and looks up the partitions of

@@ -23,6 +23,7 @@ pub(crate) mod waiting;
 
 use std::rc::Rc;
 
+use pyralog_links::LinkError;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::limits::BATCH_BYTES_MAX;
 use pyralog_log::merkle::NODE_BYTES;
@@ -249,6 +250,15 @@ pub(crate) fn busy(reason: &str) -> ErrorReply {
         .with_detail(ErrorDetail::RetryAfter { ms })
 }
 
+/// Converts the failure of a forwarded request into the error for its client.
+pub(crate) fn forwarding_error(error: LinkError) -> ErrorReply {
+    match error {
+        LinkError::Unreachable(problem) => busy(&problem),
+        LinkError::Lost(problem) => ErrorReply::new(ErrorCode::DeadlineExceeded, problem),
+        LinkError::Refused(error) => error,
+    }
+}
+
 /// [Authorizes](access) a caller's request and starts it. Resolves when the caller may submit its next request.
 pub(crate) async fn handle_request(pending: PendingRequest, request: Request, payload: &[u8]) {
     let Some(pending) = access::admit(pending, &request, payload).await else { return };
@@ -444,7 +454,7 @@ fn forward_to_node(
             RequestRoute::Proxy(node) => links.call_proxy(node, request, slices(payload)).await,
             _ => unreachable!("only requests for other nodes are forwarded"),
         };
-        pending.relay(outcome.map_err(ErrorReply::from).and_then(|reply| match &reply.response {
+        pending.relay(outcome.map_err(forwarding_error).and_then(|reply| match &reply.response {
             // A node's response to another node describes only the partitions that it leads.
             Response::DescribeLog(log) if log.partitions.len() < log.config.partitions as usize => {
                 Err(busy("the node does not know this log yet"))

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hashbrown::HashMap;
-use pyralog_http::tls::Certificates;
+use pyralog_auth::tls::Certificates;
+use pyralog_links::{Links, LocalNode, MemberProcess};
 use pyralog_log::ids::Timestamp;
 use pyralog_log::pace::BackgroundRateLimiter;
 use pyralog_log::partition_file::ReadAhead;
@@ -42,7 +43,6 @@ use crate::connection::{Connection, ListenerKind};
 use crate::data_dir::Identity;
 use crate::encryption::MasterKeyCache;
 use crate::limits::{CALL_WAIT, CALLS_IN_FLIGHT_MAX, LEADER_LOOK};
-use crate::links::{Links, LocalNode, MemberProcess};
 use crate::metrics::{Counter, Metrics, PartitionSnapshot, ShardSnapshot};
 use crate::partitions::{OwnedPartition, Partitions};
 use crate::protocols::kafka::coordinator::Coordinator;
@@ -155,7 +155,10 @@ impl Shard {
         let life = member.as_ref().map(|member| member.life);
         let links = member.map(|member| {
             let (node, cluster) = (NodeId::new(identity.node_id), identity.cluster_id);
-            let me = LocalNode { node, cluster, member, shard: lanes.shard() };
+            let owner_of = |request: &pyralog_wire::Request, shards| {
+                crate::service::RequestTarget::of(request).owner(shards)
+            };
+            let me = LocalNode { owner_of, node, cluster, member, shard: lanes.shard() };
             Links::new(me, config.cluster.beat, config.cluster.silence)
         });
         let directory = life.map(|life| Directory::new(NodeId::new(identity.node_id), life));

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use pyralog_kv::{Owner, PartitionPosition, PartitionResponse, Ticket};
 use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId};
-use pyralog_resp::{Owner, PartitionPosition, PartitionResponse, Ticket};
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::Monotonic;
 use pyralog_runtime::{rng, spawn, time};

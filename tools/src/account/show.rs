@@ -1,14 +1,14 @@
 //! Prints accounts and their permissions as tables or JSON.
 
 use pyralog_client::{Account, AccountKind, Grant, Quota, Timestamp};
-use pyralog_http::moment::rfc3339;
+use pyralog_formats::moment::rfc3339;
+use pyralog_formats::quantity::size_exact;
 use serde_json::{Value, json};
 
 use crate::args::ClientArgs;
 use crate::connect::{connect, explain};
 use crate::exit::Failure;
 use crate::output::{Output, Tone, plain};
-use crate::quantity::size_exact;
 use crate::session::Session;
 
 const NO_ACCOUNTS_NOTICE: &str = "the server has no accounts, so every client has full access: run `pyralog user add NAME` to \

@@ -6,11 +6,11 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use pyralog_client::limits::SAMPLED_ONE_OF_MAX;
 use pyralog_client::{ReadLevel, SessionToken, Verify};
+use pyralog_formats::quantity::parse_duration;
 use pyralog_http::start::Start;
 
 use super::ClientArgs;
 use crate::consume::Template;
-use crate::quantity::parse_duration;
 
 /// The output format of `consume`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

@@ -5,11 +5,11 @@ use std::ffi::OsString;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 use pyralog_client::Eviction;
+use pyralog_formats::quantity::parse_size;
 
 use super::life::millis_or_none;
 use super::log::millis;
 use super::{ClientArgs, DurabilityArg};
-use crate::quantity::parse_size;
 
 /// Subcommands of `kv`.
 #[derive(Debug, Subcommand)]

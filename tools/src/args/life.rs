@@ -2,9 +2,9 @@
 
 use clap::{Args, ValueEnum};
 use pyralog_client::{Integrity, LogChanges};
+use pyralog_formats::quantity::parse_size;
 
 use super::log::Switch;
-use crate::quantity::parse_size;
 
 /// Retention, compaction and tiering options of `log create` and `log alter`.
 #[derive(Args, Debug, Default)]

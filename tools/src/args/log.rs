@@ -1,10 +1,10 @@
 //! Arguments of `pyralog log`.
 
 use clap::{Args, Subcommand, ValueEnum};
+use pyralog_formats::quantity::{parse_duration, parse_size};
 
 use super::life::{IntegrityArg, LifecycleArgs};
 use super::{ClientArgs, DurabilityArg, ReadConsistencyArgs};
-use crate::quantity::{parse_duration, parse_size};
 
 /// Subcommands of `log`.
 #[derive(Debug, Subcommand)]

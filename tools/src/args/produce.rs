@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use pyralog_client::Acks;
+use pyralog_formats::quantity::{parse_duration, parse_size};
 use pyralog_http::json_line::KeyPath;
 
 use super::{ClientArgs, DurabilityArg};
 use crate::limits::RATE_RECORDS_MAX;
 use crate::produce::Charset;
-use crate::quantity::{parse_duration, parse_size};
 
 /// The input format of `produce`, which determines how the input is split into records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

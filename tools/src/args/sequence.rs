@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use pyralog_client::{CounterMode, ScarabId};
+use pyralog_formats::quantity::parse_duration;
 
 use super::ClientArgs;
 use crate::limits::{COUNTER_VALUE_MAX, IDS_MAX, NUMBERS_MAX};
-use crate::quantity::parse_duration;
 
 /// Subcommands of `id`.
 #[derive(Debug, Subcommand)]

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use pyralog_http::moment::rfc3339;
+use pyralog_formats::moment::rfc3339;
+use pyralog_formats::quantity::{bytes_human, counted};
 use serde_json::json;
 
 use super::files::{BatchFileScan, backup_partition_dir, name, walk_each};
@@ -10,7 +11,6 @@ use super::manifest::{BatchFile, Manifest, PartitionBackup};
 use super::tree::{BackupFileError, BackupTreeVerifier};
 use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
-use crate::quantity::{bytes_human, counted};
 
 /// A corrupt file: its log, partition, path and a description of the problem.
 type CorruptBackupFile = (String, u32, PathBuf, String);

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pyralog_http::tls::{Certificate, TlsError};
+use pyralog_auth::tls::{Certificate, TlsError};
 use pyralog_perf::environment::file_system;
 use pyralog_runtime::probe::{Kernel, ProcessLimit, UringFeatures};
 use pyralog_runtime::{memory, probe};

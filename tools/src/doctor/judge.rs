@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use pyralog_http::moment::rfc3339;
-use pyralog_http::tls::{Certificate, TlsError, date};
+use pyralog_auth::tls::{Certificate, TlsError, date};
+use pyralog_formats::moment::rfc3339;
+use pyralog_formats::quantity::{bytes_human, duration_human, size_exact};
 use pyralog_log::partition::StorageFault;
 use pyralog_runtime::IoErrorKind;
 use pyralog_runtime::limits::MEMLOCK_BYTES_MIN;
@@ -17,7 +18,6 @@ use super::facts::{Clock, Storage, SystemFacts};
 use super::probe::WriteProbe;
 use crate::id_command::unix_ms;
 use crate::marks::IdHighWaterMark;
-use crate::quantity::{bytes_human, duration_human, size_exact};
 
 /// The severity of a verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 
+use pyralog_formats::quantity::bytes_human;
 use pyralog_log::ids::PartitionId;
 use pyralog_log::segment::keys_name;
 use pyralog_runtime::file::blocking;
@@ -17,7 +18,6 @@ use super::partition::{
 };
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
-use crate::quantity::bytes_human;
 
 /// A partition to repair, with its inspection report.
 struct RepairCandidate {

@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::path::Path;
 
-use pyralog_http::moment::rfc3339;
+use pyralog_formats::moment::rfc3339;
+use pyralog_formats::quantity::{bytes_human, count_human, counted};
 use pyralog_log::batch::{BatchHeader, BodyKind, Codec};
 use pyralog_log::ids::Timestamp;
 use pyralog_log::inspect::{SegmentFileInfo, SegmentScanItem, SegmentScanReport};
@@ -20,7 +21,6 @@ use super::partition::{
 use super::root::RootReport;
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
-use crate::quantity::{bytes_human, count_human, counted};
 
 /// Returns a visitor that prints one line per batch if `wanted` is set, and nothing otherwise.
 pub(super) fn batches(

@@ -2,6 +2,7 @@
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, LogChanges, LogDescription};
+use pyralog_formats::quantity::counted;
 
 use super::{
     check_replicas, describe_available, is_unknown_to_server, log_json, refuse_internal,
@@ -11,7 +12,6 @@ use crate::args::{AlterArgs, Switch};
 use crate::connect::{connect, explain};
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
-use crate::quantity::counted;
 use crate::session::Session;
 
 /// Changes a log's settings or its number of partitions.

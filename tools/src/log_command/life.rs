@@ -1,12 +1,12 @@
 //! Prints the state of a log's background work for `pyralog log describe`: compaction, tiering and the Merkle tree.
 
 use pyralog_client::{Integrity, LogDescription, PartitionInfo};
-use pyralog_http::moment::rfc3339;
+use pyralog_formats::moment::rfc3339;
+use pyralog_formats::quantity::{bytes_human, count_human};
 use serde_json::{Value, json};
 
 use crate::exit::Failure;
 use crate::output::Output;
-use crate::quantity::{bytes_human, count_human};
 
 /// Prints a table for each of compaction, tiering and the Merkle tree that the log uses.
 ///

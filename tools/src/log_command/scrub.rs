@@ -2,6 +2,7 @@
 
 use pyralog_client::PartitionId;
 use pyralog_client::Scrubbed;
+use pyralog_formats::quantity::{bytes_human, counted};
 use serde_json::{Value, json};
 
 use crate::args::ScrubArgs;
@@ -9,7 +10,6 @@ use crate::connect::{connect, explain};
 use crate::exit::{Failure, Status};
 use crate::output::Tone;
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
-use crate::quantity::{bytes_human, counted};
 use crate::session::Session;
 
 /// Scrubs the partitions in order and prints the corrupt ranges.

@@ -2,6 +2,7 @@
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, LogOptions};
+use pyralog_formats::quantity::{count_human, counted};
 use pyralog_kafka::source::{Setting, import_topic_configs};
 use pyralog_wire::name;
 use serde_json::{Value, json};
@@ -9,7 +10,6 @@ use serde_json::{Value, json};
 use crate::connect::explain;
 use crate::exit::Failure;
 use crate::output::plain;
-use crate::quantity::{count_human, counted};
 
 /// The migration state of a topic.
 pub(super) struct TopicMigration {

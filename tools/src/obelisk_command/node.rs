@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pyralog_formats::quantity::{count_human, parse_duration};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -21,7 +22,6 @@ use crate::id_command::unix_ms;
 use crate::limits::STATUS_BYTES_MAX;
 use crate::marks::{self, IdHighWaterMark};
 use crate::output::{Output, Tone};
-use crate::quantity::{count_human, parse_duration};
 use crate::session::Session;
 
 /// The part of the `/status` response that describes ids.

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use pyralog_client::ProducerStats;
+use pyralog_formats::quantity::{bytes_human, counted, rate_human, seconds_human};
 use serde_json::json;
 
 use crate::args::ProduceArgs;
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::progress::rates;
-use crate::quantity::{bytes_human, counted, rate_human, seconds_human};
 
 /// The results of a `produce` run.
 #[derive(Debug)]

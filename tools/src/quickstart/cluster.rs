@@ -10,6 +10,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use pyralog_client::blocking::Client;
 use pyralog_client::{LogConfig, LogReplicas};
+use pyralog_formats::quantity::{counted, duration_human, seconds_human};
 use serde_json::{Value, json};
 
 use super::nodes::{NODES, Nodes};
@@ -20,7 +21,6 @@ use crate::args::QuickstartArgs;
 use crate::connect::explain;
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
-use crate::quantity::{counted, duration_human, seconds_human};
 use crate::stopwatch::{Stopwatch, pause};
 
 /// The interval between polls of the replicas' progress, and the maximum time for a restarted node to catch up.

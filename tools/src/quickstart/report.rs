@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use pyralog_client::Durability;
+use pyralog_formats::quantity::{
+    bytes_human, count_human, counted, duration_human, rate_human, seconds_human,
+};
 use serde_json::{Value, json};
 
 use super::digest::Digest;
@@ -12,9 +15,6 @@ use super::stream::PassStats;
 use crate::args::QuickstartArgs;
 use crate::exit::Failure;
 use crate::output::{Output, Tone};
-use crate::quantity::{
-    bytes_human, count_human, counted, duration_human, rate_human, seconds_human,
-};
 use crate::stopwatch::new_latency_histogram;
 
 /// The minimum sample count for showing a p99.9. With fewer samples it would only be the maximum.

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use pyralog_formats::quantity::bytes_human;
 use pyralog_perf::environment::file_system;
 use tempfile::TempDir;
 
@@ -11,7 +12,6 @@ use super::nodes::NODES;
 use crate::args::QuickstartArgs;
 use crate::exit::Failure;
 use crate::machine::free_bytes;
-use crate::quantity::bytes_human;
 
 /// Bytes on disk per record, rounded up: 180 for the line, 13 for the key and 13 of overhead.
 const RECORD_BYTES: u64 = 220;

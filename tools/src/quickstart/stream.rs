@@ -5,6 +5,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use pyralog_client::blocking::{Client, Producer};
 use pyralog_client::{ConsumerConfig, ProducerConfig, Record, Stop, partition_of_key};
+use pyralog_formats::quantity::{bytes_human, counted, seconds_human};
 
 use super::access_log::AccessLog;
 use super::digest::Digest;
@@ -13,7 +14,6 @@ use crate::args::QuickstartArgs;
 use crate::connect::explain;
 use crate::exit::{Failure, Status};
 use crate::progress::{Progress, rates};
-use crate::quantity::{bytes_human, counted, seconds_human};
 use crate::stopwatch::{Stopwatch, new_latency_histogram};
 
 /// The number of records between two progress updates and interrupt checks.

@@ -2,12 +2,12 @@
 //!
 //! Host properties are passed in as a [`HostResources`], so the checks are a pure function.
 
+use pyralog_formats::quantity::{bytes_human, size_exact};
 use pyralog_seq::limits::STRIDE_MIN;
 use pyralog_seq::pharaoh::SlotSet;
 use pyralog_shard::DataConfig;
 
 use super::Settings;
-use crate::quantity::{bytes_human, size_exact};
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

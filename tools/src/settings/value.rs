@@ -5,9 +5,8 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use pyralog_formats::quantity::{duration_exact, parse_duration, parse_size, size_exact};
 use pyralog_seq::pharaoh::{ParseSlotsError, SlotSet};
-
-use crate::quantity::{duration_exact, parse_duration, parse_size, size_exact};
 
 /// The maximum length of a URL, in bytes.
 const URL_BYTES_MAX: usize = 1024;

@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 17] = [
+const ARROWS: [(&str, &[&str]); 21] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -17,13 +17,20 @@ const ARROWS: [(&str, &[&str]); 17] = [
     ("pyralog-wire", &["pyralog-formats"]),
     ("pyralog-client", &["pyralog-wire", "pyralog-formats"]),
     ("pyralog-schemas", &["pyralog-wire", "pyralog-formats"]),
-    ("pyralog-http", &["pyralog-wire", "pyralog-formats", "pyralog-schemas"]),
+    ("pyralog-http", &["pyralog-auth", "pyralog-wire", "pyralog-formats", "pyralog-schemas"]),
     ("pyralog-kafka", &["pyralog-wire", "pyralog-formats"]),
-    ("pyralog-resp", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-resp", &["pyralog-kv", "pyralog-wire", "pyralog-formats"]),
+    ("pyralog-kv", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-auth", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-catalog", &["pyralog-auth", "pyralog-wire", "pyralog-formats"]),
+    ("pyralog-links", &["pyralog-replication", "pyralog-runtime", "pyralog-log", "pyralog-wire"]),
     ("pyralog-replication", &["pyralog-runtime", "pyralog-log", "pyralog-seq"]),
     ("pyralog-text", &[]),
     // The query program. Nothing depends on it, because it takes longer to build than all other packages together.
-    ("pyralog-query", &["pyralog-formats", "pyralog-client", "pyralog-http", "pyralog-text"]),
+    (
+        "pyralog-query",
+        &["pyralog-auth", "pyralog-formats", "pyralog-client", "pyralog-http", "pyralog-text"],
+    ),
     (
         "pyralog-shard",
         &[
@@ -35,6 +42,10 @@ const ARROWS: [(&str, &[&str]); 17] = [
             "pyralog-http",
             "pyralog-kafka",
             "pyralog-resp",
+            "pyralog-kv",
+            "pyralog-auth",
+            "pyralog-catalog",
+            "pyralog-links",
             "pyralog-replication",
         ],
     ),
@@ -44,6 +55,8 @@ const ARROWS: [(&str, &[&str]); 17] = [
         "pyralog",
         &[
             "pyralog-shard",
+            "pyralog-auth",
+            "pyralog-formats",
             "pyralog-perf",
             "pyralog-client",
             "pyralog-http",
@@ -84,6 +97,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
         "tokio",
         "tokio",
         &[
+            "pyralog-auth",
             "pyralog-client",
             "pyralog-http",
             "pyralog-query",

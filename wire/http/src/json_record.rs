@@ -2,11 +2,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pyralog_formats::moment::{from_rfc3339, rfc3339};
 use pyralog_formats::scarab::ScarabId;
 use serde::de::IgnoredAny;
 use serde_json::Value;
-
-use crate::moment::{from_rfc3339, rfc3339};
 
 /// A record to be written as JSON.
 #[derive(Clone, Copy, Debug)]

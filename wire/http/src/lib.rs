@@ -14,7 +14,7 @@
 //! | `/logs`, `/logs/{log}/records` | records as JSON lines, for clients that [`HttpConfig`] admits |
 //! | `/subjects`, `/schemas`, `/compatibility`, `/config`, `/mode` | the schema registry for Kafka clients, with the same access checks |
 //!
-//! The text formats of records, times and start positions are public, because the command line uses them too.
+//! The text formats of records and start positions are public, because the command line uses them too.
 
 #![forbid(unsafe_code)]
 
@@ -26,7 +26,6 @@ pub mod json_line;
 pub mod json_record;
 pub mod limits;
 pub mod lines;
-pub mod moment;
 mod records;
 mod refusal;
 mod registry;

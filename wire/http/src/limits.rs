@@ -24,16 +24,6 @@ declare_limits! {
     /// most 64 KiB per message.
     pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10), "ms";
 
-    /// Interval at which the certificate files are checked for changes. A new certificate takes effect before the
-    /// operator's next command.
-    pub const CERTIFICATE_PERIOD: Duration = Duration::from_secs(1), "ms";
-
-    /// Maximum size of a certificate or key file. A system's whole bundle of trusted CAs is about a quarter of this.
-    pub const CERTIFICATE_BYTES_MAX: u64 = 1 << 20, "bytes";
-
-    /// Number of days before a certificate expires at which warnings start. It is longer than a holiday.
-    pub const EXPIRY_WARNING_DAYS: u64 = 30, "days";
-
     /// Maximum time that a request waits for the cores before it fails with `503`. A scrape usually times out after 10
     /// s.
     pub const ANSWER_MAX: Duration = Duration::from_secs(5), "ms";

@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
+use pyralog_auth::tls::Certificates;
 use pyralog_wire::Service;
 use tokio::sync::oneshot;
 
@@ -18,7 +19,7 @@ use crate::guard::guard;
 use crate::limits::STOP_GRACE;
 use crate::records::{self, RecordsContext};
 use crate::routes::{AdminSource, router};
-use crate::tls::{self, Certificates, Peer};
+use crate::tls::{self, Peer};
 
 /// The HTTP listener could not start.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::moment::Moment;
+use pyralog_formats::moment::Moment;
 
 /// Maximum `N` in `last:N`. Each record counted needs 24 bytes of memory.
 const LAST_RECORDS_MAX: u64 = 1_000_000;

@@ -1,382 +1,159 @@
-//! Loads the server's TLS certificate from files, and reloads it when they change.
-//!
-//! All listeners of a program share one [`Certificates`]. Tokio listeners accept connections with [`Listener`] or
-//! [`Certificates::accept`], and the cores use [`Certificate::rustls`]. A thread reads the files every
-//! [`CERTIFICATE_PERIOD`] and compares their contents, because modification times do not reveal a retargeted symlink.
+//! A Tokio listener that accepts TLS and plaintext connections on the same port.
 
-mod listener;
-mod x509;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
 
-use std::fmt;
-use std::io::{self, Read};
-use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use axum::extract::connect_info::Connected;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::StatusCode;
+use axum::middleware::Next;
+use axum::response::Response;
+use axum::serve::IncomingStream;
+use futures_util::future::{Either, select};
+use pyralog_auth::tls::{Certificates, Subject};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
 
-use tokio::sync::watch;
-use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::crypto::ring::{cipher_suite, default_provider};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use tokio_rustls::rustls::{Error, RootCertStore, ServerConfig, version};
+use crate::limits::{HANDSHAKE_MAX, HANDSHAKES_MAX};
+use crate::refusal::Refusal;
 
-use crate::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATE_PERIOD, EXPIRY_WARNING_DAYS};
-use crate::moment::rfc3339;
+/// The first byte of every TLS connection. No HTTP request or `psql` startup message starts with this byte.
+const HANDSHAKE_RECORD: u8 = 0x16;
 
-pub use listener::{Listener, Peer, Stream, refuse_plain};
-pub use x509::Subject;
+/// A TLS or plaintext connection.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
-/// The directory that `pyralog tls init` creates in a data directory.
-pub const FOLDER: &str = "tls";
-/// The file name of the CA certificate in [`FOLDER`].
-pub const AUTHORITY_FILE: &str = "ca.pem";
-/// The file name of the server certificate in [`FOLDER`].
-pub const CERTIFICATE_FILE: &str = "server.pem";
-/// The file name of the server's private key in [`FOLDER`].
-pub const KEY_FILE: &str = "server.key";
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for S {}
 
-/// The number of seconds in a day.
-pub const DAY_SECONDS: u64 = 86_400;
-
-/// The `tls.*` settings, which are paths of PEM files. If `certificate` and `key` are unset, the files in [`FOLDER`]
-/// are used once they exist.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsConfig {
-    /// The server certificate, followed by any intermediate CA certificates.
-    pub certificate: Option<PathBuf>,
-    /// The private key of the server certificate.
-    pub key: Option<PathBuf>,
-    /// The CAs that are trusted to sign client certificates. There is no default, because the CA in [`FOLDER`] is
-    /// stored next to its private key, and a copy of the data directory must not grant access.
-    pub client_ca: Option<PathBuf>,
-}
-
-/// An error in a certificate or key file. It displays as the path and an actionable message.
+/// The remote end of a connection. With [`Listener`], handlers get it as `ConnectInfo<Peer>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsError {
-    path: PathBuf,
-    problem: String,
+pub struct Peer {
+    /// The client's address.
+    pub address: SocketAddr,
+    /// Whether the connection uses TLS.
+    pub is_encrypted: bool,
+    /// The common name in the verified client certificate, if the client presented one.
+    pub name: Option<String>,
 }
 
-impl fmt::Display for TlsError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}: {}", self.path.display(), self.problem)
-    }
-}
-
-impl std::error::Error for TlsError {}
-
-/// A certificate with its matching private key, ready for handshakes.
-#[derive(Debug)]
-pub struct Certificate {
-    /// The file that the certificate was read from.
-    pub file: PathBuf,
-    /// The CA file that clients must trust, if `pyralog tls init` created the certificate.
-    pub authority: Option<PathBuf>,
-    /// The CA file for client certificates, if they are enabled.
-    pub client_ca: Option<PathBuf>,
-    /// The host names and IP addresses for which the certificate is valid.
-    pub names: Vec<String>,
-    /// The earliest expiry time in the certificate chain, in seconds since 1970.
-    pub expires: u64,
-    /// The path of the key file, if that file is world-readable.
-    exposed_key: Option<PathBuf>,
-    rustls: Arc<ServerConfig>,
-}
-
-impl Certificate {
-    /// Loads a server's certificate, given its settings and data directory. Returns `None` if there is no certificate.
-    /// Blocks on file I/O.
-    ///
-    /// # Errors
-    /// Fails if a file is unreadable or invalid, or if the key does not match the certificate.
-    pub fn load(config: &TlsConfig, data: Option<&Path>) -> Result<Option<Self>, TlsError> {
-        Files::read(config, data)?.as_ref().map(Files::parse).transpose()
-    }
-
-    /// Returns the rustls configuration: TLS 1.3 only, without session resumption.
-    #[must_use]
-    pub fn rustls(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.rustls)
-    }
-
-    /// Returns the host name that clients should use for a listener at `address`, so that they accept this certificate.
-    #[must_use]
-    pub fn host(&self, address: IpAddr, advertised: Option<&String>) -> String {
-        let is_shared = |name: &&String| *name != "localhost" && !name.contains('*');
-        let named = advertised.or(self.names.iter().find(is_shared));
-        named.filter(|_| !address.is_loopback()).cloned().unwrap_or(address.to_string())
-    }
-
-    /// Returns warnings that the operator should act on soon, one sentence each. `now` is in seconds since 1970.
-    #[must_use]
-    pub fn warnings(&self, now: u64) -> Vec<String> {
-        let mut warnings = Vec::new();
-        let (file, date) = (self.file.display(), date(self.expires));
-        let renew = match self.authority {
-            Some(_) => "renew it with `pyralog tls init`",
-            None => "replace the file",
-        };
-        if self.expires < now + EXPIRY_WARNING_DAYS * DAY_SECONDS {
-            let when = if self.expires < now { "has expired" } else { "expires" };
-            warnings.push(format!("the certificate {file} {when} on {date}: {renew}"));
-        }
-        warnings.extend(self.exposed_key.iter().map(|key| {
-            format!("every user on this host can read {}: run chmod 600 on it", key.display())
-        }));
-        warnings
+impl Peer {
+    fn plain(address: SocketAddr) -> Self {
+        Self { address, is_encrypted: false, name: None }
     }
 }
 
-/// A handle to the program's current certificate, if any. Clones watch the same files. The default value never has a
-/// certificate.
+type Accepted = (Box<dyn Stream>, Peer);
+
+/// Performs the TLS handshake if there is a certificate and the client starts a handshake. Otherwise returns the
+/// connection unchanged. For clients like `psql`, call this after replying `S` to an `SSLRequest`, and check
+/// [`Peer::is_encrypted`].
 ///
-/// Each access takes a read lock, which is contended only while a pointer is replaced. Access it once per connection,
-/// not per record.
-#[derive(Clone, Debug, Default)]
-pub struct Certificates(Option<Watched>);
-
-#[derive(Clone, Debug)]
-struct Watched {
-    state: watch::Receiver<State>,
-    /// Keeps the watcher thread running until the last clone is dropped.
-    _alive: mpsc::Sender<()>,
+/// # Errors
+/// Fails if the handshake fails, or if the client does not send its first byte and finish the handshake within
+/// [`HANDSHAKE_MAX`].
+pub async fn accept(
+    certificates: &Certificates,
+    stream: TcpStream,
+) -> io::Result<(Box<dyn Stream>, Peer)> {
+    let plain = Peer::plain(stream.peer_addr()?);
+    let Some(certificate) = certificates.current() else { return Ok((Box::new(stream), plain)) };
+    let accepting = Box::pin(async {
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        if first != [HANDSHAKE_RECORD] {
+            return Ok::<Accepted, io::Error>((Box::new(stream), plain));
+        }
+        stream.set_nodelay(true)?; // Otherwise a response of several TLS records waits for an ACK.
+        let stream = TlsAcceptor::from(certificate.rustls()).accept(stream).await?;
+        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let name = shown.and_then(|der| Subject::from_der(der)?.common_name);
+        Ok((Box::new(stream), Peer { is_encrypted: true, name, ..plain }))
+    });
+    timeout(HANDSHAKE_MAX, accepting).await?
 }
 
+/// A listener for `axum::serve` that accepts TLS and plaintext. Up to [`HANDSHAKES_MAX`] handshakes run concurrently,
+/// so a slow client does not block the others. To reject plaintext, use [`refuse_plain`].
 #[derive(Debug)]
-struct State {
-    current: Option<Arc<Certificate>>,
-    /// The error that prevents the current files from being used.
-    refused: Option<TlsError>,
+pub struct Listener {
+    socket: TcpListener,
+    certificates: Certificates,
+    handshakes: JoinSet<Option<Accepted>>,
 }
 
-impl Certificates {
-    /// Loads the certificate like [`Certificate::load`], and starts a thread that watches its files. Blocks on file
-    /// I/O.
-    ///
-    /// # Errors
-    /// Fails in the same cases as `Certificate::load`. A later reload error keeps the current certificate in use, and
-    /// is reported in the [warnings](Self::warnings).
-    pub fn watch(config: &TlsConfig, data: Option<&Path>) -> Result<Self, TlsError> {
-        let mut seen = Files::read(config, data);
-        let current = seen.clone()?.as_ref().map(Files::parse).transpose()?.map(Arc::new);
-        let Some(place) = config.certificate.as_deref().or(data) else { return Ok(Self(None)) };
-        let (sender, state) = watch::channel(State { current, refused: None });
-        let (alive, dropped) = mpsc::channel();
-        let (config, data) = (config.clone(), data.map(Path::to_owned));
-        let follow = move || {
-            let mut logged = (0, Vec::new());
-            loop {
-                // Each warning is logged when it first appears, and then once a day.
-                let due = (now() / DAY_SECONDS, sender.borrow().warnings());
-                if due != logged {
-                    due.1.iter().for_each(|warning| tracing::warn!("{warning}"));
-                    logged = due;
-                }
-                if dropped.recv_timeout(CERTIFICATE_PERIOD) != Err(mpsc::RecvTimeoutError::Timeout)
-                {
-                    return;
-                }
-                let found = Files::read(&config, data.as_deref());
-                if found != seen {
-                    let next = sender.borrow().reloaded(found.clone());
-                    sender.send_replace(next);
-                    seen = found;
-                }
-            }
-        };
-        let started = std::thread::Builder::new().name("certificates".into()).spawn(follow);
-        started.map_err(|error| tls_error(place, format!("cannot start a thread: {error}")))?;
-        Ok(Self(Some(Watched { state, _alive: alive })))
-    }
-
-    /// Returns the certificate to use for new connections.
+impl Listener {
+    /// Creates a listener on `socket`. Each connection uses the certificate that is current when it is accepted.
     #[must_use]
-    pub fn current(&self) -> Option<Arc<Certificate>> {
-        self.0.as_ref()?.state.borrow().current.clone()
-    }
-
-    /// Returns whether a client at this address must use TLS, which is the case if there is a certificate and the
-    /// client is on another host. The caller handles the exception for `--insecure`.
-    #[must_use]
-    pub fn are_required_of(&self, client: IpAddr) -> bool {
-        !client.to_canonical().is_loopback() && self.current().is_some()
-    }
-
-    /// Returns warnings that the operator should act on soon, one sentence each.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        self.0.as_ref().map(|watched| watched.state.borrow().warnings()).unwrap_or_default()
+    pub fn new(socket: TcpListener, certificates: Certificates) -> Self {
+        Self { socket, certificates, handshakes: JoinSet::new() }
     }
 }
 
-impl State {
-    /// Returns the new state after the files have changed.
-    fn reloaded(&self, found: Result<Option<Files>, TlsError>) -> Self {
-        let current = self.current.clone();
-        match found.and_then(|files| files.as_ref().map(Files::parse).transpose()) {
-            Ok(Some(new)) => {
-                let (file, expires) = (new.file.display(), date(new.expires));
-                tracing::info!(%file, expires, "loaded a certificate for new connections");
-                Self { current: Some(Arc::new(new)), refused: None }
-            }
-            // A deleted file must not open the server to plaintext connections.
-            Ok(None) => {
-                let gone = |old: &Certificate| tls_error(&old.file, "the file no longer exists");
-                Self { refused: current.as_deref().map(gone), current }
-            }
-            Err(error) => Self { current, refused: Some(error) },
-        }
-    }
+impl axum::serve::Listener for Listener {
+    type Io = Box<dyn Stream>;
+    type Addr = Peer;
 
-    fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.current.as_ref().map_or(Vec::new(), |it| it.warnings(now()));
-        let meanwhile = match self.current {
-            Some(_) => "the previous certificate stays in use",
-            None => "TLS stays off",
-        };
-        warnings.extend(self.refused.iter().map(|error| format!("{error}; {meanwhile}")));
-        warnings
-    }
-}
-
-/// A snapshot of the contents of the certificate, key and CA files.
-#[derive(Clone, PartialEq, Eq)]
-struct Files {
-    certificate: File,
-    key: File,
-    client_ca: Option<File>,
-    authority: Option<PathBuf>,
-}
-
-#[derive(Clone, PartialEq, Eq)]
-struct File {
-    path: PathBuf,
-    bytes: Vec<u8>,
-    is_public: bool,
-}
-
-impl Files {
-    fn read(config: &TlsConfig, data: Option<&Path>) -> Result<Option<Self>, TlsError> {
-        let (certificate, key, authority) = match (&config.certificate, &config.key, data) {
-            (Some(certificate), Some(key), _) => (certificate.clone(), key.clone(), None),
-            (Some(one), None, _) | (None, Some(one), _) => {
-                return Err(tls_error(one, "set both tls.certificate and tls.key, or neither"));
-            }
-            (None, None, None) => return Ok(None),
-            (None, None, Some(data)) => {
-                let file = |name| data.join(FOLDER).join(name);
-                let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
-                if file(CERTIFICATE_FILE).metadata().is_err_and(|it| absent.contains(&it.kind())) {
-                    return Ok(None);
+    /// Accepts the next connection. Cancelling the future does not lose a connection.
+    async fn accept(&mut self) -> Accepted {
+        loop {
+            let pending = self.handshakes.len();
+            let next = {
+                let ended = pin!(self.handshakes.join_next());
+                let connected = pin!(axum::serve::Listener::accept(&mut self.socket));
+                match pending {
+                    0 => Either::Right(connected.await),
+                    HANDSHAKES_MAX.. => Either::Left(ended.await),
+                    _ => match select(ended, connected).await {
+                        Either::Left((ended, _)) => Either::Left(ended),
+                        Either::Right((connected, _)) => Either::Right(connected),
+                    },
                 }
-                (file(CERTIFICATE_FILE), file(KEY_FILE), Some(file(AUTHORITY_FILE)))
-            }
-        };
-        Ok(Some(Self {
-            certificate: File::read(certificate)?,
-            key: File::read(key)?,
-            client_ca: config.client_ca.clone().map(File::read).transpose()?,
-            authority,
-        }))
-    }
-
-    fn parse(&self) -> Result<Certificate, TlsError> {
-        let (chain, mut subjects) = self.certificate.certificates()?;
-        let key = PrivateKeyDer::from_pem_slice(&self.key.bytes).map_err(|_| {
-            tls_error(&self.key.path, "expected a private key in PEM format, without a password")
-        })?;
-        let provider = provider();
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&version::TLS13])
-            .expect("the provider has TLS 1.3 cipher suites");
-        let builder = match &self.client_ca {
-            None => builder.with_no_client_auth(),
-            Some(file) => {
-                let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(file.certificates()?.0);
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
-                let verifier = verifier.allow_unauthenticated().build();
-                builder.with_client_cert_verifier(verifier.map_err(|it| tls_error(&file.path, it))?)
-            }
-        };
-        let mut rustls = builder.with_single_cert(chain, key).map_err(|error| {
-            let file = self.certificate.path.display();
-            let problem = match error {
-                Error::InconsistentKeys(_) => {
-                    format!("the key does not match the certificate {file}")
-                }
-                error => format!("cannot be used with {file}: {error}"),
             };
-            tls_error(&self.key.path, problem)
-        })?;
-        rustls.ignore_client_order = true;
-        // A resumed TLS session would stay valid after the trusted CAs change.
-        rustls.session_storage = Arc::new(NoServerSessionStorage {});
-        rustls.send_tls13_tickets = 0;
-        rustls.enable_secret_extraction = true; // The cores' TLS record layer needs the secrets.
-        Ok(Certificate {
-            file: self.certificate.path.clone(),
-            authority: self.authority.clone(),
-            client_ca: self.client_ca.as_ref().map(|file| file.path.clone()),
-            expires: subjects.iter().map(|subject| subject.expires).min().unwrap_or_default(),
-            names: subjects.swap_remove(0).names,
-            exposed_key: self.key.is_public.then(|| self.key.path.clone()),
-            rustls: Arc::new(rustls),
-        })
-    }
-}
-
-impl File {
-    fn read(path: PathBuf) -> Result<Self, TlsError> {
-        let mut bytes = Vec::new();
-        let mode = std::fs::OpenOptions::new().read(true).open(&path).and_then(|file| {
-            (&file).take(CERTIFICATE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-            Ok(file.metadata()?.permissions().mode())
-        });
-        let mode = mode.map_err(|error| tls_error(&path, format!("cannot be read: {error}")))?;
-        if bytes.len() as u64 > CERTIFICATE_BYTES_MAX {
-            return Err(tls_error(&path, "too large for a certificate or a key"));
-        }
-        Ok(Self { path, bytes, is_public: mode & 0o004 != 0 })
-    }
-
-    /// Parses the certificates in the file and their subjects. Fails unless there is at least one.
-    fn certificates(&self) -> Result<(Vec<CertificateDer<'static>>, Vec<Subject>), TlsError> {
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes).collect();
-        let chain = chain.unwrap_or_default();
-        match chain.iter().map(|der| Subject::from_der(der)).collect::<Option<Vec<_>>>() {
-            Some(subjects) if !subjects.is_empty() => Ok((chain, subjects)),
-            _ => Err(tls_error(&self.path, "expected certificates in PEM format")),
+            match next {
+                Either::Left(Some(Ok(Some(accepted)))) => return accepted,
+                Either::Left(_) => {}
+                Either::Right((stream, peer)) => {
+                    let certificates = self.certificates.clone();
+                    self.handshakes.spawn(async move {
+                        let failed = |error| tracing::debug!(%peer, %error, "TLS handshake failed");
+                        accept(&certificates, stream).await.map_err(failed).ok()
+                    });
+                }
+            }
         }
     }
+
+    fn local_addr(&self) -> io::Result<Peer> {
+        self.socket.local_addr().map(Peer::plain)
+    }
 }
 
-/// Returns a provider with the TLS 1.3 cipher suites. The suite that is fastest on servers comes first.
-fn provider() -> Arc<CryptoProvider> {
-    let cipher_suites = vec![
-        cipher_suite::TLS13_AES_128_GCM_SHA256,
-        cipher_suite::TLS13_AES_256_GCM_SHA384,
-        cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-    ];
-    Arc::new(CryptoProvider { cipher_suites, ..default_provider() })
+impl Connected<IncomingStream<'_, Listener>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, Listener>) -> Self {
+        stream.remote_addr().clone()
+    }
 }
 
-fn tls_error(path: &Path, problem: impl fmt::Display) -> TlsError {
-    TlsError { path: path.to_owned(), problem: problem.to_string() }
-}
-
-/// Returns the current time in seconds since 1970, from the clock that is used to validate certificates.
-#[must_use]
-pub fn now() -> u64 {
-    UnixTime::now().as_secs()
-}
-
-/// Formats a time in seconds since 1970 as a date, such as `2031-01-31`.
-#[must_use]
-pub fn date(seconds: u64) -> String {
-    let time = rfc3339(i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(1_000_000));
-    time.split('T').next().unwrap_or_default().to_owned()
+/// Rejects plaintext requests from other hosts once there is a certificate, except for health probes. This is
+/// middleware for `axum::middleware::from_fn_with_state`.
+///
+/// # Errors
+/// Returns an error with the code `TlsRequired` if the request is rejected.
+pub async fn refuse_plain(
+    State(certificates): State<Certificates>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    let is_probe = matches!(request.uri().path(), "/healthz" | "/readyz");
+    if !peer.is_encrypted && !is_probe && certificates.are_required_of(peer.address.ip()) {
+        let text =
+            "this server requires TLS for clients on other hosts: use https:// with the same port";
+        return Err(Refusal::new(StatusCode::FORBIDDEN, "TlsRequired", text));
+    }
+    Ok(next.run(request).await)
 }

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
-use pyralog_http::tls::Certificates;
+use pyralog_auth::tls::Certificates;
 use pyralog_http::{
     AdminSource, HttpConfig, HttpError, HttpServer, METRICS_CONTENT_TYPE,
     METRICS_TEXT_CONTENT_TYPE, Readiness, Unavailable,

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 
+use pyralog_auth::tls::Certificates;
 use pyralog_formats::batch::Batch;
 use pyralog_formats::ids::{LogId, Offset, Timestamp};
 use pyralog_http::limits::{APPEND_LINES_MAX, RECORD_CALLS_MAX};
-use pyralog_http::tls::Certificates;
 use pyralog_http::{AdminSource, HttpConfig, HttpServer, Readiness, Unavailable};
 use pyralog_wire::message::{Append, Appended, LogRoute, Pong, Routes};
 use pyralog_wire::rights::Rights;

@@ -1,22 +1,13 @@
-//! Key-value spaces, and the Redis protocol that serves them.
+//! The Redis protocol, which serves key-value spaces.
 //!
-//! The core that owns a partition of a key-value space keeps an [`Owner`], which holds the keys in memory and executes
-//! commands on them. The core appends the [changes](Owner::changes) to the partition's log, and replays the log at the
-//! next start. Each connection has a [`RedisConnection`], which sends commands to their owners through its [`Core`].
+//! Each connection has a [`RedisConnection`], which executes connection commands itself, and sends all other commands
+//! through its [`Core`] to the partitions that own their keys. The command table and the RESP encoding of commands and
+//! replies are in [`pyralog_kv`], because the native protocol and scripts use them too.
 
 #![forbid(unsafe_code)]
 
-mod channels;
-mod commands;
+mod inline;
 pub mod limits;
-mod owner;
-mod reply;
-mod request;
-mod scripts;
 mod session;
-mod table;
-mod words;
 
-pub use owner::{LEASE_LAPSED, Owner, PartitionPosition, PartitionResponse, Ticket};
 pub use session::{Core, RedisConnection, RedisNode, ResponseFuture, Topology};
-pub use table::{Changes, UnrecognizedRecordError};

@@ -17,20 +17,21 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{Either, LocalBoxFuture, select};
+use pyralog_kv::commands::{
+    self, CROSS_SLOT_ERROR, Command, CommandResult, CommandRouting, Effect, Keys, server,
+};
+use pyralog_kv::limits::{DATABASES_MADE_MAX, PATIENCE};
+use pyralog_kv::reply::ReplyWriter;
+use pyralog_kv::request::{self, CommandParseError};
+use pyralog_kv::words::{
+    CommandError, Words, check_names, check_value, lower, printable_argument, refuse,
+};
 use pyralog_wire::message::{AskSpace, Login, SpaceAnswered, SpaceInfo};
 use pyralog_wire::resp::{Reply, partition_of, write_command};
 use pyralog_wire::rights::{Permission, Rights, Scope};
-use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, Retry, name};
+use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, name};
 
-use crate::commands::{
-    self, ALL, CROSS_SLOT_ERROR, Command, CommandResult, CommandRouting, Effect, Keys, server,
-};
-use crate::limits::{DATABASES_MADE_MAX, PATIENCE};
-use crate::reply::ReplyWriter;
-use crate::request::{self, CommandParseError};
-use crate::words::{
-    CommandError, Words, check_names, check_value, lower, printable_argument, refuse,
-};
+use crate::inline::read_inline;
 pub use cluster::{RedisNode, Topology};
 use round::PipelineBatch;
 use subscriber::Subscriber;
@@ -41,43 +42,6 @@ const OUTPUT_BYTES: usize = 256 << 10;
 /// The maximum number of commands that are batched in one round.
 const ROUND_COMMANDS_MAX: usize = 4096;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-
-const fn own(name: &'static str, arity: i8) -> Command {
-    Command {
-        name,
-        arity,
-        effect: Effect::Reads,
-        keys: Keys::None,
-        way: CommandRouting::Session,
-        run: None,
-    }
-}
-
-pub(crate) const COMMANDS: &[Command] = &[
-    own("auth", -2),
-    own("hello", -1),
-    own("quit", -1),
-    own("reset", 1),
-    own("select", 2),
-    own("multi", 1),
-    own("exec", 1),
-    own("discard", 1),
-    Command { keys: ALL, ..own("watch", -2) },
-    own("subscribe", -2),
-    own("psubscribe", -2),
-    own("ssubscribe", -2),
-    own("unsubscribe", -1),
-    own("punsubscribe", -1),
-    own("sunsubscribe", -1),
-    own("client", -2),
-    own("info", -1),
-    own("command", -1),
-    own("cluster", -2),
-    own("acl", -2),
-    own("function", -2),
-    own("readonly", 1),
-    own("readwrite", 1),
-];
 
 /// A future that resolves to the response to a request and its payload.
 pub type ResponseFuture = LocalBoxFuture<'static, Result<(Response, Vec<u8>), ErrorReply>>;
@@ -143,23 +107,6 @@ pub struct RedisConnection {
     /// The blocking command in progress, if any. Dropping it cancels the wait.
     blocked: Option<LocalBoxFuture<'static, Replies>>,
     is_over: bool,
-}
-
-impl From<ErrorReply> for CommandError {
-    fn from(error: ErrorReply) -> Self {
-        let code = match error.code() {
-            Some(ErrorCode::LoginRequired) => return Self::of("NOAUTH Authentication required."),
-            Some(ErrorCode::Denied) => "NOPERM",
-            Some(ErrorCode::Busy | ErrorCode::NotOwner | ErrorCode::ShuttingDown) => "TRYAGAIN",
-            _ => "ERR",
-        };
-        let doubt = if error.retry == Retry::UnknownOutcome {
-            "; the command may have been executed"
-        } else {
-            ""
-        };
-        Self::coded(format!("{code} {}{doubt}", error.message))
-    }
 }
 
 /// Sends commands to a partition for execution, and retries for up to `PATIENCE` while the error is `Busy`.
@@ -261,7 +208,7 @@ impl RedisConnection {
                 rest.first().is_some_and(|it| *it != b'*'),
                 Vec::new(),
             );
-            let line = typed.then(|| request::read_inline(rest));
+            let line = typed.then(|| read_inline(rest));
             let read = match &line {
                 None => request::read(rest, &mut words, is_stranger)
                     .map(|len| (&rest[..len], &words[..], len)),
@@ -297,7 +244,7 @@ impl RedisConnection {
     /// Routes a command to the single partition that owns its keys. This is the fast path for most commands. Returns
     /// `false` if the command needs the general path.
     fn try_fast_path(&mut self, bytes: &[u8], words: Words<'_>) -> bool {
-        let is_plain = |it: &&Command| it.way == CommandRouting::Plain && it.keys != Keys::None;
+        let is_plain = |it: &&Command| it.routing == CommandRouting::Plain && it.keys != Keys::None;
         let Some(command) = commands::find(words, false).ok().filter(is_plain) else {
             return false;
         };
@@ -334,7 +281,7 @@ impl RedisConnection {
             });
         let is_alone = !is_queued
             && found.as_ref().is_ok_and(|it| {
-                matches!(it.way, CommandRouting::Session | CommandRouting::Blocking)
+                matches!(it.routing, CommandRouting::Session | CommandRouting::Blocking)
                     && !matches!(it.name, "multi" | "exec")
             });
         if is_alone
@@ -346,7 +293,7 @@ impl RedisConnection {
         self.out.start = self.out.bytes.len();
         let done = match found {
             Ok(command) if is_queued => self.queue(command, bytes, words),
-            Ok(command) if command.way == CommandRouting::Session => {
+            Ok(command) if command.routing == CommandRouting::Session => {
                 Box::pin(self.own(command.name, words)).await
             }
             Ok(command) => self.route(command, bytes, words),
@@ -367,7 +314,7 @@ impl RedisConnection {
             self.is_over |= matches!(&*lower(words[0]), b"post" | b"host:");
         })?;
         self.subscriber.permit(command.name, self.out.is_resp3)?;
-        let needs_space = command.way != CommandRouting::Session
+        let needs_space = command.routing != CommandRouting::Session
             || matches!(command.name, "keys" | "watch" | "exec" | "cluster")
             || command.name.ends_with("subscribe");
         if self.space.is_none() && !matches!(command.name, "auth" | "hello" | "quit" | "reset") {
@@ -448,7 +395,7 @@ impl RedisConnection {
     /// Queues a command for the partitions that must execute it.
     fn route(&mut self, found: &Command, bytes: &[u8], words: Words<'_>) -> CommandResult {
         let partitions = self.partitions();
-        let partition = match (found.partition(words, partitions), found.way, found.keys) {
+        let partition = match (found.partition(words, partitions), found.routing, found.keys) {
             (Err(refusal), CommandRouting::Split(merge), Keys::At(_, _, step))
                 if refusal == CROSS_SLOT_ERROR && (words.len() - 1).is_multiple_of(step.into()) =>
             {
@@ -481,7 +428,7 @@ impl RedisConnection {
             _ if found.name == "scan" => return self.scan(bytes, words),
             (partition, ..) => partition?.unwrap_or(0),
         };
-        if found.way == CommandRouting::Blocking {
+        if found.routing == CommandRouting::Blocking {
             let may_write = found.effect > Effect::Reads;
             let asked =
                 AskSpace { client: self.id, may_write, ..self.partition_request(partition) };

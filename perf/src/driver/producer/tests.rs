@@ -4,13 +4,13 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use pyralog_formats::quantity::nanoseconds;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::*;
 use crate::clock::Clock;
 use crate::driver::{AcceptedRecord, DeliveryOutcome, Progress};
-use crate::quantity::nanoseconds;
 use crate::recorder::{Recorded, Recorder};
 use crate::scenario::Scenario;
 use crate::schedule::Part;

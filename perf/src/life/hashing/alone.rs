@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use pyralog_formats::quantity::to_f64;
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::limits::CHECKPOINT_INTERVAL_DEFAULT;
@@ -26,7 +27,6 @@ use crate::clock::Clock;
 use crate::failure::Failure;
 use crate::life::Bench;
 use crate::life::bound_core::{batch, on_core_spinning, scratch};
-use crate::quantity::to_f64;
 use crate::usage::Snapshot;
 
 /// One variant: its tail size, whether it hashes, and its figure names (throughput, CPU time of the core, CPU time of

@@ -3,8 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
+use pyralog_auth::tls::Certificates;
 use pyralog_client::{ErrorCode, ErrorReply};
-use pyralog_http::tls::{Certificates, Peer, Stream};
+use pyralog_http::tls::{Peer, Stream};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
@@ -79,7 +80,7 @@ async fn encrypt(
         match Fields(first.clone()).long() {
             Ok(SSL_REQUEST) if certificates.current().is_some() => {
                 send(&mut stream, |out| out.push(b'S')).await?;
-                let (mut stream, peer) = certificates.accept(stream).await?;
+                let (mut stream, peer) = pyralog_http::tls::accept(&certificates, stream).await?;
                 let first = body(&mut stream, STARTUP_BYTES_MAX).await?;
                 return Ok((stream, peer, Fields(first)));
             }

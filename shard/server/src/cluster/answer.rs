@@ -25,7 +25,7 @@ use crate::catalog::changes::part::ChangePart;
 use crate::data_dir::membership;
 use crate::limits::CALL_WAIT;
 use crate::request::errors::{unknown_log, unknown_partition};
-use crate::service::{CoreReply, Outcome, Payload, busy};
+use crate::service::{CoreReply, Outcome, Payload, busy, forwarding_error};
 use crate::shard::Shard;
 use crate::shard::message::{ShardRequest, ShardResponse};
 
@@ -316,7 +316,10 @@ impl Cluster {
                 self.changed.notify_all();
             }
             Some(leader) if !is_from_node => {
-                self.links.call(leader, moving.clone().into(), Vec::new()).await?;
+                self.links
+                    .call(leader, moving.clone().into(), Vec::new())
+                    .await
+                    .map_err(forwarding_error)?;
             }
             _ => return Err(busy("the partition has no coordinator at the moment")),
         }

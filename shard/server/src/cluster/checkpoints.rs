@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::{LocalBoxFuture, pending, select};
 use futures_util::stream::FuturesUnordered;
+use pyralog_links::LinkError;
 use pyralog_log::ids::Epoch;
 use pyralog_log::limits::MERKLE_NODES_READ_MAX;
 use pyralog_log::merkle::{NODE_BYTES, Node};
@@ -24,7 +25,6 @@ use pyralog_wire::Response;
 use pyralog_wire::message::{CopyTree, HandOverKey, KeepCheckpoint};
 
 use super::Cluster;
-use crate::links::LinkError;
 use crate::shard::Shard;
 
 /// The backoff after the first failed call. It doubles with each further failure.

@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use futures_util::future::join_all;
 use hashbrown::HashMap;
+use pyralog_links::LinkError;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_log::tier::AgreedObjects;
 use pyralog_replication::epochs::Leadership;
@@ -18,7 +19,6 @@ use super::endpoints::Endpoints;
 use super::{HealthView, LeaderEpoch};
 use crate::catalog::LogEntry;
 use crate::limits::SHARDS_MAX;
-use crate::links::LinkError;
 use crate::ownership;
 use crate::partitions::OwnedPartition;
 use crate::shard::{Shard, shard_number};

@@ -11,13 +11,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select};
+use pyralog_links::{Health, LinkError};
 use pyralog_replication::ids::NodeId;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_wire::message::{DescribeEndpoints, NodeEndpoints, ShardAddress};
 use pyralog_wire::{ErrorCode, Response};
 
 use super::Cluster;
-use crate::links::{Health, LinkError};
 use crate::node::server::Addresses;
 use crate::shard::message::{AdvertisedAddresses, ShardRequest};
 use crate::shard::{Shard, shard_number};
@@ -35,7 +35,7 @@ pub(crate) type Endpoints = BTreeMap<NodeId, MemberEndpoints>;
 pub(crate) struct MemberEndpoints {
     /// The last addresses that the member published. They are kept while it is down.
     pub(crate) addresses: NodeEndpoints,
-    /// The member's health, which [`Links::health`](crate::links::Links::health) reports only on core 0.
+    /// The member's health, which [`Links::health`](pyralog_links::Links::health) reports only on core 0.
     pub(crate) health: Health,
     /// The time at which the member stopped responding, or `None` while it is alive.
     pub(crate) lost_at: Option<Monotonic>,

@@ -1,12 +1,12 @@
 //! Queries of a node's local state after it has lost its quorum, so that it can still be backed up.
 
+use pyralog_links::Health;
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_replication::counters::CounterReservation;
 use pyralog_replication::ids::{NodeId, PartitionKey};
 
 use super::{Cluster, ServingNode};
 use crate::catalog::LogEntry;
-use crate::links::Health;
 use crate::shard::Shard;
 
 impl Cluster {

@@ -6,6 +6,7 @@ use std::slice;
 use std::time::Duration;
 
 use futures_util::future::select_all;
+use pyralog_links::{LinkError, LinkReply, NodeAddress};
 use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_replication::failover::Health;
 use pyralog_replication::ids::NodeId;
@@ -27,7 +28,6 @@ use crate::catalog::{self, Applied, Catalog, LogEntry};
 use crate::config::DataConfig;
 use crate::data_dir::membership::{self, KnownMember};
 use crate::limits::{CALL_WAIT, LEADER_LOOK, LEADER_WAIT};
-use crate::links::{LinkError, LinkReply, NodeAddress};
 use crate::service::busy;
 use crate::shard::Phase;
 use crate::shard::message::ShardRequest;

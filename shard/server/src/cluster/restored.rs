@@ -8,12 +8,13 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use futures_util::future::select;
+use pyralog_catalog::limits::LOGS_MAX;
 use pyralog_log::ids::LogId;
 use pyralog_runtime::{file, time};
 use pyralog_wire::message::SetReplicas;
 
 use super::Cluster;
-use crate::limits::{LEADER_WAIT, LOGS_MAX};
+use crate::limits::LEADER_WAIT;
 use crate::service::asking::submit_request;
 use crate::shard::Shard;
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use pyralog_links::{Health, NodeAddress, identify};
 use pyralog_runtime::time;
 
 use super::Cluster;
-use crate::links::{Health, NodeAddress, identify};
 
 impl Cluster {
     /// Probes the seed addresses while any member is unreachable.

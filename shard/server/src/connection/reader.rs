@@ -5,12 +5,12 @@
 
 use std::rc::Rc;
 
+use pyralog_links::receive::ReceiveBuffer;
 use pyralog_runtime::net::ReadHalf;
 use pyralog_runtime::{time, yield_if_needed};
 use pyralog_wire::ErrorCode;
 use pyralog_wire::server::{Admitted, ServerStep};
 
-use crate::connection::receive::ReceiveBuffer;
 use crate::connection::{CloseState, Connection, run_until_interrupted};
 use crate::limits::{APPEND_WAIT, LINGER, STOP_WAIT};
 use crate::metrics::Counter;
@@ -28,7 +28,7 @@ struct Reader {
 
 /// Receives requests until the client stops sending or the connection ends, and then finishes the connection.
 pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket: ReadHalf) {
-    let mut reader = Reader { shard, connection, buffer: ReceiveBuffer::new(), skip: 0 };
+    let mut reader = Reader { shard, connection, buffer: ReceiveBuffer::default(), skip: 0 };
     let mut at_least = 1;
     loop {
         if !reader.receive(&mut socket, at_least).await {

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use futures_util::future::{Either, select};
-use pyralog_http::tls::Subject;
+use pyralog_auth::tls::Subject;
 use pyralog_kafka::limits::IDLE_MAX;
 use pyralog_runtime::net::Stream;
 use pyralog_runtime::time;

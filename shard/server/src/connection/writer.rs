@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
+use pyralog_links::outbox::{Piece, SEND_BYTES, SEND_PIECES};
 use pyralog_runtime::net::{Shutdown, WriteHalf};
 use pyralog_runtime::time;
 
-use crate::connection::outbox::{Piece, SEND_BYTES, SEND_PIECES};
 use crate::connection::{CloseState, Connection, run_until_interrupted};
 use crate::shard::Shard;
 

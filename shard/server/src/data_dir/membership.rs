@@ -12,11 +12,14 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use pyralog_links::{MemberProcess, NodeAddress};
 use pyralog_replication::ids::NodeId;
 use pyralog_replication::limits::COMMAND_BYTES_MAX;
 pub use pyralog_replication::members::FEATURE_LEVEL;
 use pyralog_runtime::IoError;
+use pyralog_runtime::IoErrorKind;
 use pyralog_runtime::file::{blocking, write_small_atomic};
+use pyralog_runtime::net::NodeIdentity;
 use pyralog_runtime::net::PeerKey;
 use pyralog_runtime::{rng, time};
 use pyralog_seq::pharaoh::SlotSet;
@@ -28,7 +31,6 @@ use crate::catalog::Catalog;
 use crate::config::IdsConfig;
 use crate::data_dir::{DataDir, DataDirError, ExpectedOwner, Identity, PendingDataDir, failed};
 use crate::limits::{FIRST_FILE_BYTES_MAX, ID_SLOTS_PER_NODE, NODE_ID_MAX};
-use crate::links::{MemberProcess, NodeAddress};
 
 const FOLDER: &str = "cluster";
 const FILE: &str = "first.toml";
@@ -178,7 +180,7 @@ impl JoiningNode {
     /// Returns a [`DataDirError`] in the same cases as [`PendingDataDir::prepare_directory`].
     pub fn begin(data: &Path) -> Result<Self, DataDirError> {
         let foundation = PendingDataDir::prepare_directory(data)?;
-        let key = MemberProcess::open(data)?.identity.public();
+        let key = open_member_process(data)?.identity.public();
         Ok(Self { foundation, identity: generate_identity(), key })
     }
 
@@ -303,6 +305,24 @@ pub(crate) fn read(data: &Path) -> Result<BootstrapInfo, DataDirError> {
         |problem: String| failed(&path, std::io::Error::new(ErrorKind::InvalidData, problem));
     let text = String::from_utf8(bytes).map_err(|error| invalid(error.to_string()))?;
     toml::from_str(&text).map_err(|error| invalid(error.to_string()))
+}
+
+/// Generates the incarnation, and opens or creates the node's key in its data directory. Blocks.
+pub(crate) fn open_member_process(data: &Path) -> Result<MemberProcess, DataDirError> {
+    let folder = folder(data);
+    let path = folder.join("key");
+    let opened = match NodeIdentity::open(&path) {
+        Err(error) if error.kind() == IoErrorKind::NotFound => {
+            pyralog_runtime::file::blocking::create_dir_all(&folder)
+                .map_err(|source| failed(&folder, source))?;
+            NodeIdentity::create(&path)
+        }
+        opened => opened,
+    };
+    match opened {
+        Ok(identity) => Ok(MemberProcess { life: rng::entropy_u64(), identity, port: 0 }),
+        Err(error) => Err(DataDirError::Key { path, problem: error.to_string() }),
+    }
 }
 
 #[cfg(test)]

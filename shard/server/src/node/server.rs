@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pyralog_http::tls::{Certificates, TlsError};
+use pyralog_auth::tls::{Certificates, TlsError};
 use pyralog_http::{HttpError, HttpServer};
 use pyralog_runtime::{JoinError, Machine};
 use pyralog_seq::pharaoh::SlotSet;

@@ -5,7 +5,7 @@ mod lag;
 
 use std::sync::Arc;
 
-use pyralog_http::tls::Certificates;
+use pyralog_auth::tls::Certificates;
 use pyralog_http::{AdminSource, Readiness, Unavailable};
 use pyralog_log::merkle::Hash;
 use pyralog_log::partition::TreeStatus;

@@ -27,6 +27,7 @@ use pyralog_kafka::{
     Answer, Broker, BrokerInfo, Core, LeaderLocation, PartitionLeader, Pending, Pieces, Reply,
     Settings,
 };
+use pyralog_links::outbox::SEND_PIECES;
 use pyralog_log::ids::{LogId, PartitionId, Timestamp};
 use pyralog_runtime::channel::{Receiver, Sender, bounded};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
@@ -39,7 +40,6 @@ use self::term::Term;
 use crate::access::quota::{self, Cost};
 use crate::access::{self, Principal};
 use crate::config::DataConfig;
-use crate::connection::outbox::SEND_PIECES;
 use crate::connection::{ListenerKind, run_until_interrupted};
 use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::limits::APPEND_WAIT;

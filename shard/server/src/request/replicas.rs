@@ -8,6 +8,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, stream};
+use pyralog_links::{LinkError, LinkReply, Links};
 use pyralog_log::batch::BatchHeader;
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Epoch, Offset};
@@ -31,7 +32,6 @@ use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Request, Response};
 
 use crate::admission::BudgetReservation;
 use crate::limits::OPENING_AT_ONCE;
-use crate::links::{LinkError, LinkReply, Links};
 use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};

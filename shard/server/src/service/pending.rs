@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use pyralog_links::limits::COPY_BYTES_MAX;
 use pyralog_runtime::buffer::{self, Slice};
 use pyralog_runtime::channel::{Event, Listener};
 use pyralog_runtime::spawn;
@@ -20,7 +21,7 @@ use super::busy;
 use crate::access::{self, CompletionAction, Principal};
 use crate::admission::BudgetReservation;
 use crate::connection::run_until_interrupted;
-use crate::limits::{COPY_BYTES_MAX, FETCH_GRANT_BYTES_MIN, FETCH_GRANT_SHARE, GRANT_WAIT};
+use crate::limits::{FETCH_GRANT_BYTES_MIN, FETCH_GRANT_SHARE, GRANT_WAIT};
 use crate::metrics::Counter;
 use crate::protocols::kafka::bodies;
 use crate::shard::message::Forward;

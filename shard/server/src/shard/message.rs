@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use pyralog_links::NodeAddress;
 use pyralog_log::ids::{Epoch, LogId, PartitionId};
 use pyralog_log::partition::StorageFault;
 use pyralog_log::partition_file::ObjectListProposal;
@@ -29,7 +30,6 @@ use crate::catalog::Catalog;
 use crate::catalog::changes::part::ChangePart;
 use crate::cluster::endpoints::Endpoints;
 use crate::cluster::{HealthView, LeadershipUpdates};
-use crate::links::NodeAddress;
 use crate::metrics::ShardSnapshot;
 use crate::service::threads::ThreadRequest;
 

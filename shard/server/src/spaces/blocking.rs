@@ -9,8 +9,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use pyralog_resp::LEASE_LAPSED;
-use pyralog_resp::limits::{PATIENCE, WAIT_LEASE};
+use pyralog_kv::LEASE_LAPSED;
+use pyralog_kv::limits::{PATIENCE, WAIT_LEASE};
 use pyralog_runtime::time;
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::write_command;

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{try_join, try_join_all};
+use pyralog_kv::limits::STEP_KEYS_MAX;
+use pyralog_kv::{Changes, UnrecognizedRecordError};
 use pyralog_log::batch::{Decoder, Flags, Items, Outcome, RecordView};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Offset, Timestamp};
-use pyralog_resp::limits::STEP_KEYS_MAX;
-use pyralog_resp::{Changes, UnrecognizedRecordError};
 use pyralog_runtime::{time, yield_if_needed, yield_now};
 use pyralog_wire::message::{Acks, Append, Fetch, FetchFrom, FetchKey, ReadLevel, TruncateLog};
 use pyralog_wire::resp::{FLUSH_KEY, record_key};
@@ -232,7 +232,7 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
         }
         next = fetched.next_offset;
     }
-    while table.step(shard, pyralog_resp::Owner::finish_loading).map_err(load_error)? {
+    while table.step(shard, pyralog_kv::Owner::finish_loading).map_err(load_error)? {
         yield_if_needed().await;
     }
     table.loaded.notify_all();

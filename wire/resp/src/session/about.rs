@@ -2,15 +2,15 @@
 
 use std::fmt::Write as _;
 
+use pyralog_kv::commands::{self, Command, CommandResult, Effect, Keys, server};
+use pyralog_kv::reply::ReplyWriter;
+use pyralog_kv::words::{
+    CommandError, Options, SYNTAX, Words, integer, lower, printable_argument, refuse,
+};
 use pyralog_wire::message::SpaceStats;
 use pyralog_wire::resp::Reply;
 
 use super::RedisConnection;
-use crate::commands::{self, Command, CommandResult, Effect, Keys, server};
-use crate::reply::ReplyWriter;
-use crate::words::{
-    CommandError, Options, SYNTAX, Words, integer, lower, printable_argument, refuse,
-};
 
 /// The Redis version whose commands are implemented. Client libraries use it to choose which commands to send.
 const REDIS_VERSION: &str = "7.2.0";
@@ -189,7 +189,7 @@ impl RedisConnection {
 }
 
 fn listed() -> impl Iterator<Item = &'static Command> {
-    commands::all().filter(|command| command.way != commands::CommandRouting::Internal)
+    commands::all().filter(|command| command.routing != commands::CommandRouting::Internal)
 }
 
 fn describe(out: &mut ReplyWriter, command: &Command) {

@@ -5,12 +5,12 @@
 
 use std::fmt::Write as _;
 
+use pyralog_kv::commands::CommandResult;
+use pyralog_kv::reply::ReplyWriter;
+use pyralog_kv::words::{CommandError, Words, lower};
 use pyralog_wire::resp::{SLOTS, slot};
 
 use super::RedisConnection;
-use crate::commands::CommandResult;
-use crate::reply::ReplyWriter;
-use crate::words::{CommandError, Words, lower};
 
 /// The servers of a key-value space, presented as the nodes of a Redis Cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

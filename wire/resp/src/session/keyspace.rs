@@ -3,15 +3,15 @@
 //! A Redis Cluster client sends these commands to every master and combines the replies. On the port of one core they therefore cover
 //! only the slots of that core. On the shared port they cover the whole space.
 
+use pyralog_kv::HASH_BITS;
+use pyralog_kv::commands::CommandResult;
+use pyralog_kv::commands::keys::Scan;
+use pyralog_kv::limits::STEP_KEYS_MAX;
+use pyralog_kv::reply::ReplyWriter;
+use pyralog_kv::words::{CommandError, Words, integer, refuse};
 use pyralog_wire::resp::{Reply, partition_of_cursor};
 
 use super::RedisConnection;
-use crate::commands::CommandResult;
-use crate::commands::keys::Scan;
-use crate::limits::STEP_KEYS_MAX;
-use crate::reply::ReplyWriter;
-use crate::table::HASH_BITS;
-use crate::words::{CommandError, Words, integer, refuse};
 
 impl RedisConnection {
     /// Returns the partitions that the commands of this connection cover, in ascending order.

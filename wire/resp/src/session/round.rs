@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use pyralog_kv::commands::Merge;
+use pyralog_kv::reply::{ReplyWriter, split_off};
+use pyralog_kv::words::CommandError;
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::{integer, read_line};
 
 use super::{Core, OUTPUT_BYTES, send};
-use crate::commands::Merge;
-use crate::reply::{ReplyWriter, split_off};
-use crate::words::CommandError;
 
 /// The maximum capacity of the buffers that are kept for reuse in the next round.
 const KEPT_BYTES: usize = 16 << 10;

@@ -1,17 +1,17 @@
-//! The subscriptions of a connection, and its long poll for [messages](crate::channels).
+//! The subscriptions of a connection, and its long poll for [messages](pyralog_kv::channels).
 
 use std::collections::BTreeSet;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::LocalBoxFuture;
+use pyralog_kv::channels::{self, KINDS};
+use pyralog_kv::commands::CommandResult;
+use pyralog_kv::words::{Words, refuse};
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::Reply;
 
 use super::{RedisConnection, Replies, command, send};
-use crate::channels::{self, KINDS};
-use crate::commands::CommandResult;
 use crate::limits::SUBSCRIPTION_BYTES_MAX;
-use crate::words::{Words, refuse};
 
 #[derive(Default)]
 pub(super) struct Subscriber {

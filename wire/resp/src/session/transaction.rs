@@ -1,11 +1,11 @@
 //! `MULTI`, `WATCH` and `EXEC`. The connection queues the commands, and one partition executes them atomically.
 
+use pyralog_kv::commands::{CROSS_SLOT_ERROR, Command, CommandResult};
+use pyralog_kv::limits::COMMAND_BYTES_MAX;
+use pyralog_kv::words::{CommandError, Words, refuse};
 use pyralog_wire::resp::{Reply, partition_of};
 
 use super::{RedisConnection, command};
-use crate::commands::{CROSS_SLOT_ERROR, Command, CommandResult};
-use crate::limits::COMMAND_BYTES_MAX;
-use crate::words::{CommandError, Words, refuse};
 
 /// The commands queued between `MULTI` and `EXEC`.
 #[derive(Default)]
@@ -24,7 +24,7 @@ impl RedisConnection {
     ) -> CommandResult {
         let partition = command.partition(words, self.partitions())?;
         let transaction = self.transaction.as_mut().expect("a transaction is open");
-        if command.run.is_none() {
+        if !command.has_handler() {
             return refuse("Command not allowed inside a transaction");
         }
         if partition

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_kafka::{BrokerInfo, LeaderLocation, PartitionLeader};
+use pyralog_links::Health;
 use pyralog_log::ids::{Epoch, LogId, PartitionId};
 use pyralog_replication::ids::{NodeId, PartitionKey};
 use pyralog_replication::limits::MEMBERS_MAX;
@@ -20,7 +21,6 @@ use pyralog_wire::message::{ListReplicas, ShardAddress};
 
 use crate::cluster::endpoints::{self, Endpoints};
 use crate::cluster::{Directory, ServingNode};
-use crate::links::Health;
 use crate::ownership;
 use crate::shard::Shard;
 

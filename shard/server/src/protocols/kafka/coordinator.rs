@@ -160,7 +160,7 @@ fn handle_member_request(shard: &Rc<Shard>, pending: PendingRequest, term: Term,
             now: now(),
             time: Timestamp::new(time::unix_us()),
             random: rng::entropy_u64(),
-            topics: &*catalog,
+            topics: &CatalogTopics(&catalog),
             cluster: shard.identity.cluster_id,
             session: session_timeout(shard),
         };
@@ -179,17 +179,20 @@ fn session_timeout(shard: &Shard) -> Duration {
     shard.config.kafka.as_ref().map_or(SESSION_TIMEOUT, |kafka| kafka.session_timeout)
 }
 
-impl Topics for Catalog {
+/// The catalog's logs as topics.
+struct CatalogTopics<'a>(&'a Catalog);
+
+impl Topics for CatalogTopics<'_> {
     fn version(&self) -> u64 {
-        self.version()
+        self.0.version()
     }
 
     fn find(&self, name: &str) -> Option<(LogId, u32)> {
-        self.by_name(name).map(|log| (log.id, log.config.partitions))
+        self.0.by_name(name).map(|log| (log.id, log.config.partitions))
     }
 
     fn names(&self) -> Box<dyn Iterator<Item = &str> + '_> {
-        Box::new(self.iter().map(|log| &*log.name))
+        Box::new(self.0.iter().map(|log| &*log.name))
     }
 }
 

@@ -11,6 +11,7 @@
 
 use std::rc::Rc;
 
+use pyralog_links::LinkError;
 use pyralog_replication::counters::{Command, CounterReservation};
 use pyralog_replication::ids::NodeId;
 use pyralog_replication::raft::LeaderLease;
@@ -24,10 +25,9 @@ use pyralog_wire::{ErrorCode, ErrorReply, Request, Retry};
 use super::{CounterOpenMode, State, obelisk_error, unknown};
 use crate::cluster::ServingNode;
 use crate::limits::{LEADER_LOOK, LEADER_WAIT};
-use crate::links::LinkError;
 use crate::ownership::{self, CATALOG_SHARD};
 use crate::request;
-use crate::service::{CoreReply, PendingRequest, busy};
+use crate::service::{CoreReply, PendingRequest, busy, forwarding_error};
 use crate::shard::inbox;
 use crate::shard::message::{ShardRequest, ShardResponse};
 use crate::shard::{Phase, Shard};
@@ -223,7 +223,7 @@ impl Shard {
             Err(LinkError::Unreachable(problem)) => {
                 Err(ErrorReply::new(ErrorCode::NotOwner, problem))
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(forwarding_error(error)),
         }
     }
 }

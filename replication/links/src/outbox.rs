@@ -1,0 +1,158 @@
+//! The send queue of one socket: encoded responses, and slices of records that are sent without copying.
+//!
+//! Small responses are appended to one vector, which is written to the socket in one piece and then reused. So a steady
+//! stream of acknowledgements allocates nothing, and a group commit costs one system call per connection.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use pyralog_log::budget::BudgetReservation;
+use pyralog_runtime::buffer::Slice;
+
+use crate::limits::COPY_BYTES_MAX;
+
+/// The bytes that one socket write combines. The limit keeps progress visible and lets other tasks use the core.
+pub const SEND_BYTES: usize = 1 << 20;
+/// The maximum number of pieces in one socket write.
+pub const SEND_PIECES: usize = 32;
+/// The capacity above which an emptied vector is freed instead of reused, in bytes.
+const SPARE_BYTES_MAX: usize = 256 << 10;
+
+/// A piece of the byte stream to the client.
+#[derive(Debug)]
+pub enum Piece {
+    /// Encoded frames.
+    Bytes(Vec<u8>),
+    /// Records in the buffers of a log on this core.
+    Records(Slice),
+    /// Records in the buffers of a log on another core.
+    Lent(Bytes),
+    /// A marker that is not sent. When the writer reaches it, the memory budget of the preceding pieces is released.
+    Release {
+        /// Releases the budget when it is dropped.
+        _held: BudgetReservation,
+    },
+}
+
+impl Piece {
+    /// Returns the bytes to send.
+    #[must_use]
+    #[inline]
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Bytes(bytes) => bytes,
+            Self::Records(slice) => slice,
+            Self::Lent(bytes) => bytes,
+            Self::Release { .. } => &[],
+        }
+    }
+}
+
+/// The send queue of one connection. The protocol state machine bounds its size, by admitting no request whose response
+/// would not fit.
+#[derive(Debug, Default)]
+pub struct Outbox {
+    pieces: VecDeque<Piece>,
+    spare: Vec<Vec<u8>>,
+}
+
+impl Outbox {
+    /// Returns the vector into which the next response is encoded: the last piece if it holds encoded bytes, or a new
+    /// piece.
+    #[inline]
+    pub fn tail(&mut self) -> &mut Vec<u8> {
+        if !matches!(self.pieces.back(), Some(Piece::Bytes(_))) {
+            let bytes = self.spare.pop().unwrap_or_default();
+            self.pieces.push_back(Piece::Bytes(bytes));
+        }
+        match self.pieces.back_mut() {
+            Some(Piece::Bytes(bytes)) => bytes,
+            _ => unreachable!("a piece of bytes was just pushed"),
+        }
+    }
+
+    /// Appends a piece to the queue.
+    #[inline]
+    pub fn push(&mut self, piece: Piece) {
+        self.pieces.push_back(piece);
+    }
+
+    /// Appends records to the queue. Short slices are copied next to their header, which saves a piece and releases
+    /// their write group buffer.
+    #[inline]
+    pub fn push_slices(&mut self, slices: Vec<Slice>) {
+        for slice in slices {
+            if slice.len() <= COPY_BYTES_MAX {
+                self.tail().extend_from_slice(&slice);
+            } else {
+                self.push(Piece::Records(slice));
+            }
+        }
+    }
+
+    /// Moves the next pieces into `pieces`. Stops at [`SEND_PIECES`] pieces, or once [`SEND_BYTES`] is reached.
+    #[inline]
+    pub fn take(&mut self, pieces: &mut Vec<Piece>) {
+        let mut bytes = 0;
+        while pieces.len() < SEND_PIECES
+            && bytes < SEND_BYTES
+            && let Some(piece) = self.pieces.pop_front()
+        {
+            bytes += piece.bytes().len();
+            pieces.push(piece);
+        }
+    }
+
+    /// Keeps a sent vector for later responses.
+    #[inline]
+    pub fn recycle(&mut self, mut bytes: Vec<u8>) {
+        if bytes.capacity() <= SPARE_BYTES_MAX && self.spare.len() < 2 {
+            bytes.clear();
+            self.spare.push(bytes);
+        }
+    }
+
+    /// Discards all queued pieces, because the client will not read them.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.pieces.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pyralog_log::budget::Budget;
+
+    #[test]
+    fn answers_share_a_piece_and_its_memory_comes_back() {
+        let mut outbox = Outbox::default();
+        outbox.tail().extend_from_slice(b"one");
+        outbox.tail().extend_from_slice(b"two");
+        let mut pieces = Vec::new();
+        outbox.take(&mut pieces);
+        assert_eq!(pieces.len(), 1);
+        assert_eq!(pieces[0].bytes(), b"onetwo");
+        let Some(Piece::Bytes(bytes)) = pieces.pop() else { panic!("bytes were pushed") };
+        let address = bytes.as_ptr();
+        outbox.recycle(bytes);
+        outbox.tail().push(1);
+        assert_eq!(outbox.tail().as_ptr(), address);
+    }
+
+    #[test]
+    fn a_hold_is_given_back_only_after_what_was_before_it() {
+        let budget = Budget::new(10);
+        let mut outbox = Outbox::default();
+        outbox.push(Piece::Bytes(vec![0; SEND_BYTES]));
+        let held = budget.try_take(10).expect("all of it is free");
+        outbox.push(Piece::Release { _held: held });
+        let mut pieces = Vec::new();
+        outbox.take(&mut pieces);
+        pieces.clear();
+        assert_eq!(budget.held(), 10, "the bytes before it filled the first write");
+        outbox.take(&mut pieces);
+        pieces.clear();
+        assert_eq!(budget.held(), 0);
+    }
+}

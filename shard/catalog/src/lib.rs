@@ -1,0 +1,540 @@
+//! The catalog of logs and accounts: a state machine that is driven by a command log and is identical on every core.
+//!
+//! Shard 0 proposes a command and appends it to the catalog's partition. Once the command is synced, shard 0 sends it
+//! to all cores, which call [`Catalog::apply`] in order. Only the commands determine the state: no clock, randomness or
+//! node setting does. So a restart replays to the same state, and consensus can replace "append and sync" without a
+//! change here. If a command is no longer valid when it is applied, every core rejects it in the same way, and only the
+//! version changes.
+//!
+//! Log ids are allocated in order and never reused, even after a deletion. So a directory or a producer session of a
+//! deleted log is never mistaken for one of a new log with the same name. Id 0 is the catalog itself.
+
+#![forbid(unsafe_code)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Bound;
+
+use pyralog_formats::ids::{LogId, Timestamp};
+use pyralog_wire::config::ConfigError;
+use pyralog_wire::message::{ChangeAccount, SpaceConfig, WrappedKey};
+use pyralog_wire::name::{self, NameError};
+use pyralog_wire::{LogConfig, limits as wire};
+
+use crate::limits::{CATALOG_BYTES_MAX, LOGS_MAX, PARTITIONS_TOTAL_MAX};
+
+pub mod limits;
+mod saved;
+mod size;
+mod spaces;
+mod stored;
+
+pub use pyralog_auth::Accounts;
+pub use stored::is_new_name;
+pub use stored::{MalformedCommand, decode, encode};
+
+/// A change to the catalog.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Command {
+    /// Creates a log with the next free id.
+    Create {
+        /// The name of the log.
+        name: String,
+        /// The configuration of the log.
+        config: LogConfig,
+        /// The time at which the proposer received the request.
+        created: Timestamp,
+    },
+    /// Creates a log that is encrypted at rest.
+    CreateEncrypted {
+        /// The name of the log.
+        name: String,
+        /// The configuration of the log.
+        config: LogConfig,
+        /// The time at which the proposer received the request.
+        created: Timestamp,
+        /// The log's encryption key, wrapped with a master key.
+        key: WrappedKey,
+    },
+    /// Replaces the wrapping of an encrypted log's key.
+    Rewrap {
+        /// The id of the log.
+        id: LogId,
+        /// The same key as before, in its new wrapping.
+        key: WrappedKey,
+    },
+    /// Replaces the configuration of a log.
+    Alter {
+        /// The id of the log.
+        id: LogId,
+        /// The complete new configuration.
+        config: LogConfig,
+    },
+    /// Adds partitions to a log.
+    AddPartitions {
+        /// The id of the log.
+        id: LogId,
+        /// The new total number of partitions.
+        partitions: u32,
+    },
+    /// Deletes a log permanently.
+    Delete {
+        /// The id of the log.
+        id: LogId,
+    },
+    /// Changes an account.
+    Account(ChangeAccount),
+    /// Creates a key-value space. The inner command creates its log.
+    CreateSpace(Box<Command>, SpaceConfig),
+    /// Replaces the configuration of a key-value space.
+    AlterSpace(LogId, SpaceConfig),
+}
+
+impl Command {
+    /// Returns the command that creates a log. The log is encrypted if `key` is set.
+    #[must_use]
+    pub fn create(
+        name: String,
+        config: LogConfig,
+        created: Timestamp,
+        key: Option<WrappedKey>,
+    ) -> Self {
+        match key {
+            Some(key) => Self::CreateEncrypted { name, config, created, key },
+            None => Self::Create { name, config, created },
+        }
+    }
+
+    /// Returns the entry and the key of the log that this command would create with `id`, or `None` if it creates no
+    /// log.
+    #[must_use]
+    pub fn creation(&self, id: LogId) -> Option<(LogEntry, Option<WrappedKey>)> {
+        let (name, config, created, key) = match self.clone() {
+            Self::Create { name, config, created } => (name, config, created, None),
+            Self::CreateEncrypted { name, config, created, key } => {
+                (name, config, created, Some(key))
+            }
+            Self::CreateSpace(creation, _) => return creation.creation(id),
+            _ => return None,
+        };
+        Some((LogEntry { id, name, config, created }, key))
+    }
+}
+
+/// The effect of an applied command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Applied {
+    /// This log was created.
+    Created(LogEntry),
+    /// The configuration of this log was changed.
+    Altered(LogEntry),
+    /// Partitions were added to this log.
+    Extended(LogEntry),
+    /// This log was deleted.
+    Deleted(LogEntry),
+    /// An account was changed.
+    Account,
+}
+
+/// The reason why the catalog rejects a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Refusal {
+    /// The name is invalid.
+    Name(NameError),
+    /// The configuration is invalid.
+    Config(ConfigError),
+    /// A log with this name already exists.
+    NameTaken {
+        /// The id of the existing log.
+        id: LogId,
+    },
+    /// No log has this id.
+    UnknownLog {
+        /// The unknown id.
+        id: LogId,
+    },
+    /// The command alters a fixed field. Storage and integrity are set at creation, and adding partitions is a separate
+    /// command.
+    Fixed {
+        /// The field that would change.
+        field: &'static str,
+    },
+    /// The command would reduce the number of partitions, which is not supported.
+    FewerPartitions {
+        /// The current number of partitions.
+        now: u32,
+    },
+    /// Partitions cannot be added, because the log indexes or compacts by key, which requires all records of a key in
+    /// one partition.
+    KeysWouldPart {
+        /// The feature of the log that prevents the change.
+        feature: &'static str,
+    },
+    /// A key-based feature cannot be enabled, because partitions were added and a key may have records in two of them.
+    KeysParted {
+        /// The feature that requires all records of a key in one partition.
+        feature: &'static str,
+    },
+    /// The account change is invalid, for the given reason.
+    Account(String),
+    /// The change is invalid for a key-value space, for the given reason.
+    Space(String),
+    /// The node has reached the maximum number of logs.
+    TooManyLogs,
+    /// The logs and accounts together would exceed the bytes available in a snapshot.
+    TooLarge,
+    /// The node would exceed the maximum number of partitions.
+    TooManyPartitions {
+        /// The number of partitions that can still be added.
+        free: u64,
+    },
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Name(error) => error.fmt(formatter),
+            Self::Config(error) => error.fmt(formatter),
+            Self::NameTaken { id } => {
+                write!(formatter, "a log with this name already exists (id {id})")
+            }
+            Self::UnknownLog { id } => write!(formatter, "there is no log with id {id}"),
+            Self::Fixed { field } => {
+                write!(formatter, "{field} is fixed at creation: create another log")
+            }
+            Self::FewerPartitions { now } => write!(
+                formatter,
+                "the log has {now} partitions, and none can be removed: create a log with fewer \
+                 partitions and copy the records"
+            ),
+            Self::KeysWouldPart { feature } => write!(
+                formatter,
+                "cannot add partitions to a log with {feature}: keys would move to other \
+                 partitions, away from their earlier records. Create a log with more partitions \
+                 and copy the records"
+            ),
+            Self::KeysParted { feature } => write!(
+                formatter,
+                "partitions were added to the log, so a key may have records in two of them, and \
+                 {feature} would give wrong results: create another log with {feature} and copy \
+                 the records"
+            ),
+            Self::Account(reason) | Self::Space(reason) => formatter.write_str(reason),
+            Self::TooManyLogs => {
+                write!(formatter, "the limit of {LOGS_MAX} logs is reached: delete some first")
+            }
+            Self::TooLarge => write!(
+                formatter,
+                "the definitions of all logs and accounts are limited to {} MiB: delete logs or \
+                 accounts, or replace grants with roles and prefixes",
+                CATALOG_BYTES_MAX >> 20
+            ),
+            Self::TooManyPartitions { free } => write!(
+                formatter,
+                "a node holds at most {PARTITIONS_TOTAL_MAX} partitions, and only {free} more can \
+                 be added: use fewer partitions or delete logs"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+/// The catalog's entry for a log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogEntry {
+    /// The id of the log.
+    pub id: LogId,
+    /// The name.
+    pub name: String,
+    /// The configuration of the log.
+    pub config: LogConfig,
+    /// The time at which the log was created.
+    pub created: Timestamp,
+}
+
+/// The logs of the cluster. Every core holds a replica, and the replica on shard 0 is updated first.
+///
+/// Invariant: `names` and `logs` describe the same logs, all ids are below `next_id`, `partitions` is the sum over
+/// `logs`, and `parted` is a subset of `logs`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Catalog {
+    logs: BTreeMap<LogId, LogEntry>,
+    names: BTreeMap<String, LogId>,
+    /// The logs to which partitions were added, so that a key may have records in two partitions.
+    parted: BTreeSet<LogId>,
+    /// The wrapped keys of the encrypted logs.
+    keys: BTreeMap<LogId, WrappedKey>,
+    spaces: BTreeMap<LogId, SpaceConfig>,
+    accounts: Accounts,
+    next_id: u64,
+    partitions: u64,
+    version: u64,
+}
+
+impl Default for Catalog {
+    fn default() -> Self {
+        Self {
+            logs: BTreeMap::new(),
+            names: BTreeMap::new(),
+            parted: BTreeSet::new(),
+            keys: BTreeMap::new(),
+            spaces: BTreeMap::new(),
+            accounts: Accounts::default(),
+            next_id: 1,
+            partitions: 0,
+            version: 0,
+        }
+    }
+}
+
+impl Catalog {
+    /// Applies the next command. The same commands produce the same state and the same results on every core.
+    ///
+    /// # Errors
+    /// Returns a [`Refusal`] if the command is invalid in the current state. In that case only [`Catalog::version`]
+    /// changes.
+    ///
+    /// # Panics
+    /// Panics only if the catalog's invariant is broken.
+    pub fn apply(&mut self, command: &Command) -> Result<Applied, Refusal> {
+        self.version += 1;
+        self.check(command)?;
+        let mut command = command;
+        if let Command::CreateSpace(creation, config) = command {
+            self.spaces.insert(LogId::new(self.next_id), *config);
+            command = creation;
+        }
+        let applied = match command {
+            Command::CreateSpace(..) => {
+                unreachable!("the inner command of a key-value space creates a log")
+            }
+            Command::AlterSpace(id, config) => {
+                self.spaces.insert(*id, *config);
+                Applied::Altered(self.logs[id].clone())
+            }
+            Command::Create { name, config, created } => self.create(name, *config, *created),
+            Command::CreateEncrypted { name, config, created, key } => {
+                self.keys.insert(LogId::new(self.next_id), key.clone());
+                self.create(name, *config, *created)
+            }
+            Command::Rewrap { id, key } => {
+                self.keys.insert(*id, key.clone());
+                Applied::Altered(self.logs[id].clone())
+            }
+            Command::Alter { id, config } => {
+                let entry = self.logs.get_mut(id).expect("checked above");
+                entry.config = *config;
+                Applied::Altered(entry.clone())
+            }
+            Command::AddPartitions { id, partitions } => {
+                let entry = self.logs.get_mut(id).expect("checked above");
+                let added = partitions - entry.config.partitions;
+                if added > 0 {
+                    self.partitions += u64::from(added);
+                    self.parted.insert(*id);
+                    entry.config.partitions = *partitions;
+                }
+                Applied::Extended(entry.clone())
+            }
+            Command::Delete { id } => {
+                let entry = self.logs.remove(id).expect("checked above");
+                self.names.remove(&entry.name).expect("names and logs describe the same logs");
+                self.partitions -= u64::from(entry.config.partitions);
+                self.parted.remove(id);
+                self.keys.remove(id);
+                self.spaces.remove(id);
+                Applied::Deleted(entry)
+            }
+            Command::Account(change) => {
+                self.accounts.apply(change);
+                Applied::Account
+            }
+        };
+        assert_eq!(self.names.len(), self.logs.len(), "names and logs describe the same logs");
+        Ok(applied)
+    }
+
+    /// Checks whether a command would be accepted now. The proposer calls this before it persists the command.
+    ///
+    /// # Errors
+    /// Returns the [`Refusal`] that [`Catalog::apply`] would return.
+    pub fn check(&self, command: &Command) -> Result<(), Refusal> {
+        match command {
+            Command::Create { name, config, .. }
+            | Command::CreateEncrypted { name, config, .. } => self.check_create(name, config),
+            Command::Rewrap { id, .. } => {
+                self.key(*id).map(drop).ok_or(Refusal::UnknownLog { id: *id })
+            }
+            Command::CreateSpace(creation, config) => self.check_new_space(creation, config),
+            Command::AlterSpace(id, config) => self.check_space(self.known(*id)?, config, false),
+            Command::Alter { id, .. } | Command::AddPartitions { id, .. }
+                if self.spaces.contains_key(id) =>
+            {
+                Err(Refusal::Space(
+                    "the log is a key-value space: use `pyralog kv alter` to change it".into(),
+                ))
+            }
+            Command::Alter { id, config } => self.check_alter(*id, config),
+            Command::AddPartitions { id, partitions } => self.check_add(*id, *partitions),
+            Command::Delete { id } => self.known(*id).map(drop),
+            Command::Account(change) => self.accounts.check(change).map_err(Refusal::Account),
+        }
+    }
+
+    fn known(&self, id: LogId) -> Result<&LogEntry, Refusal> {
+        self.get(id).ok_or(Refusal::UnknownLog { id })
+    }
+
+    fn check_alter(&self, id: LogId, config: &LogConfig) -> Result<(), Refusal> {
+        config.check().map_err(Refusal::Config)?;
+        let now = self.known(id)?.config;
+        let fixed = [
+            ("partitions", now.partitions != config.partitions),
+            ("storage", now.storage != config.storage),
+            ("integrity", now.integrity != config.integrity),
+        ];
+        if let Some((field, _)) = fixed.into_iter().find(|(_, changes)| *changes) {
+            return Err(Refusal::Fixed { field });
+        }
+        match key_based_feature(config) {
+            Some(feature) if self.parted.contains(&id) => Err(Refusal::KeysParted { feature }),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_add(&self, id: LogId, partitions: u32) -> Result<(), Refusal> {
+        let now = self.known(id)?.config;
+        LogConfig { partitions, ..now }.check().map_err(Refusal::Config)?;
+        if partitions < now.partitions {
+            return Err(Refusal::FewerPartitions { now: now.partitions });
+        }
+        let added = partitions - now.partitions;
+        match key_based_feature(&now) {
+            Some(feature) if added > 0 => Err(Refusal::KeysWouldPart { feature }),
+            _ => self.check_room(added),
+        }
+    }
+
+    /// Checks that `added` more partitions stay within the node's limit.
+    fn check_room(&self, added: u32) -> Result<(), Refusal> {
+        let free = PARTITIONS_TOTAL_MAX - self.partitions;
+        if u64::from(added) > free { Err(Refusal::TooManyPartitions { free }) } else { Ok(()) }
+    }
+
+    fn check_create(&self, name: &str, config: &LogConfig) -> Result<(), Refusal> {
+        name::check_new(name).map_err(Refusal::Name)?;
+        config.check().map_err(Refusal::Config)?;
+        if let Some(id) = self.names.get(name) {
+            return Err(Refusal::NameTaken { id: *id });
+        }
+        if self.logs.len() >= LOGS_MAX {
+            return Err(Refusal::TooManyLogs);
+        }
+        self.check_room(config.partitions)
+    }
+
+    fn create(&mut self, name: &str, config: LogConfig, created: Timestamp) -> Applied {
+        let id = LogId::new(self.next_id);
+        let entry = LogEntry { id, name: name.to_string(), config, created };
+        self.next_id += 1;
+        self.partitions += u64::from(config.partitions);
+        self.names.insert(entry.name.clone(), id);
+        let replaced = self.logs.insert(id, entry.clone());
+        assert!(replaced.is_none(), "id {id} was allocated twice");
+        Applied::Created(entry)
+    }
+
+    /// Returns the wrapped key of a log, if the log is encrypted.
+    #[must_use]
+    pub fn key(&self, id: LogId) -> Option<&WrappedKey> {
+        self.keys.get(&id)
+    }
+
+    /// Returns the users, roles and tokens.
+    #[must_use]
+    pub fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
+    /// Returns whether this id was ever allocated, even if its log has since been deleted.
+    #[must_use]
+    pub fn has_allocated_id(&self, id: LogId) -> bool {
+        id.get() < self.next_id
+    }
+
+    /// Returns the log with this id.
+    #[must_use]
+    pub fn get(&self, id: LogId) -> Option<&LogEntry> {
+        self.logs.get(&id)
+    }
+
+    /// Returns the log with this name.
+    #[must_use]
+    pub fn by_name(&self, name: &str) -> Option<&LogEntry> {
+        self.names.get(name).and_then(|id| self.logs.get(id))
+    }
+
+    /// Returns all logs, ordered by id.
+    pub fn iter(&self) -> impl Iterator<Item = &LogEntry> {
+        self.logs.values()
+    }
+
+    /// Returns a page of the logs whose names begin with `prefix` and sort bytewise after `after`, and whether more
+    /// follow. A page has at most [`wire::LIST_PAGE_LOGS_MAX`] logs.
+    #[must_use]
+    pub fn page(&self, prefix: &str, after: &str, limit: u32) -> (Vec<&LogEntry>, bool) {
+        let limit = usize::try_from(limit.clamp(1, wire::LIST_PAGE_LOGS_MAX)).unwrap_or(1);
+        let start = if after >= prefix && !after.is_empty() {
+            Bound::Excluded(after)
+        } else {
+            Bound::Included(prefix)
+        };
+        let mut found = self
+            .names
+            .range::<str, _>((start, Bound::Unbounded))
+            .take_while(|(name, _)| name.starts_with(prefix));
+        let page: Vec<_> = found.by_ref().take(limit).map(|(_, id)| &self.logs[id]).collect();
+        let more = found.next().is_some();
+        (page, more)
+    }
+
+    /// Returns the number of logs.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.logs.len()
+    }
+
+    /// Returns whether the catalog has no logs.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.logs.is_empty()
+    }
+
+    /// Returns the total number of partitions of all logs.
+    #[must_use]
+    pub fn partitions(&self) -> u64 {
+        self.partitions
+    }
+
+    /// Returns the number of commands applied or rejected so far. Clients compare it to find which of two views is
+    /// older.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+}
+
+/// Returns the feature of a log, if any, that requires all records of a key in one partition.
+const fn key_based_feature(config: &LogConfig) -> Option<&'static str> {
+    match (config.compaction.is_on, config.key_index) {
+        (true, _) => Some("compaction"),
+        (false, true) => Some("a key index"),
+        (false, false) => None,
+    }
+}
+
+#[cfg(test)]
+mod account_tests;
+#[cfg(test)]
+mod tests;

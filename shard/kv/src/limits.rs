@@ -1,0 +1,87 @@
+//! The limits of key-value spaces, each with its unit and derivation.
+
+use std::time::Duration;
+
+use pyralog_formats::limits::{Limit, declare_limits};
+
+declare_limits! {
+    /// All limits, in the order in which they are printed.
+    list LISTED;
+
+    /// Maximum length of a key, a field, a member, or a group name and consumer name combined. Each is stored in a
+    /// record key.
+    pub const KEY_BYTES_MAX: usize = 60 << 10, "bytes";
+
+    /// Maximum size of a string, an element or a stream entry. Each is stored as a record value.
+    pub const VALUE_BYTES_MAX: usize = pyralog_formats::limits::VALUE_BYTES_MAX, "bytes";
+
+    /// Maximum size of a command or transaction. It must fit into one request payload together with the preceding
+    /// commands.
+    pub const COMMAND_BYTES_MAX: usize = 15 << 20, "bytes";
+
+    /// Maximum size of a reply. It must fit into one response payload together with the preceding replies.
+    pub const REPLY_BYTES_MAX: usize = 15 << 20, "bytes";
+
+    /// Maximum number of words in a command: its name and its arguments.
+    pub const WORDS_MAX: usize = 1 << 20, "words";
+
+    /// Maximum length of a command argument from an unauthenticated client, as in Redis.
+    pub const STRANGER_WORD_BYTES_MAX: usize = 16 << 10, "bytes";
+
+    /// Maximum number of commands that a core executes in one step. Simple commands take about 0.2 ms in total.
+    pub const STEP_COMMANDS_MAX: usize = 128, "commands";
+
+    /// Maximum number of keys or elements processed in one step of scanning, expiring or freeing.
+    pub const STEP_KEYS_MAX: usize = 256, "keys";
+
+    /// Maximum length of a pattern. Matching can take time proportional to the pattern length times the key length.
+    pub const PATTERN_BYTES_MAX: usize = 1 << 10, "bytes";
+
+    /// Maximum size of a partition's changes that are waiting to be appended to its log. Above it, writes are rejected.
+    /// Changing one bit of a long string writes the whole string.
+    pub const WAITING_BYTES_MAX: usize = 256 << 20, "bytes";
+
+    /// Maximum size of the changes and messages of one transaction or script, counting 128 extra bytes for each. They
+    /// stay in memory until the commit.
+    pub const TRANSACTION_BYTES_MAX: usize = WAITING_BYTES_MAX, "bytes";
+
+    /// Maximum number of keys in a partition. The table addresses each key with 26 bits.
+    pub const KEYS_MAX: usize = (1 << 26) - 1, "keys";
+
+    /// Number of databases whose key-value spaces are created automatically on first use. Redis has the same number of
+    /// databases.
+    pub const DATABASES_MADE_MAX: u16 = 16, "databases";
+
+    /// Maximum size of the messages queued for a subscriber. Above it, the subscriber is disconnected. The messages are
+    /// sent as one response payload.
+    pub const MAILBOX_BYTES_MAX: usize = 8 << 20, "bytes";
+
+    /// Maximum time that messages are kept for a subscriber that does not poll for them.
+    pub const MAILBOX_TIME_MAX: Duration = Duration::from_mins(1), "ms";
+
+    /// Maximum run time of a script, or of all scripts in a transaction. A running script blocks its core.
+    pub const SCRIPT_TIME_MAX: Duration = Duration::from_secs(1), "ms";
+
+    /// Maximum memory used by the scripts of a partition.
+    pub const SCRIPT_BYTES_MAX: usize = 64 << 20, "bytes";
+
+    /// Maximum number of values in one `cjson` or `cmsgpack` document. Each uses about 128 bytes outside the
+    /// interpreter during conversion.
+    pub const SCRIPT_VALUES_MAX: usize = SCRIPT_BYTES_MAX / 128, "values";
+
+    /// Maximum number of scripts cached per partition. Clients resend a script that is no longer cached.
+    pub const SCRIPTS_MAX: usize = 1000, "scripts";
+
+    /// Lease of a blocking command forwarded by another node. If that node does not renew it in time, the command pops
+    /// nothing. The lease is longer than a script can delay a renewal, and no longer than a link takes to fail.
+    pub const WAIT_LEASE: Duration = Duration::from_secs(2), "ms";
+
+    /// Maximum time to retry a request that no partition leader could accept. It is longer than a failover takes.
+    pub const PATIENCE: Duration = Duration::from_secs(5), "ms";
+}
+
+/// Returns all limits, in the order in which they are printed.
+#[must_use]
+pub fn limits() -> Vec<Limit> {
+    LISTED.to_vec()
+}

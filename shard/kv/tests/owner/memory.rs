@@ -1,0 +1,163 @@
+//! Tests the memory budget, eviction and expiry.
+
+use fastrand::Rng;
+use pyralog_kv::limits::STEP_KEYS_MAX;
+use pyralog_wire::message::{Eviction, SpaceConfig};
+use pyralog_wire::resp::Reply;
+
+use super::{NOW_MS, Partition};
+
+const BUDGET: u64 = 1 << 20;
+
+fn cache(evict: Eviction) -> Partition {
+    Partition::new(
+        SpaceConfig { memory_bytes: BUDGET, evict, ..SpaceConfig::default() },
+        false,
+        NOW_MS,
+    )
+}
+
+/// Reads a key, and writes it on a miss. Returns whether the read was a hit.
+fn read_through(cache: &mut Partition, key: &str) -> bool {
+    let is_hit = cache.run(&["get", key]) != Reply::Null;
+    if !is_hit {
+        cache.run(&["set", key, &"v".repeat(100)]);
+    }
+    is_hit
+}
+
+#[test]
+fn a_key_of_16_bytes_with_a_value_of_100_takes_at_most_160() {
+    let mut partition = Partition::new(SpaceConfig::default(), false, NOW_MS);
+    for key in 1..=130_000_u64 {
+        partition.run(&["set", &format!("{key:016}"), &"v".repeat(100)]);
+        assert!(key < 50_000 || partition.owner.stats().memory_bytes <= 160 * key, "{key}");
+    }
+}
+
+#[test]
+fn the_budget_holds_while_the_sizes_of_values_change() {
+    for evict in Eviction::ALL {
+        let (mut cache, mut rng) = (cache(evict), Rng::with_seed(1));
+        for step in 0..30_000_usize {
+            let (key, value) = (rng.u16(..).to_string(), "v".repeat(rng.usize(..10 + step / 10)));
+            let reply = match step % 5 {
+                0 => cache.run(&["rpush", &key[..1], &value]),
+                1 => cache.run(&["hset", &format!("h{key}"), "f", &value]),
+                _ => cache.run(&["set", &format!("s{key}"), &value]),
+            };
+            let is_full = matches!(&reply, Reply::Error(text) if text.starts_with("OOM"));
+            assert!(evict == Eviction::Refuse || !is_full);
+            // A command may exceed the budget by allocating a page and doubling the capacity of a collection.
+            assert!(cache.owner.stats().memory_bytes <= BUDGET + BUDGET / 50, "{evict} at {step}");
+        }
+        let stats = cache.owner.stats();
+        assert!(stats.memory_bytes > BUDGET * 3 / 4);
+        assert_eq!(stats.evicted_keys == 0, evict == Eviction::Refuse);
+    }
+}
+
+#[test]
+fn each_way_to_evict_keeps_what_it_promises() {
+    let kept = |evict, is_read_on: bool| {
+        let mut cache = cache(evict);
+        let hot = |cache: &mut Partition| {
+            (0..500).filter(|key| read_through(cache, &format!("hot{key}"))).count()
+        };
+        (0..8).for_each(|_| assert!(hot(&mut cache) % 500 == 0));
+        for key in 0..30_000 {
+            cache.run(&["set", &key.to_string(), &"v".repeat(100), "ex", "100"]);
+            if is_read_on && key % 1000 == 0 {
+                hot(&mut cache);
+            }
+        }
+        hot(&mut cache)
+    };
+    assert!(kept(Eviction::Lru, true) >= 495);
+    assert!(kept(Eviction::Lru, false) <= 5, "a scan pushes everything out");
+    assert!(kept(Eviction::Lfu, false) >= 495);
+    assert!(kept(Eviction::Ttl, false) >= 495);
+}
+
+#[test]
+fn keys_that_expire_together_go_a_few_at_a_time_and_give_their_memory_back() {
+    let mut partition =
+        Partition::new(SpaceConfig { ttl_ms: 1000, ..SpaceConfig::default() }, false, NOW_MS);
+    for key in 0..50_000 {
+        partition.line(&format!("set {key} v"));
+    }
+    partition.line("set stays v ex 2");
+    partition.pass(1001);
+    let mut left = partition.owner.stats();
+    let full = left.memory_bytes;
+    while left.keys > 1 {
+        partition.tidy();
+        let before = std::mem::replace(&mut left, partition.owner.stats());
+        assert!((1..=STEP_KEYS_MAX as u64).contains(&(before.keys - left.keys)));
+    }
+    assert!(left.memory_bytes < full / 8, "{left:?}");
+    assert_eq!(partition.line("pttl stays"), Reply::Integer(999));
+}
+
+#[test]
+fn a_scan_has_each_key_once_that_stays_while_others_come_and_go() {
+    let mut partition = Partition::new(SpaceConfig::default(), false, NOW_MS);
+    for key in 0..3000 {
+        partition.line(&format!("set stays{key} v"));
+    }
+    let (mut cursor, mut found, mut rng) = (b"0".to_vec(), Vec::new(), Rng::with_seed(1));
+    loop {
+        let Reply::List(page) = partition.run(&[&b"scan"[..], &cursor, b"match", b"stays*"]) else {
+            panic!()
+        };
+        let [Reply::Bytes(next), Reply::List(keys)] = &page[..] else { panic!("{page:?}") };
+        found.extend(keys.iter().map(|key| format!("{key:?}")));
+        if next == b"0" {
+            break;
+        }
+        cursor.clone_from(next);
+        for _ in 0..10 {
+            partition.line(&format!("set {} v", rng.u16(..20_000)));
+            partition.line(&format!("del {}", rng.u16(..20_000)));
+        }
+    }
+    let count = found.len();
+    found.sort();
+    found.dedup();
+    assert_eq!((count, found.len()), (3000, 3000));
+}
+
+#[test]
+fn a_space_that_fills_up_refuses_whole_transactions_and_scripts() {
+    let set = |key: &str| format!("*3\r\n$3\r\nset\r\n${}\r\n{key}\r\n$1\r\nv\r\n", key.len());
+    let script =
+        "redis.call('set', KEYS[1], 'v') return redis.call('set', KEYS[2], string.rep('v', 900))";
+    for is_script in [false, true] {
+        let (mut cache, mut pairs) = (cache(Eviction::Refuse), 0);
+        loop {
+            let (a, b) = (format!("a{pairs}"), format!("b{pairs:099}"));
+            let reply = if is_script {
+                cache.run(&["eval", script, "2", &a, &b])
+            } else {
+                cache.run(&["commit", &(set(&a) + &set(&b))])
+            };
+            if matches!(reply, Reply::Error(text) if text.contains("OOM")) {
+                break;
+            }
+            pairs += 1;
+            assert_eq!(cache.owner.stats().keys, 2 * pairs);
+        }
+        assert_eq!(cache.owner.stats().keys, 2 * pairs);
+    }
+}
+
+#[test]
+fn consumers_of_a_stream_count_against_the_budget() {
+    let mut cache = cache(Eviction::Refuse);
+    cache.line("xgroup create s g 0 mkstream");
+    let made = (0..2000).filter(|name| {
+        cache.line(&format!("xgroup createconsumer s g {name}")) == Reply::Integer(1)
+    });
+    assert!((900..1024).contains(&made.count()));
+    assert_eq!(cache.line("xreadgroup group g 0 streams s >"), Reply::Null);
+}
