@@ -311,8 +311,8 @@ mod tests {
         }
         for (text, problem) in [
             ("read", "such as"),
-            ("own:log:a", "none of read, write, manage, admin"),
-            ("read:topic:a", "none of log, group"),
+            ("own:log:a", "not one of read, write, manage, admin"),
+            ("read:topic:a", "not one of log, group"),
             ("read:log", "say which log"),
             ("read:server:x", "has no names"),
             ("read:group:**", "only at the end"),
@@ -329,7 +329,7 @@ mod tests {
         let refused = rights(&[]).require(Write, Scope::Log, "orders").unwrap_err();
         assert_eq!(
             refused.message,
-            "bob+ci lacks write:log:orders, and so does the role staff: an admin gives it with `pyralog grant bob \
+            "bob+ci lacks write:log:orders, and so does the role staff: an admin can grant it with `pyralog grant bob \
              'write:log:orders'`"
         );
     }

@@ -381,7 +381,7 @@ mod tests {
     #[test]
     fn a_directory_that_is_not_there_is_not_made() {
         let error = Location::open(&StoreConfig::new("file:///nowhere/at/all")).unwrap_err();
-        assert!(error.to_string().contains("mount what belongs there"), "{error}");
+        assert!(error.to_string().contains("mount its file system"), "{error}");
     }
 
     #[test]

@@ -203,7 +203,7 @@ fn results_that_moved_more_than_the_ceilings_are_no_noise() {
 fn claims_are_put_beside_what_chance_would_claim() {
     let comparison = compare(&sample::file(1, 5), &sample::faster(2, 5, 1.3));
     assert!(
-        warned(&comparison, "would by chance alone: believe what repeats"),
+        warned(&comparison, "would by chance alone: trust only reproducible differences"),
         "{:?}",
         comparison.warnings
     );

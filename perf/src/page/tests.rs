@@ -40,7 +40,7 @@ fn several_results_are_drawn_over_each_other_and_compared() {
     let page = html(&[sample::file(1, 5), sample::faster(2, 5, 1.3)]);
     for part in [
         "<span class=\"h0\">A ack</span> <span class=\"h1\">B ack</span>",
-        "<h2>B beside A</h2>",
+        "<h2>B compared with A</h2>",
         "<td>faster (p ",
     ] {
         assert!(page.contains(part), "{part} is missing");

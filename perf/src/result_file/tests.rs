@@ -45,7 +45,7 @@ fn a_file_larger_than_any_result_is_refused_unread() {
     assert!(
         problem
             .to_string()
-            .ends_with("larger than 64 MiB, which no result is: is it the right file?")
+            .ends_with("larger than 64 MiB, the limit for a result: is it the right file?")
     );
 }
 
@@ -60,7 +60,7 @@ fn another_version_is_named_with_what_to_do() {
     let problem = parse(Path::new("a.json"), b"{}").unwrap_err().to_string();
     assert_eq!(
         problem,
-        "a.json: no file of `pyralog bench`: it has no \"format\"; expected \"pyralog-bench/2\""
+        "a.json: not a result of `pyralog bench`: it has no \"format\"; expected \"pyralog-bench/2\""
     );
 }
 
@@ -75,7 +75,7 @@ fn what_is_no_document_is_refused_with_its_place() {
 
 #[test]
 fn what_contradicts_itself_is_refused() {
-    let first = |text: &str| format!("a.json: contradicts itself: {text}");
+    let first = |text: &str| format!("a.json: inconsistent result: {text}");
     let of_run =
         |text: &str| first(&format!("scenario \"ingest-1k-synced\", repetition 0: {text}"));
     assert_eq!(

@@ -455,7 +455,7 @@ fn changes_of_accounts_hold_on_open_connections() {
     let root = world.client(ROOT);
     root.change_account(ChangeAccount::Password("ann".into(), root.verifier("new"))).unwrap();
     assert_eq!(socket.ask("query.execute", &query)["error"]["code"], -32001);
-    assert_refused(postgres.ask(ORDERS), "28P01", "another password");
+    assert_refused(postgres.ask(ORDERS), "28P01", "password was changed");
     assert_refused(world.sql(Door::Http, ANN, ORDERS), "401", "wrong name or password");
     world.sql(Door::Http, TOKEN, ORDERS).unwrap();
     root.change_account(ChangeAccount::Expire("ann+ci".into(), Some(Timestamp::new(1)))).unwrap();

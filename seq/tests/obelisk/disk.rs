@@ -90,7 +90,7 @@ fn a_file_cut_by_somebody_else_is_refused_and_one_grown_meanwhile_is_not_cut() {
         let other = std::fs::OpenOptions::new().write(true).open(path).unwrap();
         other.set_len(1 << 30).unwrap();
         let error = obelisk.extend_to(1001).await.unwrap_err();
-        assert!(error.is_retryable() && error.to_string().contains("somebody else"), "{error}");
+        assert!(error.is_retryable() && error.to_string().contains("another program"), "{error}");
         obelisk.extend_to((1 << 30) + 1).await.unwrap();
         drop(obelisk);
         other.set_len(999).unwrap();

@@ -558,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "an event at 2 ns after one at 3 ns")]
+    #[should_panic(expected = "an event at 2 ns was recorded after an event at 3 ns")]
     fn time_does_not_go_back() {
         let mut history = History::new();
         history.push(3, Participant::World, Kind::FaultsStopped);

@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         for (template, message) in [
-            ("{offest}", "unknown field {offest}; there are partition, offset"),
+            ("{offest}", "unknown field {offest}; valid fields are partition, offset"),
             ("{offset", "a `{` has no `}`"),
             ("\\x", "unknown escape \\x"),
             ("end\\", "a lone \\ at the end"),

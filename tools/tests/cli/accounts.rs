@@ -39,7 +39,7 @@ fn the_first_user_is_logged_in_and_gets_back_in_on_the_machine() {
     bob(&["log", "create", "a"]).text();
     assert_eq!(bob(&["user", "list", "--json"]).json().as_array().unwrap().len(), 3, "not Ann");
     assert!(ann(&["user", "remove", "ann"]).failed(1).contains("no admin would be left"));
-    assert!(ann(&["grant", "bob", "read:topic:a"]).failed(2).contains("none of log, group"));
+    assert!(ann(&["grant", "bob", "read:topic:a"]).failed(2).contains("not one of log, group"));
 
     fs::remove_file(&logins).unwrap();
     let elsewhere = place.path().to_str().unwrap();

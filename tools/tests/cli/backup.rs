@@ -111,7 +111,7 @@ fn a_changed_byte_of_a_backup_is_found() {
     std::fs::write(&file, &sound[..sound.len() - 64]).unwrap();
     verify(&directory).failed(4);
     let message = backup(&served, &directory, &[]).failed(1);
-    assert!(message.contains("another length"), "{message}");
+    assert!(message.contains("wrong length"), "{message}");
     std::fs::write(&file, &sound).unwrap();
     verify(&directory).json();
     let manifest = directory.join("manifest");
@@ -172,7 +172,7 @@ fn another_cluster_and_another_history_are_refused() {
     assert!(message.contains("history of events partition 0"), "{message}");
     served.run_with(&["produce", "events"], &lines(2000, 3000)).text();
     let message = backup(&served, &directory, &[]).failed(1);
-    assert!(message.contains("holds another record"), "{message}");
+    assert!(message.contains("holds a different record"), "{message}");
     served.stop();
 
     let other = RunningTestServer::fresh();

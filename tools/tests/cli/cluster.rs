@@ -108,7 +108,7 @@ fn a_new_token_ends_the_old_one_and_a_removed_node_comes_back_with_neither() {
     let refused = run(&flags).failed(1);
     assert!(refused.contains("was removed from its cluster"), "{refused}");
     let refused = cluster.join(3, &cluster.token).failed(2);
-    assert!(refused.contains("the token is not that of this cluster"), "{refused}");
+    assert!(refused.contains("the token is not valid for this cluster"), "{refused}");
 
     cluster.join(3, &new).text();
     cluster.nodes.push(cluster.serve(3));

@@ -222,7 +222,7 @@ fn a_server_that_was_put_back_to_an_older_state_is_refused_though_its_log_is_com
     let served = start(&older);
     write(&served, 100, 201);
     let refused = served.run(&["backup", path(&copy), "-q"]).failed(1);
-    assert!(refused.contains("is another one"), "{refused}");
+    assert!(refused.contains("differs from the backup"), "{refused}");
 }
 
 #[test]

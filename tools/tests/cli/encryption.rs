@@ -176,7 +176,7 @@ fn a_program_may_print_the_master_keys_and_what_is_wrong_is_said() {
     assert_eq!(read(&served, "a", &[]), "v\n");
     served.run(&["log", "create", "plain"]).text();
     for (command, words) in [
-        (&["log", "create", "b", "--encrypt", "absent"][..], "it has failed"),
+        (&["log", "create", "b", "--encrypt", "absent"][..], "the command failed"),
         (&["log", "create", "b", "--encrypt", "short"], "openssl rand"),
         (&["log", "create", "b", "--encrypt", "../data/node"], "begins with a letter"),
         (&["log", "create", "plain", "--encrypt", "old", "--if-not-exists"], "is not encrypted"),

@@ -42,7 +42,7 @@ fn a_group_goes_on_where_it_stopped() {
     served.run_with(&["produce", "x", "-q"], b"new\n").text();
     let done = served.run(&[&READ[..], &["--from", "earliest"]].concat());
     assert!(
-        done.stderr.contains("`pyralog group reset g x --to earliest` moves it"),
+        done.stderr.contains("`pyralog group reset g x --to earliest` resets the offsets"),
         "{}",
         done.stderr
     );
@@ -99,7 +99,7 @@ fn of_two_consumers_the_former_ends_and_says_why() {
     let served = served(5);
     let (child, _lines) = following(&served, 5);
     let done = served.run(&READ);
-    assert!(done.stderr.contains("takes the group over from pyralog/"), "{}", done.stderr);
+    assert!(done.stderr.contains("takes over the group from pyralog/"), "{}", done.stderr);
     let output = child.wait_with_output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{said}");
@@ -116,7 +116,7 @@ fn a_log_that_was_created_again_is_read_from_its_beginning() {
     served.run_with(&["produce", "x", "-q"], b"again\n").text();
     assert_eq!(served.run(&["group", "list", "--json"]).json()[0]["state"], "log replaced");
     let done = served.run(&READ);
-    assert!(done.stderr.contains("deleted and created again"), "{}", done.stderr);
+    assert!(done.stderr.contains("deleted and recreated"), "{}", done.stderr);
     assert_eq!(done.text(), "again\n");
 }
 

@@ -15,5 +15,5 @@ fn a_receipt_cannot_put_words_into_the_mouth_of_who_verifies_it() {
     let said = run(&["verify", receipt, file]).text();
     assert_eq!(said.lines().filter(|line| line.starts_with("signed by")).count(), 1, "{said}");
     assert!(!said.chars().any(|c| c.is_control() && c != '\n'), "{said:?}");
-    assert!(said.contains("the receipt's own word"), "{said}");
+    assert!(said.contains("from the receipt itself"), "{said}");
 }

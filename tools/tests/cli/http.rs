@@ -303,7 +303,7 @@ fn mistakes_are_answered_with_what_to_do() {
     for (answer, status, words) in [
         (get(&served, "/logs/b/records"), 404, "pyralog log create b"),
         (get(&served, "/logs/a%2Fb/records"), 400, "'/'"),
-        (get(&served, "/logs/a/records?form=latest"), 400, "there are from, wait"),
+        (get(&served, "/logs/a/records?form=latest"), 400, "expected from, wait"),
         (get(&served, "/logs/a/records?from=begin"), 400, "expected last:N"),
         (get(&served, "/logs/a/records?wait=10"), 400, "such as 10s"),
         (get(&served, "/logs/a/records?partition=7"), 404, "no 7"),
@@ -312,7 +312,11 @@ fn mistakes_are_answered_with_what_to_do() {
         (post(&served, "/logs/a/records", b"{}\n\xff\n"), 400, "line 2: not UTF-8; nothing"),
         // This is the content type that `curl --data-binary` sends by default.
         (request(&served, "POST /logs/a/records HTTP/1.1", b"{}"), 415, "application/x-ndjson"),
-        (request(&served, "GET /logs HTTP/1.1\r\nOrigin: http://a.example", b""), 403, "web page"),
+        (
+            request(&served, "GET /logs HTTP/1.1\r\nOrigin: http://a.example", b""),
+            403,
+            "cross-site request",
+        ),
     ] {
         let found = answer.json();
         let message = found["error"]["message"].as_str().unwrap();

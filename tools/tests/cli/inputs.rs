@@ -98,7 +98,7 @@ fn documents_are_the_same_however_they_were_saved() {
     bench.assert_rejects_input(
         &flags,
         b"{\n  \"n\": 1\n}\n",
-        &["line 1", "each line must be a whole one"],
+        &["line 1", "each line must be a complete document"],
     );
     let latin = encoding_rs::WINDOWS_1252.encode(text).0;
     bench.assert_rejects_input(&flags, &latin, &["line 1", "not UTF-8", "--encoding windows-1252"]);
@@ -174,7 +174,7 @@ fn what_cannot_be_read_is_refused_before_anything_is_stored() {
         (b"BZh91AY&SY\0", &["bzip2 -dc"]),
         (b"PK\x03\x04\x14\0", &["ZIP archive"]),
         (b"\xff\xfe\0\0a\0\0\0\n\0\0\0", &["UTF-32", "iconv"]),
-        (&gzip("one\ntwo\n")[..15], &["gzip data is cut off"]),
+        (&gzip("one\ntwo\n")[..15], &["gzip data is truncated"]),
     ] {
         bench.assert_rejects_input(&[], input, &[words, &["standard input: cannot read"]].concat());
     }

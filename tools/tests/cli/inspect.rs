@@ -218,10 +218,10 @@ fn the_root_of_a_tree_is_shown_and_a_log_that_ends_before_it_is_damaged() {
     std::fs::write(&checkpoint, kept).unwrap();
     flip(&partition.join("tree.state"), 60);
     let said = inspect(&partition, &[]);
-    assert!(String::from_utf8(said.stdout.clone()).unwrap().contains("it grows no more"));
+    assert!(String::from_utf8(said.stdout.clone()).unwrap().contains("the tree has stalled"));
     let message = said.failed(1);
     assert!(
-        message.contains("1 wrong file") && message.contains("docs/concepts/proofs.md"),
+        message.contains("1 invalid auxiliary file") && message.contains("docs/concepts/proofs.md"),
         "{message}"
     );
 }

@@ -19,7 +19,7 @@ fn keys_are_written_read_watched_and_counted() {
     assert!(kv(&served, "get cache k").failed(1).contains("pyralog kv create cache"));
     assert_eq!(
         kv(&served, "create cache --memory 64MiB --evict lru --ttl 30m").text(),
-        "created cache (2 partitions, in memory only, at most 64MiB, then lru, keys live 30min)\n"
+        "created cache (2 partitions, in memory only, at most 64MiB, eviction lru, time to live 30min)\n"
     );
     assert!(kv(&served, "create small --memory 1KiB").failed(2).contains("memory_bytes"));
     let mut watch = served.command(&["kv", "watch", "cache", "--prefix", "k"]);
@@ -30,7 +30,7 @@ fn keys_are_written_read_watched_and_counted() {
     assert_eq!(kv(&served, "get cache bytes\x1b").stdout, b"\xFF\0\n");
     assert!(!kv(&served, "scan cache").text().contains('\x1b'));
     kv(&served, "put cache k one --if-version 0").text();
-    assert!(kv(&served, "put cache k two --if-version 0").failed(1).contains("another version"));
+    assert!(kv(&served, "put cache k two --if-version 0").failed(1).contains("the version of"));
     let version = kv(&served, "get cache k --json").json()["version"].clone();
     kv(&served, &format!("put cache k two --if-version {version}")).text();
     assert_eq!(kv(&served, "scan cache --prefix k --json").json(), json!({ "key": "k" }));

@@ -26,7 +26,7 @@ fn a_single_node_gives_every_level_that_is_asked_for() {
         assert_eq!(found.text(), "all\n", "{newness:?}");
     }
     let refused = served.run(&["consume", "others", "--after", token]).failed(2);
-    assert!(refused.contains("of another log than others"), "{refused}");
+    assert!(refused.contains("belongs to a log other than others"), "{refused}");
     let refused = served.run(&["consume", "users", "--after", "nonsense"]).failed(2);
-    assert!(refused.contains("it is no token"), "{refused}");
+    assert!(refused.contains("expected a token from"), "{refused}");
 }

@@ -129,7 +129,7 @@ fn the_life_of_records_is_set_changed_and_shown() {
     let refused = served.run(&["log", "alter", "access", "--local-retention", "1h"]).failed(2);
     assert!(refused.contains("local retention is for tiered logs"), "{refused}");
     let nothing = served.run(&["log", "alter", "access"]).failed(2);
-    assert!(nothing.contains("no change of access is given"), "{nothing}");
+    assert!(nothing.contains("no change was specified for access"), "{nothing}");
 }
 
 /// A command that never exits by itself. It is killed when dropped.
@@ -153,7 +153,7 @@ fn a_running_reader_gets_the_records_of_partitions_that_are_added() {
     assert_eq!(lines.next().unwrap().unwrap(), "before");
 
     let altered = served.run(&["log", "alter", "access", "--partitions", "3"]);
-    assert!(altered.stderr.contains("keys belong to another partition"), "{}", altered.stderr);
+    assert!(altered.stderr.contains("keys now map to a different partition"), "{}", altered.stderr);
     assert!(altered.text().contains("3 partitions"));
     served.run_with(&["produce", "access", "-q", "--partition", "2"], b"after\n").text();
     assert_eq!(lines.next().unwrap().unwrap(), "after");

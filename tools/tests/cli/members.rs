@@ -130,7 +130,7 @@ fn silent_members_are_left_out_and_fenced_but_busy_ones_stay() {
 
     signal(&child, Signal::CONT);
     let mut said = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
-    assert!(said.next().unwrap().contains("it joins again"));
+    assert!(said.next().unwrap().contains("it is rejoining"));
     let group = served.run(&["group", "describe", "g", "--json"]).json();
     assert_eq!(group[0]["partitions"][0]["position"], 2, "no zombie has set it back");
     append(&served, 1);

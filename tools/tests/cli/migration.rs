@@ -95,5 +95,5 @@ fn topics_and_groups_move_over_with_the_same_offsets_and_go_on_from_there() {
     assert_eq!(refused.code, 1, "{refused:?}");
     let report: serde_json::Value = serde_json::from_slice(&refused.stdout).unwrap();
     let problem = report["topics"][0]["problem"].as_str().unwrap();
-    assert!(problem.contains("has other records than the topic"), "{problem}");
+    assert!(problem.contains("has different records than the topic"), "{problem}");
 }

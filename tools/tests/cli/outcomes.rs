@@ -114,7 +114,7 @@ fn the_first_interruption_says_what_happens_and_the_second_ends_at_once() {
     signal(&producer.child, Signal::INT);
     let mut complaint = BufReader::new(producer.child.stderr.take().unwrap()).lines();
     let note = complaint.find(|line| line.as_ref().unwrap().starts_with("interrupted"));
-    assert!(note.unwrap().unwrap().contains("Ctrl-C again ends at once"));
+    assert!(note.unwrap().unwrap().contains("Ctrl-C again to exit"));
     signal(&producer.child, Signal::INT);
     assert_eq!(producer.child.wait().unwrap().code(), Some(130));
 }

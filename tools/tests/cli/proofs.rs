@@ -71,7 +71,7 @@ fn a_receipt_proves_a_file_with_the_server_stopped() {
     let later = place.text("later");
     place.run(&["notarize", &file, "--out", &later]).text();
     let said = place.run(&noted).failed(2);
-    assert!(said.contains("receipts are not replaced"), "{said}");
+    assert!(said.contains("receipts are never overwritten"), "{said}");
 
     let key = place.key();
     place.stop();
@@ -86,7 +86,7 @@ fn a_receipt_proves_a_file_with_the_server_stopped() {
     assert_eq!((&proven["offset"], &proven["key_pinned"]), (&1.into(), &false.into()));
     assert!(proven["not_before"].is_string(), "{proven}");
     let said = run(&["verify", &receipt, &file]).text();
-    assert!(said.contains("verified") && said.contains("the receipt's own word"), "{said}");
+    assert!(said.contains("verified") && said.contains("from the receipt itself"), "{said}");
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn what_a_receipt_does_not_prove_ends_with_one() {
     place.stop();
     let other = place.file("other.pdf", "the SECOND draft");
     let said = run(&["verify", &receipt, &other]).failed(1);
-    assert!(said.contains("is not the file of the receipt"), "{said}");
+    assert!(said.contains("does not match the receipt"), "{said}");
     let said = run(&["verify", &receipt, &file, "--key", OTHER_KEY]).failed(1);
     assert!(said.contains("not by d75a9801"), "{said}");
     let said = run(&["verify", &receipt, &file, "--key", "12"]).failed(2);
@@ -232,7 +232,7 @@ fn what_cannot_be_audited_is_said() {
     bytes[3] ^= 1;
     std::fs::write(&entries, bytes).unwrap();
     let said = audited.audit(&[]).failed(1);
-    assert!(said.contains("is damaged"), "{said}");
+    assert!(said.contains("is corrupt"), "{said}");
 }
 
 #[test]

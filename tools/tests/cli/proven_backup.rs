@@ -176,7 +176,7 @@ fn a_changed_node_and_batches_that_are_not_those_of_the_tree_are_found() {
     let done = run(&["backup", "verify", path(&ours)]);
     assert_eq!(done.code, 4, "{}", done.stderr);
     let said = String::from_utf8(done.stdout).unwrap();
-    assert!(said.contains("the batch at offset 0 is not the one in the tree"), "{said}");
+    assert!(said.contains("the batch at offset 0 does not match the Merkle tree"), "{said}");
     let data = place.path().join("restored");
     run(&["restore", path(&ours), "--data-dir", path(&data)]).failed(4);
     assert!(!data.exists());

@@ -34,7 +34,7 @@ fn partitions_that_have_the_offset_are_read_and_the_others_are_named() {
     let message = done.failed(1);
     assert!(message.contains("partition 0 has offsets 0 to 5 (exclusive), not 50"), "{message}");
     let message = served.run(&["consume", "x", "--from", "offset:60"]).failed(1);
-    assert!(message.contains("(and so 1 partition more)"), "{message}");
+    assert!(message.contains("(likewise for 1 partition more)"), "{message}");
     // The command succeeds because the ten requested records exist.
     let ten = served.run(&["consume", "x", "--from", "offset:50", "--max", "10"]).text();
     assert_eq!(ten.lines().count(), 10);
@@ -84,7 +84,7 @@ fn times_are_read_as_people_write_them_or_refused() {
         assert_eq!(served.run(&["consume", "x", "--from", &format!("time:{none}")]).text(), "");
     }
     let message = served.run(&["consume", "x", "--from", "time:1000"]).failed(2);
-    assert!(message.contains("it is not plain which unit 1000 has"), "{message}");
+    assert!(message.contains("the unit of 1000 is ambiguous"), "{message}");
     let message = served.run(&["consume", "x", "--from", "time:yesterday"]).failed(2);
     assert!(message.contains("'1h ago'"), "{message}");
 }

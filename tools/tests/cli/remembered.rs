@@ -94,7 +94,7 @@ fn a_tree_that_stands_still_is_no_sound_audit() {
     let served = RunningTestServer::start(&data, &[]);
     served.run_with(&["produce", "ledger"], b"four\n").text();
     let refused = audit(&served, &state, &[]).failed(1);
-    assert!(refused.contains("stands still") && refused.contains("ledger"), "{refused}");
+    assert!(refused.contains("has stalled") && refused.contains("ledger"), "{refused}");
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn an_altered_record_of_a_closed_segment_is_found_by_inspect_and_by_a_scrub() {
     let done = inspect(path, &[]);
     let text = String::from_utf8(done.stdout.clone()).unwrap();
     assert!(done.failed(1).contains("1 damaged range"));
-    assert!(text.contains(&damage) && text.contains("somebody altered"), "{text}");
+    assert!(text.contains(&damage) && text.contains("tampered with"), "{text}");
     let differs = inspect(&partition, &["--verify", "--json"]);
     let differs: Value = serde_json::from_slice(&differs.stdout).unwrap();
     assert_eq!(differs["segments"][0]["root"]["state"], "differs", "{differs}");

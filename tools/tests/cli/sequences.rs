@@ -72,7 +72,7 @@ fn a_counter_is_created_taken_from_shown_and_raised() {
     assert_eq!(served.run(&["obelisk", "get", "orders"]).text(), "5\n");
 
     let raised = served.run(&["obelisk", "raise", "orders", "200000"]).text();
-    assert_eq!(raised, "orders goes on at 200001 or above\n");
+    assert_eq!(raised, "orders continues at 200001 or above\n");
     assert_eq!(served.run(&["obelisk", "next", "orders"]).text(), "200001\n");
     let stat = served.run(&["obelisk", "stat", "orders", "--json"]).json();
     assert_eq!((&stat["mode"], &stat["block"]), (&json!("reserve"), &json!(100)));
@@ -130,7 +130,7 @@ fn a_counter_that_repeats_warns_whoever_makes_it() {
     assert!(made.stderr.contains("warning: a crash REPEATS"), "{}", made.stderr);
     assert_eq!(made.text(), "created cache (unsafe-interval, synced every 100ms)\n");
     let made = served.run(&["obelisk", "create", "scratch", "--mode", "memory"]);
-    assert!(made.stderr.contains("begins again"), "{}", made.stderr);
+    assert!(made.stderr.contains("restarts at 1"), "{}", made.stderr);
     let made = served.run(&["obelisk", "create", "orders"]);
     assert_eq!(made.stderr, "");
 }
@@ -288,6 +288,6 @@ fn the_high_water_mark_is_told_by_the_server_and_by_its_disk() {
 
     let empty = other.path().join("nothing");
     let none = run(&["obelisk", "stat", "--data-dir", empty.to_str().unwrap()]).failed(1);
-    assert!(none.contains("no marks of ids"), "{none}");
+    assert!(none.contains("no high-water marks of ids"), "{none}");
     run(&["obelisk", "stat", "--http", "127.0.0.1:1"]).failed(3);
 }

@@ -146,7 +146,7 @@ fn a_server_without_a_store_says_what_to_do() {
     let data = tempfile::tempdir().unwrap();
     let directory = data.path().to_str().unwrap();
     for (url, word) in
-        [("s3:///x", "bucket"), ("nonsense", "file:///path"), ("file:///no/such", "make it")]
+        [("s3:///x", "bucket"), ("nonsense", "file:///path"), ("file:///no/such", "create it")]
     {
         let set = format!("tier.url={url}");
         let refused =

@@ -203,7 +203,7 @@ fn a_running_server_follows_its_files_and_keeps_what_works() {
     assert!(String::from_utf8(doctor.stdout).unwrap().contains("warn  certificate"));
 
     fs::copy(other.file("server.key"), data.file("server.key")).unwrap();
-    until(|| problems().contains("this is not the key of"));
+    until(|| problems().contains("the key does not match the certificate"));
     fs::remove_file(data.file("server.key")).unwrap();
     until(|| problems().contains("cannot be read"));
 
@@ -268,7 +268,7 @@ fn nodes_share_an_authority_and_settings_name_other_files() {
     let serve =
         ["serve", "--listen", "127.0.0.1:0", "--http", "off", "--kafka", "off", "--redis", "off"];
     let refusal = run(&[&serve[..], &flags, &[&key(&first)]].concat()).failed(1);
-    assert!(refusal.contains("this is not the key of"), "{refusal}");
+    assert!(refusal.contains("the key does not match the certificate"), "{refusal}");
     assert!(first.tls(&["init", "--host", "a.example:7400"]).failed(2).contains("without a port"));
     first.tls(&["issue", "../alice"]).failed(2);
 }

@@ -96,11 +96,7 @@ fn what_is_sound_comes_out_whatever_its_form() {
         let keyed = [flags, &["--key", &key, "--format", "json"]].concat();
         assert!(ledger.consume(&keyed).text() == plain, "{flags:?}");
         let noted = ledger.consume(&[flags, &["--max", "1"]].concat());
-        assert!(
-            noted.stderr.contains("the first key that is seen is believed"),
-            "{}",
-            noted.stderr
-        );
+        assert!(noted.stderr.contains("the first key seen is trusted"), "{}", noted.stderr);
     }
     let wide = served.run(&["consume", "wide", "--verify", "every"]);
     assert!(wide.stderr.contains("not signed"), "{}", wide.stderr);

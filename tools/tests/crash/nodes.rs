@@ -90,7 +90,7 @@ fn two_nodes_stand_in_for_each_other_and_blocks_for_both() {
     oracle.note(&IssuedValues::Ids(held));
     let error = ids.next().unwrap_err();
     assert!(matches!(error, ClientError::NoIds { .. }), "{error:?}");
-    assert!(error.to_string().contains("no node dealt ids within 5s; lastly: "), "{error}");
+    assert!(error.to_string().contains("no node issued ids within 5s; last error: "), "{error}");
     other.start(3);
     mint(&mut ids, &mut oracle, 20);
     one.start(2);

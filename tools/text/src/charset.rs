@@ -147,6 +147,6 @@ mod tests {
         assert_eq!(converted.read(&mut [0; 9]).unwrap(), 0, "the end stays the end");
         let cut = Converted::new(Box::new(Single(b"a\0b".to_vec())), UTF_16LE);
         let error = io::read_to_string(cut).unwrap_err();
-        assert_eq!(error.to_string(), "it is not sound UTF-16LE");
+        assert_eq!(error.to_string(), "it is not valid UTF-16LE");
     }
 }

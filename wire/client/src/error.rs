@@ -386,7 +386,7 @@ impl ClientError {
         match self {
             Self::NoIds { after, last } => {
                 write!(f, "no node issued ids within {after:?}")?;
-                last.as_ref().map_or(Ok(()), |last| write!(f, "; lastly: {last}"))
+                last.as_ref().map_or(Ok(()), |last| write!(f, "; last error: {last}"))
             }
             Self::SlotConflict { slot, nodes: [first, second] } => write!(
                 f,
@@ -419,7 +419,7 @@ impl ClientError {
             Self::DeliveryTimeout { after, attempts, maybe_appended, refusal } => {
                 write!(f, "not acknowledged within {after:?} (attempts: {attempts})")?;
                 if let Some(refusal) = refusal {
-                    write!(f, "; lastly {refusal}")?;
+                    write!(f, "; last error {refusal}")?;
                 }
                 f.write_str(if *maybe_appended {
                     "; it may be in the log"

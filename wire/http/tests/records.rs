@@ -145,7 +145,7 @@ fn lines_whose_fate_is_unknown_are_named_apart() {
         append(|_, partition| (partition == 1).then_some(ErrorCode::Internal), LINES);
     assert_eq!((status, &found["lines_uncertain"]), (500, &json!([[2, 2], [4, 4]])));
     let message = found["error"]["message"].as_str().unwrap();
-    assert!(message.contains("read them back"), "{message}");
+    assert!(message.contains("check the log"), "{message}");
 }
 
 #[test]

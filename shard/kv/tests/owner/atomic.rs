@@ -161,7 +161,7 @@ fn the_time_limit_holds_in_and_between_library_calls() {
         TICK.set(Duration::from_millis(25));
         let reply = partition.run(&["eval", &script, "0"]);
         TICK.set(Duration::ZERO);
-        assert_rolled_back(&reply, "ended after 1s");
+        assert_rolled_back(&reply, "time limit of 1s");
         assert_eq!(partition.line("exists k"), Reply::Integer(0));
     }
     let sort = "local t = {3, 1, 2} table.sort(t) table.sort(ARGV) return table.concat(t) .. table.concat(ARGV)";

@@ -185,7 +185,7 @@ mod tests {
             bytes[at] ^= 4;
             fs::write(&path, &bytes).unwrap();
             let error = NodeIdentity::open(&path).unwrap_err();
-            assert!(error.to_string().contains("damaged"), "byte {at}: {error}");
+            assert!(error.to_string().contains("corrupt"), "byte {at}: {error}");
         }
         fs::write(&path, [&good[..], &[0]].concat()).unwrap();
         assert!(NodeIdentity::open(&path).is_err(), "a longer file");

@@ -87,7 +87,7 @@ fn truncated_bytes_are_gone() {
 }
 
 #[test]
-#[should_panic(expected = "5000 bytes into 4096")]
+#[should_panic(expected = "5000 bytes do not fit in the remaining 4096")]
 fn overfilling_is_a_bug_of_the_caller() {
     BufferMut::heap(4096).extend_from_slice(&[0; 5000]);
 }

@@ -132,7 +132,7 @@ mod tests {
         bytes[30] ^= 4;
         fs::write(&path, &bytes).unwrap();
         let said = open(data.path()).unwrap_err().to_string();
-        assert!(said.contains("damaged") && said.contains("backup"), "{said}");
+        assert!(said.contains("corrupt") && said.contains("backup"), "{said}");
         assert_eq!(fs::read(&path).unwrap(), bytes);
         bytes.push(0);
         fs::write(&path, &bytes).unwrap();

@@ -128,7 +128,7 @@ fn buckets_are_cumulative_and_end_with_the_count() {
 fn a_failed_partition_makes_the_node_unready_with_a_reason() {
     let problems = node().problems();
     assert_eq!(problems.len(), 1);
-    assert!(problems[0].starts_with("log a partition 2 takes no appends: write failed"));
+    assert!(problems[0].starts_with("log a partition 2 accepts no appends: write failed"));
 }
 
 #[test]

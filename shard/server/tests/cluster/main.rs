@@ -168,7 +168,7 @@ fn a_stranger_cannot_say_where_a_member_is() {
     for server in &servers {
         // The join must also fail through a node that forwards it to the leader.
         let refused = client(server).join_cluster("guessed", member.clone()).unwrap_err();
-        assert!(refused.to_string().contains("the token is not that of"), "{refused}");
+        assert!(refused.to_string().contains("the token is not valid for"), "{refused}");
     }
 }
 

@@ -25,7 +25,7 @@ fn nodes_heed_the_limits_of_an_older_one_until_it_is_upgraded() {
         client(&servers[1]).create_log("a", config)
     };
     let refused = create(5).unwrap_err().to_string();
-    assert!(refused.contains("an older node of the cluster takes at most 4"), "{refused}");
+    assert!(refused.contains("an older node of the cluster supports at most 4"), "{refused}");
     let log = create(4).unwrap().id;
 
     let batch = |bytes| {

@@ -205,7 +205,7 @@ fn an_offset_out_of_range_is_refused_with_the_range() {
     assert_eq!(error.code(), Some(ErrorCode::OffsetOutOfRange));
     let (low, high) = (Offset::ZERO, Offset::new(1));
     assert_eq!(error.detail, ErrorDetail::OffsetOutOfRange { low, high });
-    assert!(error.message.contains("0 to 1"), "{error}");
+    assert!(error.message.contains("starts at 0, and its next offset is 1"), "{error}");
     scene.end();
 }
 

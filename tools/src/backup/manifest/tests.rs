@@ -160,9 +160,9 @@ fn a_manifest_whose_logs_no_catalog_could_hold_is_refused() {
         Manifest::decode(&manifest.encode()).err().unwrap_or_default()
     };
     let twice = broken(|logs| logs.push(LogBackup { id: 4, ..logs[0].clone() }));
-    assert!(twice.contains("two of its logs are called events"), "{twice}");
+    assert!(twice.contains("two logs are named events"), "{twice}");
     let renamed = broken(|logs| "other".clone_into(&mut logs[0].name));
-    assert!(renamed.contains("is not the one of its configuration"), "{renamed}");
+    assert!(renamed.contains("does not match its configuration"), "{renamed}");
     assert_ne!(broken(|logs| logs[0].partitions.clear()), "");
     assert_ne!(broken(|logs| logs[0].partitions[0].partition = 1), "");
     assert_ne!(broken(|logs| logs[0].partitions.extend_from_within(..)), "");

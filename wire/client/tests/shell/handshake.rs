@@ -30,7 +30,7 @@ fn a_refused_handshake_keeps_the_words_of_the_server() {
 fn another_protocol_is_recognised() {
     let error = run(refused(Greeting::Http));
     assert!(matches!(error, ClientError::Connection { .. }), "{error}");
-    assert!(error.to_string().contains("check address and port"), "{error}");
+    assert!(error.to_string().contains("check the address and port"), "{error}");
 }
 
 #[test]

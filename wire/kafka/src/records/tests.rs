@@ -256,6 +256,6 @@ fn records_that_unpack_to_more_than_a_batch_are_refused() {
     for codec in 1..5 {
         let bomb = batch(codec, 1, &compress(codec, &zeros));
         let refused = keep(&bomb).unwrap_err().to_string();
-        assert!(refused.contains("more than"), "{refused}");
+        assert!(refused.contains("exceed"), "{refused}");
     }
 }
