@@ -7,7 +7,9 @@ use crate::exit::Failure;
 use crate::machine;
 use crate::output::{Output, Tone};
 use crate::session::{Session, read_settings};
-use crate::settings::{Finding, Settings, Severity, check, print_default, print_reference};
+use crate::settings::{
+    Finding, Settings, Severity, check, check_exposure, print_default, print_reference,
+};
 
 /// Runs one of the `config` commands.
 ///
@@ -53,7 +55,8 @@ fn validate(mut session: Session, args: &ValidateArgs) -> Result<(), Failure> {
     let problems: Vec<String> =
         session.layers().problems().iter().map(ToString::to_string).collect();
     let findings = if problems.is_empty() {
-        check(&Settings::from_layers(session.layers()), machine::facts())
+        let settings = Settings::from_layers(session.layers());
+        [check(&settings, machine::facts()), check_exposure(&settings)].concat()
     } else {
         Vec::new()
     };

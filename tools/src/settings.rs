@@ -23,7 +23,7 @@ use pyralog_shard::{
 use pyralog_store::StoreConfig;
 use pyralog_wire::config::LogConfig;
 
-pub(crate) use check::{Finding, HostResources, Severity, check};
+pub(crate) use check::{Finding, HostResources, Severity, check, check_exposure};
 pub(crate) use layers::Layers;
 pub(crate) use print::{print_default, print_reference};
 

@@ -49,7 +49,6 @@ pub(crate) fn check(settings: &Settings, machine: HostResources) -> Vec<Finding>
     files(settings, machine, &mut findings);
     ids(settings, &mut findings);
     tier(settings, &mut findings);
-    exposure(settings, &mut findings);
     findings.sort_by_key(|finding| finding.severity == Severity::Warning);
     findings
 }
@@ -195,20 +194,22 @@ fn tier(settings: &Settings, findings: &mut Vec<Finding>) {
     }
 }
 
-fn exposure(settings: &Settings, findings: &mut Vec<Finding>) {
-    let server = &settings.server;
+/// Returns a warning for each listener beyond loopback. `serve` does not use this, because it knows whether accounts and TLS exist.
+pub(crate) fn check_exposure(settings: &Settings) -> Vec<Finding> {
+    let (server, mut findings) = (&settings.server, Vec::new());
     let listeners = [("server.listen", Some(server.listen)), ("http.listen", server.http)];
     for (name, address) in listeners {
         if let Some(address) = address.filter(|address| !address.ip().is_loopback()) {
             warning(
-                findings,
+                &mut findings,
                 format!(
-                    "{name} {address} is reachable from other machines, and there is no \
-                     authentication yet: keep it behind a firewall"
+                    "{name} {address} is reachable from other machines: make sure that the \
+                     server has accounts and TLS"
                 ),
             );
         }
     }
+    findings
 }
 
 #[cfg(test)]
@@ -299,11 +300,6 @@ mod tests {
         one(Severity::Warning, &["tier.url=file:///", "tier.accept_copy=true"], MACHINE);
         let message = one(Severity::Error, &["ids.slots=0-2", "server.cluster_id=7"], MACHINE);
         assert!(message.starts_with("ids.slots = 0-2: "), "{message}");
-    }
-
-    #[test]
-    fn listening_to_the_world_is_a_warning() {
-        one(Severity::Warning, &["server.listen=0.0.0.0:7400"], MACHINE);
     }
 
     #[test]
