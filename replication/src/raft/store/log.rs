@@ -107,11 +107,13 @@ impl Queue {
     fn push(&mut self, change: &(GroupId, Change)) -> Result<(), PushError> {
         let value = encode(change);
         let record = Record { value: Some(&value), ..Record::default() };
-        if self.builder.push(&record) != Err(PushError::Full) {
-            return Ok(());
+        match self.builder.push(&record) {
+            Err(PushError::Full) => {
+                self.finish();
+                self.builder.push(&record)
+            }
+            pushed => pushed,
         }
-        self.finish();
-        self.builder.push(&record)
     }
 
     fn finish(&mut self) {
