@@ -121,6 +121,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
         // An unavailable partition is only as recent as the previous backup.
         manifest.taken_us = known.as_ref().map_or(taken_us, |it| it.taken_us);
     }
+    let omissions = manifest.omissions();
     manifest.carry_over_from(known.unwrap_or_default(), |log| {
         !has_seen_all && !logs.iter().any(|it| it.description.name == log.name)
     });
@@ -134,8 +135,8 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let done =
         BackupOutcome { copied: tally.copied, elapsed, left, is_isolated: source.is_isolated() };
     report(output, dir, &manifest, &done)?;
-    require_all_partitions(&manifest)?;
-    require_all_records(&logs)
+    require_all_records(&logs)?;
+    require_complete(&omissions)
 }
 
 fn would_replace_newer_backup(dir: &Path) -> Failure {
@@ -162,17 +163,13 @@ fn require_all_records(logs: &[SourceLog]) -> Result<(), Failure> {
     Err(Failure::failed(text).hint("to keep them, stop the node and copy its data directory, or run `pyralog cluster recover` and back it up again"))
 }
 
-/// Fails if partitions could not be copied, because they were unavailable.
-fn require_all_partitions(manifest: &Manifest) -> Result<(), Failure> {
-    let skipped = manifest.skipped();
-    if skipped.is_empty() {
+/// Fails if a backup has [omissions](Manifest::omissions).
+fn require_complete(omissions: &[String]) -> Result<(), Failure> {
+    if omissions.is_empty() {
         return Ok(());
     }
-    let text = format!(
-        "the backup is incomplete, because these partitions were unavailable: {}",
-        skipped.join(", ")
-    );
-    Err(Failure::failed(text).hint("it has only what an earlier run had copied of them; run `pyralog backup` again when they are available"))
+    let text = format!("the backup is incomplete: {}", omissions.join(", "));
+    Err(Failure::failed(text).hint("it keeps what earlier runs had copied; run `pyralog backup` again when the records are available"))
 }
 
 /// Creates and locks the backup directory. Returns the lock and the manifest of the last completed backup, if any.
@@ -272,7 +269,7 @@ fn oldest_file_time_us(dir: &Path, known: Option<&Manifest>) -> i64 {
 
 fn back_up_log(
     source: &BackupSource<'_>,
-    SourceLog { description: log, space, replication, watermarks, .. }: &SourceLog,
+    SourceLog { description: log, space, replication, watermarks, unconfirmed }: &SourceLog,
     dir: &Path,
     before: PreviousLogBackup<'_>,
     tally: &mut BackupProgress,
@@ -288,6 +285,7 @@ fn back_up_log(
         create: to_hex(&create),
         replication: *replication,
         skipped: Vec::new(),
+        unconfirmed: Some(*unconfirmed).filter(|it| *it > 0),
         partitions: Vec::new(),
     };
     if log.config.storage == LogStorage::Memory {
@@ -540,6 +538,7 @@ mod tests {
             create,
             replication: None,
             skipped: Vec::new(),
+            unconfirmed: None,
             partitions: Vec::new(),
         };
         let previous = Manifest {

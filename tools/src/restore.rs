@@ -41,10 +41,8 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
     let restored = restored.map_err(|error| gone(error.to_string()))?;
     let (_, records) = manifest.totals();
     report_catalog(output, &manifest);
-    for partition in manifest.skipped() {
-        output.note(&format!(
-            "warning: {partition} was unavailable during the backup, so it may lack records"
-        ));
+    for omission in manifest.omissions() {
+        output.note(&format!("warning: the backup is incomplete: {omission}"));
     }
     if output.json() {
         return output.document(&json!({
@@ -57,7 +55,7 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
             "accounts": manifest.accounts.as_ref().map(Vec::len),
             "records": records,
             "bytes": restored.bytes,
-            "skipped_partitions": manifest.skipped(),
+            "omissions": manifest.omissions(),
             "damaged_ranges": restored.damaged,
             "ids_ahead_ms": restored.ids_ahead_ms,
         }));

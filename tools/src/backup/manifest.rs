@@ -86,6 +86,9 @@ pub(crate) struct LogBackup {
     /// The partitions that were unavailable. The backup has only what an earlier run had copied of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) skipped: Vec<u32>,
+    /// The number of stored records that a node without a quorum could not confirm as committed, and that the backup lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unconfirmed: Option<u64>,
     /// The partitions, in order. Empty for an in-memory log.
     pub(crate) partitions: Vec<PartitionBackup>,
 }
@@ -200,13 +203,9 @@ impl Manifest {
             .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))
     }
 
-    /// Returns the partitions that the last run could not copy, as `log/number`.
-    pub(crate) fn skipped(&self) -> Vec<String> {
-        let of_logs = self
-            .logs
-            .iter()
-            .flat_map(|log| log.skipped.iter().map(move |number| format!("{}/{number}", log.name)));
-        of_logs.collect()
+    /// Describes the records that the backup should have but lacks, in one phrase for each cause.
+    pub(crate) fn omissions(&self) -> Vec<String> {
+        self.logs.iter().flat_map(LogBackup::omissions).collect()
     }
 
     /// Encodes the manifest in its stored form.
@@ -214,7 +213,10 @@ impl Manifest {
         let json =
             serde_json::to_string(self).expect("numbers and strings always serialize to JSON");
         let is_new = self.accounts.is_some()
-            || self.logs.iter().any(|log| log.replication.is_some() || !log.skipped.is_empty());
+            || self
+                .logs
+                .iter()
+                .any(|log| log.replication.is_some() || log.omissions().next().is_some());
         let mut text = format!("{}\n{json}\n", if is_new { FIRST_LINE } else { FIRST_LINE_1 });
         let hash = blake3::hash(text.as_bytes()).to_hex();
         text.push_str("blake3 ");
@@ -294,6 +296,17 @@ impl Manifest {
 }
 
 impl LogBackup {
+    fn omissions(&self) -> impl Iterator<Item = String> {
+        let name = &self.name;
+        let skipped =
+            self.skipped.iter().map(move |it| format!("partition {name}/{it} was unavailable"));
+        skipped.chain(
+            self.unconfirmed.map(|it| {
+                format!("{it} of the records in {name} could not be confirmed as committed")
+            }),
+        )
+    }
+
     /// Checks that the name and the partitions match the log's create command.
     fn check(&self) -> Result<(), String> {
         let (LogEntry { name, config, .. }, _) = self.creation()?;

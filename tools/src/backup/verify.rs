@@ -30,7 +30,7 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
             "counters": manifest.counters.len(),
             "records": records,
             "bytes": bytes,
-            "skipped_partitions": manifest.skipped(),
+            "omissions": manifest.omissions(),
             "damaged_files": problems.iter().map(|(log, partition, path, problem)| json!({
                 "log": log,
                 "partition": partition,
@@ -41,7 +41,7 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
     } else if problems.is_empty() {
         output.line(&format!(
             "{} {}, {}, {} in intact files; taken {} from cluster {}",
-            if manifest.skipped().is_empty() {
+            if manifest.omissions().is_empty() {
                 output.paint(Tone::Good, "sound")
             } else {
                 output.paint(Tone::Bad, "incomplete")
@@ -56,7 +56,7 @@ pub(super) fn run(output: Output, dir: &Path) -> Result<(), Failure> {
         print_corrupt_files(output, &problems)?;
     }
     fail_if_corrupt(&problems)?;
-    super::require_all_partitions(&manifest)
+    super::require_complete(&manifest.omissions())
 }
 
 /// Verifies every byte of a backup and returns its manifest.

@@ -260,9 +260,9 @@ fn a_log_without_its_write_quorum_stops_no_backup_and_can_be_deleted() {
     let saved = place.path().join("saved");
     let backup = first.run(&["backup", saved.to_str().unwrap(), "--timeout", "5s"]);
     assert!(String::from_utf8_lossy(&backup.stdout).contains("3 records"), "{backup:?}");
-    assert!(backup.failed(1).contains("unavailable: two/"));
+    assert!(backup.failed(1).contains("incomplete: partition two/"));
     let verified = crate::process::run(&["backup", "verify", saved.to_str().unwrap()]);
-    assert!(verified.failed(1).contains("unavailable: two/"));
+    assert!(verified.failed(1).contains("incomplete: partition two/"));
     let data = place.path().join("restored");
     let restored = crate::process::run(&[
         "restore",
@@ -270,7 +270,7 @@ fn a_log_without_its_write_quorum_stops_no_backup_and_can_be_deleted() {
         "--data-dir",
         data.to_str().unwrap(),
     ]);
-    assert!(restored.stderr.contains("was unavailable during the backup"), "{restored:?}");
+    assert!(restored.stderr.contains("incomplete: partition two/"), "{restored:?}");
     run_on_node(first, &["log", "delete", "two", "--yes"]).text();
 }
 

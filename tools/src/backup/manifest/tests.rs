@@ -39,6 +39,7 @@ fn manifest() -> Manifest {
             create: to_hex(&catalog::encode(&command).unwrap()),
             replication: None,
             skipped: Vec::new(),
+            unconfirmed: None,
             partitions: vec![partition],
         }],
         counters: vec![CounterBackup {
