@@ -100,6 +100,10 @@ pub(crate) fn connect_as(
 fn exit_after(timeout: Duration, output: Output) {
     std::thread::spawn(move || {
         pause(timeout + TIMEOUT_GRACE);
+        // The command has its result, and waits for a slow pipe or a pager.
+        if crate::output::has_printed() {
+            return;
+        }
         let text = format!(
             "the command did not finish within {}; a change may still take effect",
             duration_exact(timeout)

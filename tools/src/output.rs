@@ -10,6 +10,7 @@ mod visible;
 use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, presets};
 use serde_json::{Value, json};
@@ -106,7 +107,7 @@ impl Output {
     }
 
     fn put(self, text: &str) -> Result<(), Failure> {
-        let mut out = io::stdout().lock();
+        let mut out = stdout();
         writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|error| Failure::output(&error))
     }
 
@@ -116,7 +117,7 @@ impl Output {
     /// # Errors
     /// Fails like [`Output::line`].
     pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), Failure> {
-        let mut out = io::stdout().lock();
+        let mut out = stdout();
         let bytes = if out.is_terminal() { for_terminal(bytes) } else { Cow::Borrowed(bytes) };
         out.write_all(&bytes).and_then(|()| out.flush()).map_err(|error| Failure::output(&error))
     }
@@ -282,6 +283,19 @@ fn painted(color: bool, tone: Tone, text: &str) -> String {
         Tone::Code => "36",
     };
     format!("\u{1b}[{code}m{text}\u{1b}[0m")
+}
+
+/// Whether the command has started to print its result.
+static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
+
+fn stdout() -> io::StdoutLock<'static> {
+    HAS_PRINTED.store(true, Ordering::Relaxed);
+    io::stdout().lock()
+}
+
+/// Returns whether anything has been written to standard output.
+pub(crate) fn has_printed() -> bool {
+    HAS_PRINTED.load(Ordering::Relaxed)
 }
 
 #[cfg(test)]
