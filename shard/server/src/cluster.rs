@@ -31,7 +31,7 @@ mod seeds;
 mod view;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::{Rc, Weak};
 
@@ -82,6 +82,8 @@ pub(crate) struct Cluster {
     /// Notified when cluster state that decisions depend on has changed.
     changed: Event,
     clocks: RefCell<DiskClocks>,
+    /// The members that have reported this node's disk clock to the current process.
+    witnesses: RefCell<BTreeSet<NodeId>>,
     /// The others have removed this node, or its data directory is an old copy.
     must_stop: Cell<bool>,
 }
@@ -160,6 +162,7 @@ impl Cluster {
             placing: Turns::default(),
             changed,
             clocks: RefCell::new(clocks),
+            witnesses: RefCell::default(),
             must_stop: Cell::new(false),
         });
         if cluster.is_outdated() { Err(rollback::OUTDATED.to_owned()) } else { Ok(cluster) }

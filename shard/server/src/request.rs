@@ -87,9 +87,6 @@ pub(crate) fn try_execute_immediately(
         Request::Ping(ping) => Some(Ok(shard.pong(ping.token))),
         Request::Beat(_) => shard.links.as_ref().map(|links| Ok(Response::Beat(links.beat()))),
         Request::HandOverKey(_) => Some(Ok(proofs::hand_over_key(shard))),
-        Request::DescribeEndpoints(_) => {
-            Some(Ok(Response::DescribeEndpoints(shard.listening.borrow().endpoints.clone())))
-        }
         Request::Metadata(metadata) => Some(Ok(logs::metadata(shard, metadata))),
         Request::ListLogs(list) => Some(Ok(logs::list(shard, list))),
         Request::ListSpaces(_) => {

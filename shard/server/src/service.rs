@@ -134,6 +134,7 @@ impl<'r> RequestTarget<'r> {
             | Request::ReportEpochs(_)
             | Request::DescribeCluster(_)
             | Request::DescribeHealth(_)
+            | Request::DescribeEndpoints(_)
             | Request::ListReplicas(_)
             | Request::DescribePartition(_)
             | Request::SetReplicas(_)
@@ -161,7 +162,6 @@ impl<'r> RequestTarget<'r> {
             | Request::Beat(_)
             | Request::Relay(_)
             | Request::HandOverKey(_)
-            | Request::DescribeEndpoints(_)
             | Request::SealPartitions(_) => Self::Node,
         }
     }

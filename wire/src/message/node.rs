@@ -110,7 +110,13 @@ pub struct Gauge {
 
 /// Requests the addresses at which Kafka and Redis clients reach a node. Only nodes may send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct DescribeEndpoints {}
+pub struct DescribeEndpoints {
+    /// The requesting node.
+    pub from: u64,
+    /// The highest value of the receiver's disk clock that the requesting node has seen. It confirms the data directory of a node
+    /// that cannot connect to its peers, for example because they have new addresses.
+    pub disk_clock: u64,
+}
 
 /// The response to [`DescribeEndpoints`].
 ///

@@ -54,6 +54,9 @@ pub(crate) async fn answer(
             Ok(Response::ReportEpochs(EpochsReported {}))
         }
         Request::DescribeCluster(_) => Ok(Response::DescribeCluster(cluster.describe())),
+        Request::DescribeEndpoints(request) => {
+            Ok(Response::DescribeEndpoints(cluster.describe_endpoints(request)))
+        }
         Request::DescribeHealth(_) => Ok(Response::DescribeHealth(cluster.describe_health())),
         Request::ListReplicas(ListReplicas { name }) => {
             cluster.replicas(&name, is_from_node).await.map(Response::ListReplicas)

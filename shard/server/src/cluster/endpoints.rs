@@ -162,8 +162,16 @@ impl Cluster {
         }
     }
 
+    /// Responds to [`Self::request_endpoints`] of another node.
+    pub(super) fn describe_endpoints(&self, request: DescribeEndpoints) -> NodeEndpoints {
+        self.clocks.borrow_mut().observe(self.host.node, request.disk_clock);
+        self.witnesses.borrow_mut().insert(NodeId::new(request.from));
+        self.shard.listening.borrow().endpoints.clone()
+    }
+
     async fn request_endpoints(&self, node: NodeId) -> Option<NodeEndpoints> {
-        let call = self.links.call(node, DescribeEndpoints {}.into(), Vec::new());
+        let (from, disk_clock) = (self.host.node.get(), self.clocks.borrow().seen(node));
+        let call = self.links.call(node, DescribeEndpoints { from, disk_clock }.into(), Vec::new());
         match time::timeout(TIMEOUT, call).await.ok()?.map(|reply| reply.response) {
             Ok(Response::DescribeEndpoints(addresses)) => Some(addresses),
             Err(LinkError::Refused(error)) if error.is(ErrorCode::UnknownKind) => {

@@ -105,12 +105,13 @@ impl Cluster {
             }
             self.shard.directory().members().removed().iter().for_each(|node| clocks.forget(*node));
         }
-        let count =
-            |has: fn(Health) -> bool| others.iter().filter(|it| has(self.health(**it))).count();
-        let alive = count(|it| matches!(it, Health::Alive { .. }));
+        let mut witnesses = self.witnesses.borrow_mut();
+        witnesses
+            .extend(others.iter().filter(|it| matches!(self.health(**it), Health::Alive { .. })));
         // A copyset may have a quorum although the global group has none.
+        let has_tried_all = others.iter().all(|it| self.health(*it) != Health::Unknown);
         let has_heard_enough =
-            alive > 0 && (alive >= voters.len() / 2 || count(|it| it == Health::Unknown) == 0);
+            !witnesses.is_empty() && (witnesses.len() >= voters.len() / 2 || has_tried_all);
         let is_only_voter = others.is_empty() || voters.iter().eq([&self.host.node]);
         let was_confirmed = self.shard.directory().view().is_confirmed;
         (was_confirmed || has_heard_enough || is_only_voter) && !self.is_outdated()

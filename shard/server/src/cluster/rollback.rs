@@ -6,7 +6,7 @@
 //! value than the directory has.
 //!
 //! After a start, a node neither votes nor seals epochs, and does not advance its clock, until other members have confirmed the value.
-//! No protocol can detect the rollback while all members that saw the later state are down. The node then stops when one returns.
+//! No protocol can detect the rollback while all members that saw the later state are down.
 //!
 //! The file has two slots that are overwritten in turn, so that a torn write leaves the previous state.
 

@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use pyralog_client::ClusterMember;
 use pyralog_shard::Server;
 
-use crate::{client, config, start, three, until};
+use crate::{client, config, start, start_with, three, until};
 
 #[test]
 fn an_old_copy_of_a_data_directory_is_refused_and_the_current_one_is_not() {
@@ -29,4 +30,27 @@ fn an_old_copy_of_a_data_directory_is_refused_and_the_current_one_is_not() {
     let _current = start(&data);
     // This change needs its vote.
     until(|| witness.renew_token().ok());
+}
+
+#[test]
+fn a_node_whose_peers_have_all_moved_is_confirmed_over_their_connections() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = |node: usize| folder.path().join(node.to_string());
+    let mut servers = three(folder.path());
+    servers.pop().unwrap().shutdown().unwrap();
+    for node in 0..2 {
+        servers.remove(0).shutdown().unwrap();
+        let moved = start_with(&data(node), |it| it.cluster.listen = ([127, 0, 0, 2], 0).into());
+        let has_moved = |member: &ClusterMember| {
+            member.node.node == moved.node_id() && member.node.address.starts_with("127.0.0.2")
+        };
+        until(|| {
+            client(&moved).describe_cluster().ok().filter(|it| it.members.iter().any(has_moved))
+        });
+        servers.push(moved);
+    }
+    servers.remove(0).shutdown().unwrap();
+    let _restarted = start(&data(2));
+    // This change needs its vote.
+    until(|| client(&servers[0]).renew_token().ok());
 }

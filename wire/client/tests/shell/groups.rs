@@ -176,7 +176,10 @@ fn an_old_server_and_a_wrong_name_are_named() {
     run(async {
         let (_fake, client) = start(FakeConfig { is_old: true, ..FakeConfig::default() }, 1).await;
         let error = client.join_group("g", "events").await.unwrap_err();
-        assert!(error.to_string().contains("version fake) does not store committed offsets"), "{error}");
+        assert!(
+            error.to_string().contains("version fake) does not store committed offsets"),
+            "{error}"
+        );
         assert_eq!(client.groups().await.unwrap(), []);
         let error = client.join_group("g h", "events").await.unwrap_err();
         assert!(error.to_string().starts_with("setting `group`: the name holds ' '"), "{error}");

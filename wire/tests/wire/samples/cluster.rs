@@ -81,7 +81,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
         ),
         ("copy-tree", CopyTree { log, partition, from_node: 16_384, count: 100 }.into(), 0),
         ("read-replica", read.into(), 0),
-        ("describe-endpoints", DescribeEndpoints {}.into(), 0),
+        ("describe-endpoints", DescribeEndpoints { from: NODE, disk_clock: 86_400 }.into(), 0),
         ("relay", Relay { to: Some(NODE) }.into(), 0),
         ("describe-health", DescribeHealth {}.into(), 0),
         ("describe-cluster", DescribeCluster {}.into(), 0),
