@@ -313,7 +313,7 @@ mod tests {
             ("read", "such as"),
             ("own:log:a", "not one of read, write, manage, admin"),
             ("read:topic:a", "not one of log, group"),
-            ("read:log", "say which log"),
+            ("read:log", "specify which log"),
             ("read:server:x", "has no names"),
             ("read:group:**", "only at the end"),
             ("read:log:a b", "holds ' '"),
