@@ -25,6 +25,7 @@
 mod acks;
 mod answer;
 mod append;
+mod config;
 mod gathered;
 mod group;
 mod memory;
@@ -46,11 +47,11 @@ use std::time::Duration;
 use pyralog_runtime::time::Monotonic;
 
 pub use answer::{
-    AppendError, Appended, Completions, ImmediateAppendResult, OpenError, PartitionConfig,
-    PartitionConfigChanges, PartitionReadResult, PartitionStats, Storage, StorageFault, Ticket,
-    Watermarks, WriteSample,
+    AppendError, Appended, Completions, ImmediateAppendResult, PartitionReadResult, PartitionStats,
+    StorageFault, Ticket, Watermarks, WriteSample,
 };
 pub use append::PartitionAppendRequest;
+pub use config::{OpenError, PartitionConfig, PartitionConfigChanges, Storage};
 pub(crate) use group::GroupPosition;
 pub use proofs::{Proofs, PublishedCheckpoint, TreeError, TreeFault, TreeStatus};
 pub(crate) use read::{FilePlan, ReadLocation, ReadView};

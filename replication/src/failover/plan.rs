@@ -1,0 +1,229 @@
+//! The steps of one planning round: sealing replicas, choosing a leader, and collecting the resulting commands.
+
+use super::{
+    CANDIDATE_WAIT, Command, CoordinatorView, Health, MoveTarget, PROPOSAL_WAIT, Partition,
+    PartitionFailover, Plan, Reply, Sealed,
+};
+use crate::epochs::{self, Leaders, Leadership};
+use crate::ids::NodeId;
+use crate::limits::QUORUM_SETS_MAX;
+use crate::quorum::Quorum;
+use pyralog_log::ids::{Epoch, Offset};
+use pyralog_runtime::time::Monotonic;
+use std::collections::{BTreeMap, BTreeSet};
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(now: Monotonic, view: &'a CoordinatorView<'a>) -> Self {
+        let mut leads = BTreeMap::new();
+        for (_, leadership) in view.epochs.iter() {
+            *leads.entry(leadership.leader).or_default() += 1;
+        }
+        Self {
+            now,
+            view,
+            wake: Monotonic::MAX,
+            seals: BTreeMap::new(),
+            begin: BTreeMap::new(),
+            establish: BTreeMap::new(),
+            leads,
+            returned: 0,
+        }
+    }
+
+    pub(super) fn health(&self, node: NodeId) -> Health {
+        let heard = self.view.health.get(&node).copied().unwrap_or_default();
+        if self.view.removed.contains(&node) { Health::Gone } else { heard }
+    }
+
+    /// Returns the incarnation of a node if the node responds.
+    pub(super) fn incarnation_of(&self, node: NodeId) -> Option<u64> {
+        if let Health::Alive { life } = self.health(node) { Some(life) } else { None }
+    }
+
+    pub(super) fn leads(&self, node: NodeId) -> usize {
+        self.leads.get(&node).copied().unwrap_or_default()
+    }
+
+    pub(super) fn wake_at(&mut self, at: Monotonic) {
+        if at > self.now {
+            self.wake = self.wake.min(at);
+        }
+    }
+
+    /// Proposes the epoch that the leader reported as established, and discards reports about past epochs.
+    pub(super) fn establish(&mut self, partition: Partition<'_>, case: &mut PartitionFailover) {
+        let Some(current) = partition.current else { return };
+        if case.given_up < current.epoch {
+            case.given_up = Epoch::ZERO;
+        }
+        let (epoch, propose) = &mut case.established;
+        if *epoch < current.epoch || *epoch == current.epoch && current.quorums.len() == 1 {
+            *epoch = Epoch::ZERO;
+        } else if *epoch == current.epoch {
+            if self.now >= *propose {
+                self.establish.insert(partition.key, *epoch);
+                *propose = self.now + PROPOSAL_WAIT;
+            }
+            self.wake_at(*propose);
+        }
+    }
+
+    /// Returns whether the epoch after one with these quorum sets may have different replicas. It may if the previous
+    /// reassignment has finished, or can never finish because one of its new replicas was removed.
+    pub(super) fn may_change(&self, quorums: &[Quorum]) -> bool {
+        let newest = quorums.last().into_iter().flat_map(|set| &set.replicas);
+        let is_stuck = newest.into_iter().any(|node| self.view.removed.contains(node));
+        quorums.len() == 1 || is_stuck && quorums.len() < QUORUM_SETS_MAX
+    }
+
+    /// Returns the quorum set of the next epoch. It differs from the current set only if a change is allowed and the
+    /// new replicas respond.
+    pub(super) fn next_quorum<'b>(&self, partition: Partition<'b>) -> &'b Quorum {
+        let wanted = &partition.wanted.quorum;
+        let Some(current) = partition.current else { return wanted };
+        let Some(newest) = current.quorums.last() else { return wanted };
+        let is_there =
+            |node: &NodeId| newest.replicas.contains(node) || self.incarnation_of(*node).is_some();
+        let changes = self.may_change(&current.quorums) && wanted.replicas.iter().all(is_there);
+        if changes { wanted } else { newest }
+    }
+
+    /// Asks the replicas to seal the epoch, and proposes the next epoch once a replica is eligible to lead. Returns the
+    /// new leader if this call proposes one.
+    pub(super) fn advance(
+        &mut self,
+        partition: Partition<'_>,
+        case: &mut PartitionFailover,
+    ) -> Option<NodeId> {
+        let (now, key) = (self.now, partition.key);
+        let sets = partition.quorums();
+        let round = case.round.as_mut()?;
+        for node in sets.iter().flat_map(|set| &set.replicas) {
+            let retry = match round.replies.get(node) {
+                None => now,
+                Some(Reply::Refused { retry }) => *retry,
+                Some(Reply::Asked | Reply::Sealed(_)) => continue,
+            };
+            self.wake_at(retry);
+            if retry <= now && self.incarnation_of(*node).is_some() {
+                self.seals.entry(*node).or_default().push((key, round.epoch));
+                round.replies.insert(*node, Reply::Asked);
+            }
+        }
+        let leader = self.choose_leader(partition, case, &sets)?;
+        let life = self.incarnation_of(leader)?;
+        let newest = self.next_quorum(partition);
+        let mut quorums = if partition.current.is_none() { sets } else { Vec::new() };
+        quorums.retain(|set| set != newest);
+        quorums.push(newest.clone());
+        let epoch = partition.epoch().next()?;
+        let low = low_watermark_for(leader, &case.round.as_ref()?.replies);
+        self.begin.insert(key, Leadership { epoch, leader, life, quorums, low });
+        let propose = now + PROPOSAL_WAIT;
+        case.round.as_mut()?.propose = propose;
+        self.wake_at(propose);
+        Some(leader)
+    }
+
+    /// Returns the best replica that is eligible to lead the next epoch, unless a better one may still respond.
+    pub(super) fn choose_leader(
+        &mut self,
+        partition: Partition<'_>,
+        case: &PartitionFailover,
+        sets: &[Quorum],
+    ) -> Option<NodeId> {
+        let (round, order) = (case.round.as_ref()?, &partition.wanted.order);
+        if self.now < round.propose {
+            self.wake_at(round.propose);
+            return None;
+        }
+        let answer = |(node, reply): (&NodeId, &Reply)| match reply {
+            Reply::Sealed(sealed) => Some((*node, *sealed)),
+            Reply::Asked | Reply::Refused { .. } => None,
+        };
+        let answers: BTreeMap<_, _> = round.replies.iter().filter_map(answer).collect();
+        let last = partition.current.filter(|current| current.epoch == case.given_up);
+        let preference = |node: &NodeId| {
+            let has_given_up = last.is_some_and(|last| last.leader == *node);
+            // The last leader may have given up because of corrupt records. Prefer the replica with the shortest log:
+            // it has nothing to send to a write quorum, so corruption cannot block it.
+            let rank = last.and_then(|_| answers.get(node)).map(|own| own.rank);
+            let place = order.iter().position(|other| other == node).unwrap_or(order.len());
+            let is_avoided = (self.view.avoids)(partition.key, *node);
+            let has_handed_over = (self.view.has_handed_over)(partition.key, *node);
+            (
+                has_handed_over,
+                has_given_up,
+                rank,
+                case.moving != Some(MoveTarget::Node(*node)),
+                is_avoided,
+                place,
+            )
+        };
+        let is_alive = |node: &NodeId| self.incarnation_of(*node).is_some();
+        let has_finals =
+            |own: &Sealed| has_committed_records(own.rank, sets, &answers, self.view.removed);
+        let may_lead = |node| sets.is_empty() || answers.get(node).is_some_and(has_finals);
+        let candidates =
+            answers.keys().chain(order).filter(|node| is_alive(node) && may_lead(node));
+        let best = candidates.copied().min_by_key(preference)?;
+        let favourite = order.iter().copied().filter(is_alive).min_by_key(preference);
+        let is_awaited = round.replies.values().any(|reply| matches!(reply, Reply::Asked));
+        let patience = round.began + CANDIDATE_WAIT;
+        if Some(best) != favourite && is_awaited && self.now < patience {
+            self.wake_at(patience);
+            return None;
+        }
+        Some(best)
+    }
+
+    /// Appends the collected commands to `out`, and returns the time at which to plan again.
+    pub(super) fn finish(self, out: &mut Vec<Command>) -> Monotonic {
+        let Self { view, wake, seals, begin, establish, .. } = self;
+        out.extend(seals.into_iter().map(|(node, partitions)| Command::Seal { node, partitions }));
+        if !begin.is_empty() {
+            let leaders = Leaders(begin);
+            out.push(Command::Propose(epochs::Command::Begin { leaders }));
+        }
+        if !establish.is_empty() {
+            out.push(Command::Propose(epochs::Command::Establish { epochs: establish }));
+        }
+        let unknown = view.epochs.iter().filter(|(key, _)| !view.wanted.contains_key(key));
+        let logs: BTreeSet<_> = unknown.map(|(key, _)| key.log).collect();
+        let deleted = logs.into_iter().filter(|log| (view.is_deleted)(*log));
+        out.extend(deleted.map(|log| Command::Propose(epochs::Command::Forget { log })));
+        wake
+    }
+}
+
+/// Returns whether a replica with this rank has every record that may be committed in any of the `sets`, and may
+/// therefore lead.
+///
+/// A committed record was stored on a write quorum of some set. It is therefore enough that no write quorum consists
+/// only of replicas that may have had a record that the candidate lacks. These are replicas that have a higher rank,
+/// have not responded, or have lost records. If no other replica can ever respond, nothing more can be learned, and the
+/// highest-ranked replica may lead: a whole write quorum has lost any record that it lacks. A rank includes corrupt
+/// records, because corruption never proves that a record is uncommitted.
+fn has_committed_records(
+    rank: (Epoch, Offset),
+    sets: &[Quorum],
+    answers: &BTreeMap<NodeId, Sealed>,
+    removed: &BTreeSet<NodeId>,
+) -> bool {
+    let may_hide =
+        |node| answers.get(&node).is_none_or(|other: &Sealed| !other.has_all || other.rank > rank);
+    let mut replicas = sets.iter().flat_map(|set| &set.replicas);
+    sets.iter().all(|set| !set.is_met(may_hide))
+        || replicas.all(|node| answers.contains_key(node) || removed.contains(node))
+            && answers.values().all(|other| other.rank <= rank)
+}
+
+/// Returns the highest low watermark of the replicas if the next leader still has records below it, and zero otherwise.
+/// A client whose truncation was acknowledged relies on a write quorum, which need not include that leader.
+fn low_watermark_for(leader: NodeId, replies: &BTreeMap<NodeId, Reply>) -> Offset {
+    let low_of = |(node, reply): (&NodeId, &Reply)| match reply {
+        Reply::Sealed(sealed) => Some((sealed.low, *node == leader)),
+        _ => None,
+    };
+    replies.iter().filter_map(low_of).max().filter(|it| !it.1).unwrap_or_default().0
+}
