@@ -5,6 +5,7 @@ use pyralog_client::{
     Acks, ClientError, ConditionalConfig, ConditionalOutcome, ErrorCode, PartitionId,
     ProducerConfig, Record, Timestamp,
 };
+use pyralog_formats::quantity::{bytes_human, counted};
 use pyralog_log::limits::BATCH_BYTES_MAX;
 use serde_json::json;
 
@@ -12,7 +13,6 @@ use crate::args::ProduceArgs;
 use crate::connect::explain;
 use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
-use crate::quantity::{bytes_human, counted};
 
 /// The least space that a record occupies in a batch, in bytes. Counting it bounds an input of empty lines.
 const RECORD_BYTES_MIN: usize = 8;
