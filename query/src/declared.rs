@@ -119,19 +119,23 @@ impl Session {
                 "CREATE TABLE name FROM LOG log (status BIGINT, country TEXT AS (client.country))",
             ));
         };
-        if definitions.get(&key).is_some_and(|known| known.query == definition.query) {
+        let query = definition.query.clone();
+        let is_current = |known: Option<&Definition>| known.is_some_and(|it| it.query == query);
+        if is_current(definitions.get(&key)) {
             return Ok(());
         }
         // The place of a mistake would be one in the query that stands for the table.
         self.check_table(definition).await.map_err(|failure| failure.at(None))?;
-        let prefix = format!("{key}@");
-        let versions = definitions.keys().filter_map(|key| key.strip_prefix(&prefix)?.parse().ok());
-        let version = versions.max().unwrap_or(0_u32) + 1;
-        let client = self.client().await.map_err(refused)?;
-        for name in [format!("{key}@{version}"), key] {
-            definitions::write(client, &name, Some(&sql)).await.map_err(refused)?;
-        }
-        Ok(())
+        let (client, prefix) = (self.client().await.map_err(refused)?, format!("{key}@"));
+        let written = definitions::write(client, |all| {
+            if is_current(all.get(&key)) {
+                return Vec::new();
+            }
+            let versions = all.keys().filter_map(|key| key.strip_prefix(&prefix)?.parse().ok());
+            let version = versions.max().unwrap_or(0_u32) + 1;
+            vec![(format!("{prefix}{version}"), Some(&*sql)), (key.clone(), Some(&*sql))]
+        });
+        written.await.map_err(refused)
     }
 }
 

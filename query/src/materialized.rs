@@ -323,7 +323,7 @@ impl Session {
         let view = self.view(definition, Goal::Define).await?;
         self.plan_view(view, tables).await?;
         let client = self.client().await.map_err(refused)?;
-        definitions::write(client, &name, Some(&sql)).await.map_err(refused)
+        definitions::write(client, |_| vec![(name.clone(), Some(&*sql))]).await.map_err(refused)
     }
 
     async fn drop_views(&mut self, names: &[ObjectName], if_exists: bool) -> Result<(), Failure> {
@@ -340,7 +340,7 @@ impl Session {
             definitions.keys().filter(move |key| **key == name || key.starts_with(&is_version))
         });
         for name in all {
-            definitions::write(client, name, None).await.map_err(refused)?;
+            definitions::write(client, |_| vec![(name.clone(), None)]).await.map_err(refused)?;
             if let Some(folder) = &folder {
                 fs::remove_dir_all(folder.join(prefix(client) + name)).ok(); // It may have none.
             }

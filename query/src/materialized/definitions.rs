@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::Statement as SqlStatement;
 use pyralog_client::{
-    Client, ClientError, ConsumerConfig, LogConfig, Permission, ProducerConfig, Record, Scope,
-    Stop, VIEWS_LOG,
+    Client, ClientError, ErrorCode, LogConfig, Permission, Scope, StateLog, VIEWS_LOG,
 };
+use pyralog_state::{Follower, State, StateRecord};
 
 use crate::declared;
 use crate::moment;
@@ -57,53 +57,65 @@ impl Definition {
     }
 }
 
-/// All of them, by their names in lower case.
-///
-/// # Errors
-/// What any call can meet.
-pub(crate) async fn read(client: &Client) -> Result<BTreeMap<String, Definition>, ClientError> {
-    let mut definitions = BTreeMap::new();
-    let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
-    let mut consumer = match client.consumer(VIEWS_LOG, config).await {
-        Err(ClientError::UnknownLog { .. }) => return Ok(definitions),
-        consumer => consumer?,
-    };
-    while let Some(batch) = consumer.next().await? {
-        for record in batch.records() {
-            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            // The key and the name in the statement are parts of names of folders, and users may write any record here.
-            let name = record.key.map(text).filter(|name| !name.contains('/'));
-            let Some(name) = name else { continue };
-            let definition = record.value.map(text).as_deref().and_then(Definition::of);
-            match definition.filter(|definition| !definition.name.contains('/')) {
-                Some(definition) => definitions.insert(name, definition),
-                None => definitions.remove(&name),
-            };
-        }
+/// Maximum number of attempts for a change. Each failed attempt means that another change has succeeded.
+const ATTEMPTS_MAX: usize = 100;
+
+/// All definitions, by their names in lower case.
+#[derive(Debug, Default)]
+struct Definitions(BTreeMap<String, Definition>);
+
+impl State for Definitions {
+    fn apply(&mut self, key: &[u8], value: Option<&[u8]>) {
+        // The key and the name in the statement become directory names, and users may write any record here.
+        let name = String::from_utf8_lossy(key).into_owned();
+        let definition = value.and_then(|sql| Definition::of(&String::from_utf8_lossy(sql)));
+        match definition.filter(|it| !it.name.contains('/') && !name.contains('/')) {
+            Some(definition) => self.0.insert(name, definition),
+            None => self.0.remove(&name),
+        };
     }
-    Ok(definitions)
 }
 
-/// Defines a view, or drops it if there is no statement. It is so for good when this resolves.
+/// Returns all definitions, by their names in lower case.
 ///
 /// # Errors
-/// If the account lacks `manage:query`, or what any call can meet.
-pub(crate) async fn write(
+/// Fails with a connection, timeout or server error.
+pub(crate) async fn read(client: &Client) -> Result<BTreeMap<String, Definition>, ClientError> {
+    let mut follower = Follower::<Definitions>::default();
+    match StateLog::open(client, VIEWS_LOG).await {
+        Err(ClientError::UnknownLog { .. }) => {}
+        log => drop(follower.catch_up(&log?).await?),
+    }
+    Ok(follower.state.0)
+}
+
+/// Atomically stores the statements that `change` returns, and drops the names without one. If the definitions change
+/// in the meantime, `change` is called again, and may then see its own earlier result.
+///
+/// # Errors
+/// Fails if the account lacks `manage:query`, or with a connection, timeout or server error.
+pub(crate) async fn write<'s>(
     client: &Client,
-    name: &str,
-    statement: Option<&str>,
+    change: impl Fn(&BTreeMap<String, Definition>) -> Vec<(String, Option<&'s str>)>,
 ) -> Result<(), ClientError> {
     // The log server would refuse too, but name the internal log.
     let allowed = rights(client).await?.require(Permission::Manage, Scope::Query, "");
     allowed.map_err(ClientError::Server)?;
     // The server knows how it is to be configured.
     client.create_or_open_log(VIEWS_LOG, LogConfig::default()).await?;
-    let mut producer = client.producer(VIEWS_LOG, ProducerConfig::default()).await?;
-    let name = name.to_lowercase();
-    let record = match statement {
-        Some(statement) => Record::keyed(name.as_bytes(), statement.as_bytes()),
-        None => Record::tombstone(name.as_bytes()),
-    };
-    producer.send_detached(record).await?;
-    producer.flush().await
+    let log = StateLog::open(client, VIEWS_LOG).await?;
+    let mut follower = Follower::<Definitions>::default();
+    for _ in 0..ATTEMPTS_MAX {
+        let position = follower.catch_up(&log).await?;
+        let record = |(name, sql): (String, Option<&str>)| StateRecord {
+            key: name.to_lowercase().into(),
+            value: sql.map(Vec::from),
+            header: None,
+        };
+        let records: Vec<_> = change(&follower.state.0).into_iter().map(record).collect();
+        if records.is_empty() || position.append(&log, &records).await? {
+            return Ok(());
+        }
+    }
+    Err(ClientError::Server(ErrorCode::Busy.into()))
 }

@@ -192,3 +192,18 @@ fn damaged_states_are_made_again() {
     place.compare(name, query);
     assert_eq!(place.states().len(), 2);
 }
+
+#[test]
+fn tables_that_are_replaced_concurrently_each_get_a_version() {
+    let place = Place::new();
+    place.served.fill("a", 1, [r#"{"n":1}"#]);
+    std::thread::scope(|scope| {
+        for number in 0..4 {
+            let sql = format!("CREATE OR REPLACE TABLE t FROM LOG a (c{number} BIGINT AS (n))");
+            let place = &place;
+            scope.spawn(move || place.ask(&sql));
+        }
+    });
+    let versions = (1..=4).map(|version| place.ask(&format!("SELECT * FROM \"t@{version}\"")));
+    assert_eq!(versions.collect::<BTreeSet<_>>().len(), 4);
+}

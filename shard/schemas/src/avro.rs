@@ -1,7 +1,7 @@
 //! Validates Avro schemas, and checks whether data written with one schema can be read with another.
 //!
 //! The rules follow the section "Schema Resolution" of the Avro specification. The `apache-avro` crate is not used,
-//! because it compares references to named types by name only. It would report incompatible schemas as compatible.
+//! because it reports some incompatible schemas as compatible (`docs/internals/decisions/0028-state-in-logs.md`).
 
 use std::collections::{HashMap, HashSet};
 

@@ -14,6 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use pyralog_formats::ids::SessionId;
+use pyralog_state::StateRecord;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -107,9 +109,12 @@ pub struct State {
     pub(crate) bytes: usize,
 }
 
-impl State {
-    /// Applies a record to the state. Ignores records in an unknown format.
-    pub fn apply_record(&mut self, key: &[u8], value: Option<&[u8]>) {
+impl pyralog_state::State for State {
+    const SHARED_SESSION: Option<SessionId> =
+        Some(SessionId::new(u64::from_le_bytes(*b"PYSCHEMA")));
+
+    /// Ignores records in an unknown format.
+    fn apply(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Ok(key) = serde_json::from_slice(key) else { return };
         let field = |name| {
             let value: Value = serde_json::from_slice(value?).ok()?;
@@ -147,7 +152,9 @@ impl State {
             }
         }
     }
+}
 
+impl State {
     fn add(&mut self, subject: String, version: u32, stored: StoredVersion) {
         let StoredVersion { id, schema_type, references, schema: text, deleted, .. } = stored;
         // The schema of an id never changes.
@@ -211,11 +218,15 @@ impl State {
 }
 
 impl Change {
-    /// Returns the key and the value of the record. A tombstone has no value.
+    /// Returns the record in its stored format.
     #[must_use]
-    pub fn encode(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+    pub fn encode(&self) -> StateRecord {
         let key = serde_json::to_vec(&self.key).unwrap_or_default(); // Strings and numbers always serialize.
-        (key, self.value.as_ref().map(|value| value.to_string().into_bytes()))
+        StateRecord {
+            key,
+            value: self.value.as_ref().map(|it| it.to_string().into_bytes()),
+            header: None,
+        }
     }
 
     /// Creates the record that stores a version.
@@ -259,6 +270,8 @@ impl Key {
 
 #[cfg(test)]
 mod tests {
+    use pyralog_state::State as _;
+
     use super::*;
 
     /// Pins the record format. Confluent Schema Registry writes it, copies of its topic must be readable, and existing
@@ -293,7 +306,7 @@ mod tests {
             ),
             (r#"{"keytype":"NOOP","magic":0}"#.to_owned(), None),
         ] {
-            state.apply_record(key.as_bytes(), value.as_deref().map(str::as_bytes));
+            state.apply(key.as_bytes(), value.as_deref().map(str::as_bytes));
         }
         let deleted: Vec<_> = state.subjects["a"].values().map(|it| it.is_deleted).collect();
         assert_eq!((deleted, state.highest_id), (vec![true, false], 101));
@@ -306,7 +319,7 @@ mod tests {
         assert_eq!(change.value.map(|value| value.to_string()), value);
         for key in [Key::version("a", 2), Key::version("b", 1)] {
             assert!(state.schemas.contains_key(&101));
-            state.apply_record(&serde_json::to_vec(&key).unwrap(), None);
+            state.apply(&serde_json::to_vec(&key).unwrap(), None);
         }
         assert!(!state.schemas.contains_key(&101));
     }

@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 21] = [
+const ARROWS: [(&str, &[&str]); 22] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -15,9 +15,13 @@ const ARROWS: [(&str, &[&str]); 21] = [
     // The other backend of `log::remote`. It responds to the cores through the runtime's mesh.
     ("pyralog-store", &["pyralog-log", "pyralog-runtime"]),
     ("pyralog-wire", &["pyralog-formats"]),
-    ("pyralog-client", &["pyralog-wire", "pyralog-formats"]),
-    ("pyralog-schemas", &["pyralog-wire", "pyralog-formats"]),
-    ("pyralog-http", &["pyralog-auth", "pyralog-wire", "pyralog-formats", "pyralog-schemas"]),
+    ("pyralog-state", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-client", &["pyralog-state", "pyralog-wire", "pyralog-formats"]),
+    ("pyralog-schemas", &["pyralog-state", "pyralog-wire", "pyralog-formats"]),
+    (
+        "pyralog-http",
+        &["pyralog-state", "pyralog-auth", "pyralog-wire", "pyralog-formats", "pyralog-schemas"],
+    ),
     ("pyralog-kafka", &["pyralog-wire", "pyralog-formats"]),
     ("pyralog-resp", &["pyralog-kv", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-kv", &["pyralog-wire", "pyralog-formats"]),
@@ -29,7 +33,14 @@ const ARROWS: [(&str, &[&str]); 21] = [
     // The query program. Nothing depends on it, because it takes longer to build than all other packages together.
     (
         "pyralog-query",
-        &["pyralog-auth", "pyralog-formats", "pyralog-client", "pyralog-http", "pyralog-text"],
+        &[
+            "pyralog-state",
+            "pyralog-auth",
+            "pyralog-formats",
+            "pyralog-client",
+            "pyralog-http",
+            "pyralog-text",
+        ],
     ),
     (
         "pyralog-shard",

@@ -75,6 +75,7 @@ mod security;
 mod session_token;
 mod slot;
 mod spaces;
+mod state_log;
 mod stored;
 mod tls;
 mod tree;
@@ -105,6 +106,8 @@ pub use record::Record;
 pub use security::Security;
 pub use session_token::SessionToken;
 pub use spaces::{KeyChange, KeyPage, KeyWatcher, Space, Versioned};
+#[doc(hidden)]
+pub use state_log::StateLog;
 pub use stored::{Stored, StoredBatches, StoredReader};
 pub use tls::Tls;
 pub use tree::{TreeNodes, TreeState};

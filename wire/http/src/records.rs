@@ -8,7 +8,7 @@
 //! | `POST`, `DELETE /logs/{log}/groups/{group}` | reads records as a member of a consumer group, see [`read::group`] |
 
 mod append;
-pub(crate) mod read;
+mod read;
 
 use std::borrow::Cow;
 use std::sync::Arc;

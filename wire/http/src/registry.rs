@@ -17,17 +17,26 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use percent_encoding::percent_decode_str;
 use pyralog_schemas::limits::SCHEMA_REQUEST_BYTES_MAX;
-use pyralog_schemas::{Outcome, RegistryError, RegistryRequest, evaluate_request};
-use pyralog_wire::ErrorReply;
+use pyralog_schemas::{Change, Outcome, RegistryError, RegistryRequest, State, evaluate_request};
+use pyralog_state::Follower;
 use pyralog_wire::rights::Scope;
+use pyralog_wire::{ErrorCode, ErrorReply};
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::limits::{APPEND_LINGER, BUSY_MAX};
 use crate::records::{RecordsContext, parameters};
 use crate::refusal::{Refusal, answer, json_line};
-use store::Store;
+use store::SchemasLog;
+
+/// This node's copy of the registry.
+struct Store {
+    /// The context with the server's own rights.
+    records: Arc<RecordsContext>,
+    follower: Mutex<Follower<State>>,
+}
 
 /// An error response in the format that schema registry clients expect.
 #[derive(Debug)]
@@ -66,7 +75,7 @@ pub(crate) fn router(records: Arc<RecordsContext>) -> Router {
     for path in ["/subjects", "/schemas", "/compatibility", "/config", "/mode"] {
         router = router.route(path, any(handle)).route(&format!("{path}/{{*rest}}"), any(handle));
     }
-    router.with_state(Arc::new(Store::new(records)))
+    router.with_state(Arc::new(Store { records, follower: Mutex::default() }))
 }
 
 async fn handle(
@@ -110,9 +119,14 @@ async fn execute_request(store: &Store, asked: &RegistryRequest) -> Result<Value
 
 /// Makes one attempt for [`execute_request`]. Returns `None` if another writer changed the registry in the meantime.
 async fn attempt(store: &Store, asked: &RegistryRequest) -> Result<Option<Value>, ErrorResponse> {
-    let (outcome, place) = {
-        let known = store.catch_up().await?;
-        (evaluate_request(&known.state, asked)?, known.write_position())
+    let service = &*store.records.service;
+    let (outcome, target) = match SchemasLog::open(service).await? {
+        Some(log) => {
+            let mut follower = store.follower.lock().await;
+            let position = follower.catch_up(&log).await?;
+            (evaluate_request(&follower.state, asked)?, Some((log, position)))
+        }
+        None => (evaluate_request(&State::default(), asked)?, None),
     };
     let (changes, document) = match outcome {
         Outcome::Known(document) => return Ok(Some(document)),
@@ -126,7 +140,17 @@ async fn attempt(store: &Store, asked: &RegistryRequest) -> Result<Option<Value>
             }
         }
     };
-    Ok(store.write(place, &changes).await?.then_some(document))
+    let Some((log, position)) = target else {
+        SchemasLog::create(service).await?;
+        return Ok(None);
+    };
+    let records: Vec<_> = changes.iter().map(Change::encode).collect();
+    match position.append(&log, &records).await {
+        Err(error) if error.is(ErrorCode::BatchTooLarge) => {
+            Err(RegistryError::new(413, 41301, error.message).into())
+        }
+        appended => Ok(appended?.then_some(document)),
+    }
 }
 
 async fn read_request(request: Request) -> Result<RegistryRequest, ErrorResponse> {

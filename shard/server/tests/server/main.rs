@@ -18,6 +18,7 @@ mod retention;
 mod sequencers;
 mod serving;
 mod spaces;
+mod state;
 mod support;
 mod tiered;
 mod verified;

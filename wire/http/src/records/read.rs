@@ -145,7 +145,7 @@ fn log_replaced_error(log: &LogRoute) -> Refusal {
 }
 
 /// A reader of a log's partitions, with a current offset in each.
-pub(crate) struct Reader<'s> {
+struct Reader<'s> {
     service: &'s dyn Service,
     log: LogRoute,
     /// The requested partition, or `None` for all partitions.
@@ -162,34 +162,6 @@ pub(crate) struct Reader<'s> {
 type RecordCallback<'v> = dyn FnMut(&BatchHeader, &RecordView<'_>) -> ControlFlow<()> + Send + 'v;
 
 impl<'s> Reader<'s> {
-    /// Creates a reader for one partition.
-    pub(crate) fn of_partition(service: &'s dyn Service, log: LogRoute, partition: u32) -> Self {
-        let (only, partitions) = (Some(partition), vec![partition]);
-        Self {
-            service,
-            log,
-            only,
-            member: None,
-            partitions,
-            places: Vec::new(),
-            decoder: Decoder::new(),
-        }
-    }
-
-    /// Calls `visit` for each record of the reader's first partition, from `from` to the current end. Returns the next
-    /// offset to read.
-    pub(crate) async fn for_each_record(
-        &mut self,
-        from: Offset,
-        mut visit: impl FnMut(&BatchHeader, &RecordView<'_>) + Send,
-    ) -> Result<Offset, Refusal> {
-        let visit = &mut |header: &BatchHeader, record: &RecordView<'_>| {
-            visit(header, record);
-            ControlFlow::Continue(())
-        };
-        self.scan_partition(0, from, ANSWER_BYTES, visit).await
-    }
-
     async fn start(
         service: &'s dyn Service,
         log: LogRoute,

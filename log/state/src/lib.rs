@@ -1,0 +1,59 @@
+//! State that is kept in a log: the newest record for each key counts, and replaying the log rebuilds the state.
+//!
+//! A change must be based on the current state. There are two ways to ensure that:
+//!
+//! - With several writers, each [`Follower`] appends on the condition that the log has not grown since it was read.
+//! - With one writer at a time, a [`Journal`] fences its predecessors once, and then appends without waiting.
+//!
+//! The package needs no runtime. It sends native requests through a [`Transport`], on a core, a thread or a client.
+
+#![forbid(unsafe_code)]
+
+mod follower;
+mod journal;
+mod records;
+
+use pyralog_formats::ids::{LogId, Timestamp};
+use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
+
+pub use follower::{Follower, State, WritePosition};
+pub use journal::{Journal, JournalError};
+pub use records::{StateRecord, replay};
+
+/// Access to a log that stores state in its only partition.
+pub trait Transport {
+    /// The error of a request.
+    type Error: TransportError;
+
+    /// Returns the id of the log.
+    fn log(&self) -> LogId;
+
+    /// Returns the create time for new records.
+    fn now(&self) -> impl Future<Output = Result<Timestamp, Self::Error>>;
+
+    /// Executes a request for the log. Returns the response and its payload.
+    fn call(
+        &self,
+        request: Request,
+        payload: Vec<u8>,
+    ) -> impl Future<Output = Result<(Response, Vec<u8>), Self::Error>>;
+}
+
+/// The error of a [`Transport`]: the server's error reply, or a failure to reach the server.
+pub trait TransportError {
+    /// Converts an error reply.
+    fn from_reply(reply: ErrorReply) -> Self;
+
+    /// Returns the code of the error reply, if the server has sent one.
+    fn code(&self) -> Option<ErrorCode>;
+}
+
+impl TransportError for ErrorReply {
+    fn from_reply(reply: Self) -> Self {
+        reply
+    }
+
+    fn code(&self) -> Option<ErrorCode> {
+        self.code()
+    }
+}
