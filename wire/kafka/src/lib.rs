@@ -12,8 +12,10 @@ mod acls;
 mod api;
 mod broker;
 mod brokers;
+#[path = "../../src/fields.rs"]
 mod codec;
 mod configs;
+#[path = "../../../shard/groups/src/membership/classic.rs"]
 mod coordinator;
 mod error;
 mod fetch;
@@ -21,6 +23,7 @@ mod groups;
 mod guard;
 #[cfg(test)]
 mod hostile;
+#[path = "../../../shard/groups/src/journal.rs"]
 mod journal;
 pub mod limits;
 mod login;
@@ -28,12 +31,15 @@ pub mod members;
 mod messages;
 mod offsets;
 mod produce;
+#[path = "../../../shard/groups/src/producer_id.rs"]
 pub mod producer_id;
 mod records;
 mod redirect;
+#[path = "../../../shard/groups/src/shares.rs"]
 mod shares;
 pub mod source;
 mod topics;
+#[path = "../../../shard/groups/src/transactions.rs"]
 mod transactions;
 
 pub use broker::{Answer, Broker, Core, Pending, Reply, Settings};

@@ -2,6 +2,7 @@
 //!
 //! These functions encode and decode the payloads of `AskCoordinator`, which are Kafka requests and responses.
 
+#[path = "../../../shard/server/src/groups/heartbeat.rs"]
 mod heartbeat;
 
 use std::collections::BTreeMap;

@@ -5,6 +5,7 @@
 pub(crate) mod access;
 pub(crate) mod admin;
 pub(crate) mod groups;
+#[path = "messages/consumer_groups.rs"]
 pub(crate) mod modern;
 pub(crate) mod shares;
 pub(crate) mod transactions;

@@ -6,9 +6,13 @@
 pub(crate) mod bodies;
 mod brokers;
 pub(crate) mod complaints;
+#[path = "../groups.rs"]
 pub(crate) mod coordinator;
+#[path = "../groups/shares.rs"]
 mod shares;
+#[path = "../groups/term.rs"]
 mod term;
+#[path = "../groups/transactions.rs"]
 pub(crate) mod transactions;
 
 use std::collections::VecDeque;

@@ -11,10 +11,15 @@
 //! so a removed member cannot commit offsets. Membership is kept on the core that owns the group's committed offsets,
 //! and is [stored] in the same log for the next coordinator.
 
+#[path = "../../../../wire/kafka/src/coordinator/admin.rs"]
 mod admin;
+#[path = "../membership.rs"]
 mod context;
+#[path = "server_assigned.rs"]
 mod modern;
+#[path = "offsets.rs"]
 mod positions;
+#[path = "stored.rs"]
 mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -601,4 +606,5 @@ fn client(request: Bytes, rest: Reader) -> Result<(String, String), Malformed> {
 }
 
 #[cfg(test)]
+#[path = "../../../../wire/kafka/src/coordinator/groups/tests.rs"]
 mod tests;

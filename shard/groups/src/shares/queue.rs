@@ -310,4 +310,5 @@ pub(super) fn extend(ranges: &mut Vec<AcquiredRecords>, offset: u64, delivery_co
 }
 
 #[cfg(test)]
+#[path = "queue/tests.rs"]
 mod tests;

@@ -11,9 +11,13 @@
 //! A member therefore never stops reading the partitions that it keeps, and no partition has two readers. A member that
 //! does not release its revoked partitions in time is removed.
 
+#[path = "assignors.rs"]
 pub(super) mod assignors;
+#[path = "describe.rs"]
 mod described;
+#[path = "../../../../wire/kafka/src/coordinator/modern/shared.rs"]
 pub(super) mod shared;
+#[path = "server_assigned/stored.rs"]
 pub(super) mod stored;
 
 pub(super) use described::missing;
@@ -597,4 +601,5 @@ fn by_topic<'a, T>(
 }
 
 #[cfg(test)]
+#[path = "../../../../wire/kafka/src/coordinator/consumer_groups/tests.rs"]
 mod tests;

@@ -12,11 +12,17 @@
 //! states are records in the offsets log, next to those of groups and on the same core. The coordinator writes to that
 //! log in its own producer session. Its successor uses a higher epoch, which fences the old coordinator.
 
+#[path = "transactions/connections.rs"]
 pub(crate) mod connections;
+#[path = "transactions/hanging.rs"]
 mod forgotten;
+#[path = "../../../wire/kafka/src/transactions/kept.rs"]
 pub(crate) mod kept;
+#[path = "../../../wire/kafka/src/transactions/positions.rs"]
 mod positions;
+#[path = "transactions/state.rs"]
 mod state;
+#[path = "../../../wire/kafka/src/transaction_status.rs"]
 mod status;
 
 use std::cell::{RefCell, RefMut};
@@ -559,4 +565,5 @@ impl Transaction {
 }
 
 #[cfg(test)]
+#[path = "../../../wire/kafka/src/coordinator/transactions/tests.rs"]
 mod tests;

@@ -17,10 +17,15 @@
 //! Unlike in Kafka, a queue is not kept on the core of its partition. That would save one message per fetch, but would
 //! need a second fence against former leaders, and a way to learn about membership changes and resets.
 
+#[path = "../../../wire/kafka/src/shares/admin.rs"]
 pub(crate) mod admin;
+#[path = "../../../wire/kafka/src/messages/exchange.rs"]
 mod exchange;
+#[path = "shares/queue.rs"]
 pub(crate) mod queue;
+#[path = "../../../wire/kafka/src/shares/session.rs"]
 pub(crate) mod session;
+#[path = "shares/settings.rs"]
 pub(crate) mod settings;
 
 use std::cell::{Cell, RefCell};
@@ -434,4 +439,5 @@ fn position(group: &str, (log, partition): PartitionKey, queue: Option<&Queue>) 
 }
 
 #[cfg(test)]
+#[path = "../../../wire/kafka/src/shares/tests.rs"]
 pub(crate) mod tests;
