@@ -1,10 +1,11 @@
-//! `pyralog txn`: lists and aborts the open transactions of Kafka clients.
+//! `pyralog txn`: lists and aborts open transactions.
 
-use pyralog_client::ClientError;
-use pyralog_client::Timestamp;
+use std::time::Duration;
+
 use pyralog_client::blocking::Client;
+use pyralog_client::{ClientError, ErrorCode, ErrorReply, Timestamp};
 use pyralog_formats::moment::rfc3339;
-use pyralog_kafka::{Malformed, TransactionStatus};
+use pyralog_kafka::TransactionStatus;
 use serde_json::{Value, json};
 
 use crate::args::{TxnAbortArgs, TxnCommand, TxnListArgs};
@@ -24,21 +25,36 @@ pub(crate) fn run(session: &Session, command: &TxnCommand) -> Result<(), Failure
     }
 }
 
-fn unreadable(error: Malformed) -> Failure {
-    Failure::failed(error.to_string())
+/// Sends a request to the coordinator and decodes the response. Retries for two seconds while the coordinator is busy.
+fn ask<T>(
+    client: &Client,
+    request: &[u8],
+    decode: fn(Vec<u8>) -> Result<T, ErrorReply>,
+) -> Result<T, ClientError> {
+    let attempt = || decode(client.ask_coordinator(request.to_vec())?).map_err(ClientError::Server);
+    for _ in 0..20 {
+        match attempt() {
+            Err(ClientError::Server(reply)) if reply.is(ErrorCode::Busy) => {}
+            outcome => return outcome,
+        }
+        #[expect(clippy::disallowed_methods, reason = "the command line has nothing else to do")]
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    attempt()
 }
 
 /// Returns the status of the transaction with this `id`, or of all transactions if `id` is `None`.
 fn find(client: &Client, id: Option<&str>) -> Result<Vec<TransactionStatus>, Failure> {
-    let ids = match client.ask_coordinator(TransactionStatus::encode_list_request()) {
-        Ok(answer) => TransactionStatus::decode_list_response(answer).map_err(unreadable)?,
-        // No Kafka client has used a coordinator yet, so there are no transactions.
+    let list = TransactionStatus::encode_list_request();
+    let ids = match ask(client, &list, TransactionStatus::decode_list_response) {
+        Ok(ids) => ids,
+        // No client has used a coordinator yet, so there are no transactions.
         Err(ClientError::UnknownLog { .. }) => return Ok(Vec::new()),
         Err(error) => return Err(explain(&error)),
     };
     let wanted = ids.into_iter().filter(|found| id.is_none_or(|id| found == id)).collect();
-    let answer = client.ask_coordinator(TransactionStatus::encode_describe_request(wanted));
-    TransactionStatus::read(answer.map_err(|error| explain(&error))?).map_err(unreadable)
+    let describe = TransactionStatus::encode_describe_request(wanted);
+    ask(client, &describe, TransactionStatus::decode_describe_response).map_err(|it| explain(&it))
 }
 
 fn changed(transaction: &TransactionStatus) -> String {
@@ -92,9 +108,8 @@ fn abort(session: &Session, args: &TxnAbortArgs) -> Result<(), Failure> {
         );
         return Err(Failure::failed(text));
     };
-    let answer =
-        client.ask_coordinator(open.encode_abort_request()).map_err(|error| explain(&error))?;
-    TransactionStatus::decode_abort_response(answer).map_err(unreadable)?;
+    ask(client, &open.encode_abort_request(), TransactionStatus::decode_abort_response)
+        .map_err(|error| explain(&error))?;
     let output = session.output;
     if output.json() {
         return output.document(&json!({ "aborted": open.id }));

@@ -124,7 +124,7 @@ const SECTIONS: [Section; 8] = [
 /// The name, value, unit and reason of a limit.
 type Row = (&'static str, u64, &'static str, &'static str);
 
-fn exported() -> [(&'static str, Vec<Row>); 17] {
+fn exported() -> [(&'static str, Vec<Row>); 18] {
     let own = |limits: Vec<pyralog_runtime::limits::Limit>| {
         limits.iter().map(|limit| (limit.name, limit.value, limit.unit, limit.why)).collect()
     };
@@ -141,6 +141,7 @@ fn exported() -> [(&'static str, Vec<Row>); 17] {
         ("client", rows(pyralog_client::limits::limits())),
         ("http", rows(pyralog_http::limits::limits())),
         ("schemas", rows(pyralog_schemas::limits::limits())),
+        ("groups", rows(pyralog_groups::limits::limits())),
         ("kafka", rows(pyralog_kafka::limits::limits())),
         ("resp", rows(pyralog_resp::limits::limits())),
         ("replication", rows(pyralog_replication::limits::limits())),

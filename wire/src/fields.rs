@@ -1,24 +1,24 @@
-//! The wire encoding of the fields of Kafka messages.
+//! A versioned, big-endian encoding of structures. It is Kafka's message encoding, and the coordinators of groups and
+//! transactions also store their state in it.
 //!
-//! Each message is declared once, with the versions that have each field ([`messages!`]). From a message's first
+//! Each structure is declared once, with the versions that have each field ([`structures!`](crate::structures)). From the first
 //! *flexible* version on, lengths are varints and every structure ends with tagged fields. Tagged fields are skipped
 //! when reading and never written.
-//!
-//! The `kafka-protocol` crate is not used, because it preallocates as many elements as a length field claims. Twenty
-//! bytes from an untrusted client could crash the server. The tests use that crate as the peer.
 
 use std::fmt;
 
 use bytes::{Buf, Bytes};
 
-use crate::limits::ELEMENTS_MAX;
+/// Maximum total number of array elements in a message. It allows for 10,000 partitions with several fields each, which
+/// need 20 MB.
+pub const ELEMENTS_MAX: usize = 100_000;
 
 /// Maximum size of a field that is copied into a response. Longer fields are sent from their own buffer.
-pub(crate) const COPY_BYTES_MAX: usize = 16 << 10;
+pub const COPY_BYTES_MAX: usize = 16 << 10;
 
 /// The error for bytes that are not a valid Kafka message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Malformed(pub(crate) &'static str);
+pub struct Malformed(pub &'static str);
 
 impl fmt::Display for Malformed {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -30,7 +30,7 @@ impl std::error::Error for Malformed {}
 
 /// A decoder over the unread part of a message.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub struct Reader {
     bytes: Bytes,
     version: i16,
     is_flexible: bool,
@@ -39,29 +39,38 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn new(bytes: Bytes, version: i16, is_flexible: bool) -> Self {
+    /// Creates a reader for a message of the given version.
+    #[must_use]
+    pub fn new(bytes: Bytes, version: i16, is_flexible: bool) -> Self {
         Self { bytes, version, is_flexible, elements: 0 }
     }
 
     /// Returns a reader that decodes the remaining bytes with a different version.
-    pub(crate) fn of_version(self, version: i16, is_flexible: bool) -> Self {
+    #[must_use]
+    pub fn of_version(self, version: i16, is_flexible: bool) -> Self {
         Self { version, is_flexible, ..self }
     }
 
-    pub(crate) fn version(&self) -> i16 {
+    /// Returns the version of the message.
+    #[must_use]
+    #[inline]
+    pub fn version(&self) -> i16 {
         self.version
     }
 
     /// Returns the bytes after the message.
-    pub(crate) fn rest(self) -> Bytes {
+    #[must_use]
+    pub fn rest(self) -> Bytes {
         self.bytes
     }
 
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Returns whether all bytes have been read.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
+    #[inline]
     fn take(&mut self, len: usize) -> Result<Bytes, Malformed> {
         if len > self.bytes.len() {
             return Err(Malformed("the message ends in the middle of a field"));
@@ -69,6 +78,7 @@ impl Reader {
         Ok(self.bytes.split_to(len))
     }
 
+    #[inline]
     fn varint(&mut self) -> Result<u32, Malformed> {
         let mut value = 0;
         for shift in (0..32).step_by(7) {
@@ -94,7 +104,12 @@ impl Reader {
         }
     }
 
-    pub(crate) fn skip_tagged(&mut self) -> Result<(), Malformed> {
+    /// Skips the tagged fields at the end of a structure.
+    ///
+    /// # Errors
+    /// Fails if the fields are truncated.
+    #[inline]
+    pub fn skip_tagged(&mut self) -> Result<(), Malformed> {
         if !self.is_flexible {
             return Ok(());
         }
@@ -109,7 +124,7 @@ impl Reader {
 
 /// An encoder for a message.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub struct Writer {
     bytes: Vec<u8>,
     /// Long fields that are not copied, each with its position in `bytes`.
     apart: Vec<(usize, Bytes)>,
@@ -119,25 +134,34 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Creates a writer that appends to `bytes`.
-    pub(crate) fn new(bytes: Vec<u8>, version: i16, is_flexible: bool) -> Self {
+    #[must_use]
+    pub fn new(bytes: Vec<u8>, version: i16, is_flexible: bool) -> Self {
         Self { bytes, apart: Vec::new(), version, is_flexible }
     }
 
-    pub(crate) fn version(&self) -> i16 {
+    /// Returns the version of the message.
+    #[must_use]
+    #[inline]
+    pub fn version(&self) -> i16 {
         self.version
     }
 
     /// Returns the total number of bytes written.
-    pub(crate) fn len(&self) -> usize {
+    #[expect(clippy::len_without_is_empty, reason = "a writer starts with a header")]
+    #[must_use]
+    pub fn len(&self) -> usize {
         self.bytes.len() + self.apart.iter().map(|(_, field)| field.len()).sum::<usize>()
     }
 
-    pub(crate) fn finish(self) -> Vec<u8> {
+    /// Returns the output as one buffer.
+    #[must_use]
+    pub fn finish(self) -> Vec<u8> {
         self.in_pieces(&[]).concat()
     }
 
     /// Returns the output as a list of buffers, with `head` written over its first bytes.
-    pub(crate) fn in_pieces(mut self, head: &[u8]) -> Vec<Bytes> {
+    #[must_use]
+    pub fn in_pieces(mut self, head: &[u8]) -> Vec<Bytes> {
         self.bytes[..head.len()].copy_from_slice(head);
         let (mut rest, mut at, mut pieces) = (Bytes::from(self.bytes), 0, Vec::new());
         for (place, field) in self.apart {
@@ -156,7 +180,9 @@ impl Writer {
         }
     }
 
-    pub(crate) fn varint(&mut self, mut value: u32) {
+    /// Writes an unsigned varint.
+    #[inline]
+    pub fn varint(&mut self, mut value: u32) {
         while value >= 0x80 {
             self.bytes.push(value.to_le_bytes()[0] | 0x80);
             value >>= 7;
@@ -177,7 +203,9 @@ impl Writer {
         }
     }
 
-    pub(crate) fn no_tagged(&mut self) {
+    /// Ends a structure without tagged fields.
+    #[inline]
+    pub fn no_tagged(&mut self) {
         if self.is_flexible {
             self.varint(0);
         }
@@ -185,18 +213,26 @@ impl Writer {
 }
 
 /// A value that can be encoded and decoded as a field of a message.
-pub(crate) trait Field: Sized {
+pub trait Field: Sized {
+    /// Decodes a value.
+    ///
+    /// # Errors
+    /// Fails if the bytes are truncated or invalid.
     fn read(reader: &mut Reader) -> Result<Self, Malformed>;
+
+    /// Encodes the value.
     fn write(&self, writer: &mut Writer);
 }
 
 macro_rules! numbers {
     ($($number:ty, $get:ident;)+) => {$(
         impl Field for $number {
+            #[inline]
             fn read(reader: &mut Reader) -> Result<Self, Malformed> {
                 Ok(reader.take(size_of::<Self>())?.$get())
             }
 
+            #[inline]
             fn write(&self, writer: &mut Writer) {
                 writer.bytes.extend_from_slice(&self.to_be_bytes());
             }
@@ -213,10 +249,12 @@ numbers! {
 }
 
 impl Field for bool {
+    #[inline]
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         Ok(i8::read(reader)? != 0)
     }
 
+    #[inline]
     fn write(&self, writer: &mut Writer) {
         i8::from(*self).write(writer);
     }
@@ -225,6 +263,7 @@ impl Field for bool {
 const NULL: Malformed = Malformed("a non-nullable field is null");
 
 impl Field for Option<String> {
+    #[inline]
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         let Some(len) = reader.length::<i16>()? else { return Ok(None) };
         // Kafka has the same limit. Non-flexible versions and the keys of committed offsets have 16-bit lengths.
@@ -235,6 +274,7 @@ impl Field for Option<String> {
         text.map(Some).map_err(|_| Malformed("a string is not valid UTF-8"))
     }
 
+    #[inline]
     fn write(&self, writer: &mut Writer) {
         writer.length::<i16>(self.as_ref().map(String::len));
         writer.bytes.extend_from_slice(self.as_deref().unwrap_or_default().as_bytes());
@@ -242,10 +282,12 @@ impl Field for Option<String> {
 }
 
 impl Field for String {
+    #[inline]
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         Option::read(reader)?.ok_or(NULL)
     }
 
+    #[inline]
     fn write(&self, writer: &mut Writer) {
         writer.length::<i16>(Some(self.len()));
         writer.bytes.extend_from_slice(self.as_bytes());
@@ -253,11 +295,13 @@ impl Field for String {
 }
 
 impl Field for Option<Bytes> {
+    #[inline]
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         let Some(len) = reader.length::<i32>()? else { return Ok(None) };
         reader.take(len).map(Some)
     }
 
+    #[inline]
     fn write(&self, writer: &mut Writer) {
         writer.length::<i32>(self.as_ref().map(Bytes::len));
         if let Some(bytes) = self {
@@ -271,12 +315,17 @@ impl Field for Option<Bytes> {
 pub struct Pieces(pub Vec<Bytes>);
 
 impl Pieces {
-    pub(crate) fn len(&self) -> usize {
+    /// Returns the total number of bytes.
+    #[expect(clippy::len_without_is_empty, reason = "callers need only the size")]
+    #[must_use]
+    pub fn len(&self) -> usize {
         self.0.iter().map(Bytes::len).sum()
     }
 
     /// Concatenates the buffers.
-    pub(crate) fn joined(mut self) -> Bytes {
+    #[must_use]
+    #[inline]
+    pub fn joined(mut self) -> Bytes {
         if self.0.len() > 1 { self.0.concat().into() } else { self.0.pop().unwrap_or_default() }
     }
 }
@@ -289,10 +338,12 @@ impl From<Vec<u8>> for Pieces {
 
 /// A null field is decoded as empty.
 impl Field for Pieces {
+    #[inline]
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         Ok(Self(Option::<Bytes>::read(reader)?.into_iter().collect()))
     }
 
+    #[inline]
     fn write(&self, writer: &mut Writer) {
         writer.length::<i32>(Some(self.len()));
         self.0.iter().for_each(|bytes| writer.put(bytes));
@@ -300,10 +351,12 @@ impl Field for Pieces {
 }
 
 impl Field for Bytes {
+    #[inline]
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         Option::read(reader)?.ok_or(NULL)
     }
 
+    #[inline]
     fn write(&self, writer: &mut Writer) {
         writer.length::<i32>(Some(self.len()));
         writer.bytes.extend_from_slice(self);
@@ -311,6 +364,7 @@ impl Field for Bytes {
 }
 
 impl<T: Field> Field for Option<Vec<T>> {
+    #[inline]
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         let Some(len) = reader.length::<i32>()? else { return Ok(None) };
         reader.elements = reader.elements.saturating_add(len);
@@ -322,6 +376,7 @@ impl<T: Field> Field for Option<Vec<T>> {
         (0..len).map(|_| T::read(reader)).collect::<Result<_, _>>().map(Some)
     }
 
+    #[inline]
     fn write(&self, writer: &mut Writer) {
         writer.length::<i32>(self.as_ref().map(Vec::len));
         self.iter().flatten().for_each(|element| element.write(writer));
@@ -329,10 +384,12 @@ impl<T: Field> Field for Option<Vec<T>> {
 }
 
 impl<T: Field> Field for Vec<T> {
+    #[inline]
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         Option::read(reader)?.ok_or(NULL)
     }
 
+    #[inline]
     fn write(&self, writer: &mut Writer) {
         writer.length::<i32>(Some(self.len()));
         for element in self {
@@ -343,7 +400,7 @@ impl<T: Field> Field for Vec<T> {
 
 /// A nullable structure.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Nullable<T>(pub(crate) Option<T>);
+pub struct Nullable<T>(pub Option<T>);
 
 impl<T> Default for Nullable<T> {
     fn default() -> Self {
@@ -352,11 +409,13 @@ impl<T> Default for Nullable<T> {
 }
 
 impl<T: Field> Field for Nullable<T> {
+    #[inline]
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         let is_there = i8::read(reader)? >= 0;
         Ok(Self(if is_there { Some(T::read(reader)?) } else { None }))
     }
 
+    #[inline]
     fn write(&self, writer: &mut Writer) {
         if let Some(there) = &self.0 {
             1_i8.write(writer);
@@ -367,53 +426,46 @@ impl<T: Field> Field for Nullable<T> {
     }
 }
 
-/// Declares messages. Each field's type is followed by the versions that have the field, and optionally by its value in
-/// other versions if that differs from the type's default.
-macro_rules! messages {
+/// Declares structures. Each field's type is followed by the versions that have the field, and optionally by its value
+/// in other versions if that differs from the type's default.
+#[macro_export]
+macro_rules! structures {
     (@default) => { Default::default() };
     (@default $value:expr) => { $value };
     ($(
         $(#[doc = $doc:literal])+
-        $name:ident {
+        $visibility:vis struct $name:ident {
             $($(#[doc = $about:literal])* $field:ident: $type:ty [$($versions:tt)+] $(= $value:expr)?,)*
         }
     )+) => {$(
         $(#[doc = $doc])+
         #[derive(Clone, Debug, PartialEq)]
-        pub(crate) struct $name { $($(#[doc = $about])* pub(crate) $field: $type,)* }
+        $visibility struct $name { $($(#[doc = $about])* $visibility $field: $type,)* }
 
         impl Default for $name {
             fn default() -> Self {
-                Self { $($field: messages!(@default $($value)?),)* }
+                Self { $($field: $crate::structures!(@default $($value)?),)* }
             }
         }
 
-        impl $crate::codec::Field for $name {
+        impl $crate::fields::Field for $name {
             fn read(
-                reader: &mut $crate::codec::Reader,
-            ) -> Result<Self, $crate::codec::Malformed> {
+                reader: &mut $crate::fields::Reader,
+            ) -> Result<Self, $crate::fields::Malformed> {
                 let mut message = Self::default();
                 $(if ($($versions)+).contains(&reader.version()) {
-                    message.$field = $crate::codec::Field::read(reader)?;
+                    message.$field = $crate::fields::Field::read(reader)?;
                 })*
                 reader.skip_tagged()?;
                 Ok(message)
             }
 
-            fn write(&self, writer: &mut $crate::codec::Writer) {
+            fn write(&self, writer: &mut $crate::fields::Writer) {
                 $(if ($($versions)+).contains(&writer.version()) {
-                    $crate::codec::Field::write(&self.$field, writer);
+                    $crate::fields::Field::write(&self.$field, writer);
                 })*
                 writer.no_tagged();
             }
         }
-
-        #[cfg(test)]
-        impl $crate::hostile::RandomField for $name {
-            fn thrown(dice: &mut quickcheck::Gen) -> Self {
-                Self { $($field: $crate::hostile::RandomField::thrown(dice),)* }
-            }
-        }
     )+};
 }
-pub(crate) use messages;

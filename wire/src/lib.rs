@@ -14,6 +14,7 @@
 //! - [`server`] and [`client`]: the two sides of a connection, as state machines.
 //! - [`service`]: the same requests for other threads of the server, without a connection.
 //! - [`positions`]: the format in which consumer groups store their committed offsets.
+//! - [`fields`]: the field encoding of the coordinators' stored state and of Kafka messages.
 //! - [`rights`] and [`scram`]: authorization and password authentication.
 //! - [`limits`]: all limits, and their fingerprint, which is compared in the handshake.
 //!
@@ -64,6 +65,7 @@ pub mod access;
 pub mod client;
 pub mod config;
 pub mod error;
+pub mod fields;
 pub mod flight;
 pub mod frame;
 pub mod kind;

@@ -4,14 +4,14 @@
 //! coordinator.
 
 use std::cell::Cell;
+use std::rc::Rc;
 
 use pyralog_formats::batch::{BuilderConfig, Record, RecordView, RowsBuilder, Session, restamp};
 use pyralog_formats::ids::{Offset, SessionId};
 use pyralog_wire::message::{Acks, Append, AskCoordinator, FetchFrom};
 use pyralog_wire::{ErrorCode, ErrorDetail};
 
-use crate::broker::{Broker, ask};
-use crate::error;
+use crate::{CoordinatorError, Host, ask};
 
 /// Maximum number of attempts for an append, which needs a new sequence number if it conflicts with concurrent appends.
 const TRIES: usize = 100;
@@ -26,7 +26,7 @@ pub(crate) struct JournalRecord {
 
 /// One coordinator's writer for the offsets log. It runs on the core that owns that log.
 pub(crate) struct Journal {
-    broker: Broker,
+    host: Rc<dyn Host>,
     log: AskCoordinator,
     session: SessionId,
     /// The key of the record that stores the coordinator's epoch.
@@ -49,14 +49,14 @@ enum JournalState {
 impl Journal {
     /// Creates the journal without reading the log.
     pub(crate) fn new(
-        broker: Broker,
+        host: Rc<dyn Host>,
         log: AskCoordinator,
         session: SessionId,
         epoch_key: Vec<u8>,
     ) -> Self {
         let (life, epoch, next_sequence) =
             (Cell::new(JournalState::New), Cell::new(0), Cell::new(0));
-        Self { broker, log, session, epoch_key, life, epoch, next_sequence }
+        Self { host, log, session, epoch_key, life, epoch, next_sequence }
     }
 
     pub(crate) fn epoch(&self) -> u32 {
@@ -70,7 +70,10 @@ impl Journal {
 
     /// Appends records to the offsets log and returns their base offset. Fails if a newer coordinator has written to
     /// the log.
-    pub(crate) async fn append(&self, records: &[JournalRecord]) -> Result<Offset, i16> {
+    pub(crate) async fn append(
+        &self,
+        records: &[JournalRecord],
+    ) -> Result<Offset, CoordinatorError> {
         let AskCoordinator { log, partition } = self.log;
         let mut builder = RowsBuilder::new(BuilderConfig::default());
         for JournalRecord { key, value, header } in records {
@@ -78,16 +81,17 @@ impl Journal {
             let record = Record {
                 key: Some(key),
                 value: value.as_deref(),
-                create_time: self.broker.now(),
+                create_time: self.host.now(),
                 headers: header.as_slice(),
             };
-            builder.push(&record).map_err(|_too_large| error::INVALID_REQUEST)?;
+            builder.push(&record).map_err(|_too_large| CoordinatorError::InvalidRequest)?;
         }
         let count = records.len() as u64;
-        let mut batch = builder.finish(Some(self.next(count))).map_err(|_empty| error::UNKNOWN)?;
+        let mut batch =
+            builder.finish(Some(self.next(count))).map_err(|_empty| CoordinatorError::Internal)?;
         for _ in 0..TRIES {
             let append = Append { log, partition, durability: None, acks: Acks::Quorum };
-            match ask!(self.broker, Append, append, batch.clone()) {
+            match ask!(self.host, Append, append, batch.clone()) {
                 Ok((appended, _)) if !appended.duplicate => return Ok(appended.base_offset),
                 Ok(_) if self.life.get() == JournalState::Loading => {
                     return Err(self.mark_replaced());
@@ -103,17 +107,18 @@ impl Journal {
                     }
                     _ => {
                         tracing::debug!(%refused, "a coordinator cannot write its state");
-                        return Err(error::COORDINATOR_NOT_AVAILABLE);
+                        return Err(CoordinatorError::Unavailable);
                     }
                 },
             }
-            restamp(&mut batch, self.next(count)).map_err(|_overflow| error::UNKNOWN)?;
+            restamp(&mut batch, self.next(count))
+                .map_err(|_overflow| CoordinatorError::Internal)?;
         }
-        Err(error::COORDINATOR_NOT_AVAILABLE)
+        Err(CoordinatorError::Unavailable)
     }
 
     /// Appends this coordinator's epoch and returns the record's offset. Fails if the coordinator has been replaced.
-    pub(crate) async fn confirm(&self) -> Result<Offset, i16> {
+    pub(crate) async fn confirm(&self) -> Result<Offset, CoordinatorError> {
         let value = Some(self.epoch.get().to_le_bytes().to_vec());
         self.append(&[JournalRecord { key: self.epoch_key.clone(), value, header: None }]).await
     }
@@ -125,19 +130,22 @@ impl Journal {
         Session { id: self.session, epoch: self.epoch.get(), first_sequence }
     }
 
-    /// Marks this coordinator as replaced, and returns `NOT_COORDINATOR`.
-    pub(crate) fn mark_replaced(&self) -> i16 {
+    /// Marks this coordinator as replaced, and returns `NotCoordinator`.
+    pub(crate) fn mark_replaced(&self) -> CoordinatorError {
         self.life.set(JournalState::Over);
-        error::NOT_COORDINATOR
+        CoordinatorError::NotCoordinator
     }
 
     /// Checks that the coordinator is ready. The first call replays the existing records through `show` and fences
     /// earlier coordinators.
-    pub(crate) async fn ensure_loaded(&self, show: impl Fn(&RecordView<'_>)) -> Result<(), i16> {
+    pub(crate) async fn ensure_loaded(
+        &self,
+        show: impl Fn(&RecordView<'_>),
+    ) -> Result<(), CoordinatorError> {
         match self.life.get() {
             JournalState::Ready => return Ok(()),
-            JournalState::Loading => return Err(error::COORDINATOR_LOAD_IN_PROGRESS),
-            JournalState::Over => return Err(error::NOT_COORDINATOR),
+            JournalState::Loading => return Err(CoordinatorError::Loading),
+            JournalState::Over => return Err(CoordinatorError::NotCoordinator),
             JournalState::New => {}
         }
         self.life.set(JournalState::Loading);
@@ -147,7 +155,7 @@ impl Journal {
         loaded
     }
 
-    async fn load(&self, show: impl Fn(&RecordView<'_>)) -> Result<(), i16> {
+    async fn load(&self, show: impl Fn(&RecordView<'_>)) -> Result<(), CoordinatorError> {
         let read = self.read(FetchFrom::Earliest, None, &show).await?;
         self.epoch.set(self.epoch.get() + 1);
         let taken = self.confirm().await?;
@@ -163,8 +171,8 @@ impl Journal {
         from: FetchFrom,
         until: Option<Offset>,
         show: impl Fn(&RecordView<'_>),
-    ) -> Result<Offset, i16> {
-        let read = self.broker.read_positions(self.log, from, until, |row| {
+    ) -> Result<Offset, CoordinatorError> {
+        let read = self.host.scan_offsets_log(self.log, from, until, |row| {
             if row.key == Some(&self.epoch_key) {
                 let epoch = row.value.and_then(|value| value.try_into().ok());
                 self.epoch.set(self.epoch.get().max(epoch.map_or(0, u32::from_le_bytes)));
@@ -172,6 +180,6 @@ impl Journal {
                 show(row);
             }
         });
-        read.await.map_err(|_refused| error::COORDINATOR_NOT_AVAILABLE)
+        read.await.map_err(|_refused| CoordinatorError::Unavailable)
     }
 }

@@ -1,4 +1,4 @@
-//! Maps Kafka producer ids to the producer sessions that partitions track.
+//! Maps producer ids to the producer sessions that partitions track.
 //!
 //! Every reader of a topic sees the producer ids in its batches. On a server with accounts, an id is therefore *bound*:
 //! its session id is a hash of the producer id and its owner. The owner is the user, or the transactional id for a
@@ -25,7 +25,7 @@ const UNBOUND_SESSION: u64 = 1 << 63;
 
 /// The owner of a producer id.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Owner<'a> {
+pub enum Owner<'a> {
     /// A user and its tokens.
     User(&'a str),
     /// Every account that may write under this transactional id.
@@ -34,10 +34,11 @@ pub(crate) enum Owner<'a> {
 
 impl Owner<'_> {
     /// Returns the session of a producer, at sequence number 0.
-    pub(crate) fn session(self, producer_id: i64, epoch: i16) -> Session {
+    #[must_use]
+    pub fn session(self, producer_id: i64, epoch: i16) -> Session {
         let epoch = u32::from(epoch.unsigned_abs());
         if !is_bound(producer_id) {
-            return Session { id: from_marker_request(producer_id), epoch, first_sequence: 0 };
+            return Session { id: to_session(producer_id), epoch, first_sequence: 0 };
         }
         let (kind, name) = match self {
             Self::User(name) => (0, name),
@@ -60,26 +61,34 @@ pub fn is_reserved(header: &BatchHeader) -> bool {
     header.outcome().is_some() || header.session.is_some_and(is_bound)
 }
 
-pub(crate) fn is_bound(producer_id: i64) -> bool {
+/// Returns whether a producer id is bound to its owner.
+#[must_use]
+pub fn is_bound(producer_id: i64) -> bool {
     producer_id >> RANDOM_BITS == BOUND_PREFIX
 }
 
-pub(crate) fn bound(random: u64) -> i64 {
+/// Creates a producer id from a random number.
+pub(crate) fn generate(random: u64, binds: bool) -> i64 {
+    if binds { bound(random) } else { unbound(random) }
+}
+
+fn bound(random: u64) -> i64 {
     BOUND_PREFIX << RANDOM_BITS | (random >> (64 - RANDOM_BITS)).cast_signed()
 }
 
-pub(crate) fn unbound(random: u64) -> i64 {
+fn unbound(random: u64) -> i64 {
     let id = (random >> 1).cast_signed();
     if is_bound(id) { id >> 1 } else { id }
 }
 
-/// Encodes a session for `WriteTxnMarkers`: as its producer id if it is unbound, and otherwise as a negative number.
-pub(crate) fn for_marker_request(session: SessionId) -> i64 {
+/// Identifies a session as a producer id: by its own id if it is unbound, and otherwise by a negative number.
+#[must_use]
+pub fn from_session(session: SessionId) -> i64 {
     (session.get() ^ UNBOUND_SESSION).cast_signed()
 }
 
-/// Inverts [`for_marker_request`].
-pub(crate) fn from_marker_request(producer_id: i64) -> SessionId {
+/// Inverts [`from_session`].
+pub(crate) fn to_session(producer_id: i64) -> SessionId {
     SessionId::new((producer_id.cast_unsigned() ^ UNBOUND_SESSION).max(1)) // 0 means no session.
 }
 

@@ -2,12 +2,12 @@
 //! individually.
 //!
 //! ```text
-//! member --ShareFetch--> its connection --Exchange--> coordinator: which offsets are the member's now
+//! member -----fetch----> its connection --Exchange--> coordinator: which offsets are the member's now
 //!                              \--------Fetch-------> partitions: the records at these offsets
 //! ```
 //!
 //! Membership is kept in [`Groups`], as for other groups. This module is the coordinator of the queues, and runs on the
-//! same core. It handles only offsets, and the connections read the records ([`session`]). An acknowledgement is
+//! same core. It handles only offsets, and the connections read the records. An acknowledgement is
 //! confirmed once it is in the offsets log. Those that arrive during a write are batched into the next write. Locks are
 //! not stored, so the next coordinator redelivers locked records.
 //!
@@ -17,16 +17,9 @@
 //! Unlike in Kafka, a queue is not kept on the core of its partition. That would save one message per fetch, but would
 //! need a second fence against former leaders, and a way to learn about membership changes and resets.
 
-#[path = "../../../wire/kafka/src/shares/admin.rs"]
-pub(crate) mod admin;
-#[path = "../../../wire/kafka/src/messages/exchange.rs"]
-mod exchange;
-#[path = "shares/queue.rs"]
+mod admin;
 pub(crate) mod queue;
-#[path = "../../../wire/kafka/src/shares/session.rs"]
-pub(crate) mod session;
-#[path = "shares/settings.rs"]
-pub(crate) mod settings;
+mod settings;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,30 +30,65 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
-use pyralog_formats::ids::{Offset, PartitionId, SessionId, Timestamp};
+use pyralog_formats::ids::{Offset, SessionId, Timestamp};
 use pyralog_formats::limits::BATCH_BYTES_DEFAULT;
 use pyralog_wire::message::{AskCoordinator, FetchFrom};
-use pyralog_wire::positions::{PositionKey, Subject, encode_position};
+use pyralog_wire::positions::encode_position;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use crate::api::RequestHead;
-use crate::broker::Broker;
-use crate::codec::{Field, Malformed};
-use crate::coordinator::{Groups, ModernGroup, PartitionKey};
-use crate::error;
 use crate::journal::{Journal, JournalRecord};
-use crate::limits::{SHARE_QUEUES_MAX, SHARE_WINDOW_MAX};
-use exchange::{Exchange, Exchanged, Ranges, Refused};
-use queue::{Holder, Lock, Queue, ResponseCapacity, offsets};
+use crate::limits::{SHARE_NAME_BYTES_MAX, SHARE_QUEUES_MAX, SHARE_WINDOW_MAX};
+use crate::membership::{Groups, ServerAssignedGroup};
+use crate::offsets::offset_key;
+use crate::{CoordinatorError, Host, PartitionKey};
+pub use queue::{Acknowledgement, Disposition, Queue};
+use queue::{Holder, Lock, ResponseCapacity};
 use settings::{AutoOffsetReset, Settings};
+pub use settings::{DEFAULTS, LOCK_MS_DEFAULT, SettingOverrides};
 
 /// The producer session in which the share group coordinator writes to the offsets log.
 pub(crate) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYSHRCOO"));
 
+/// A member's request: the records that it has finished, and the partitions it wants records from. The fields are
+/// applied in order.
+#[derive(Debug, Default)]
+pub struct Exchange {
+    /// The group id.
+    pub group: String,
+    /// The member id.
+    pub member: String,
+    /// The broker that the member is connected to. A member has one share session per broker.
+    pub broker: i32,
+    /// The acknowledgements, by partition.
+    pub acknowledged: Vec<(PartitionKey, Vec<Acknowledgement>)>,
+    /// Offsets that turned out to have no records.
+    pub gaps: Vec<(PartitionKey, Range<u64>)>,
+    /// Records that were acquired but not sent.
+    pub unsent: Vec<(PartitionKey, Range<u64>)>,
+    /// Whether the member releases all records that it acquired through this broker.
+    pub ends_session: bool,
+    /// The maximum number of records to acquire.
+    pub records_max: usize,
+    /// The partitions to acquire records from, each with its low and high watermark.
+    pub wanted: Vec<(PartitionKey, Range<u64>)>,
+}
+
+/// The response to an [`Exchange`].
+#[derive(Debug, Default)]
+pub struct Exchanged {
+    /// The duration of the new locks.
+    pub lock: Duration,
+    /// The partitions whose acknowledgements were rejected.
+    pub rejected: Vec<(PartitionKey, CoordinatorError)>,
+    /// The acquired offsets of each partition in ascending order, each with the number of its delivery attempt.
+    pub acquired: Vec<(PartitionKey, Vec<(u64, u16)>)>,
+    /// Whether records may become available even if none are appended.
+    pub is_busy: bool,
+}
+
 /// The coordinator of the queues of a cluster's share groups. It runs on the core that owns the offsets log.
 pub struct Shares {
-    broker: Broker,
+    host: Rc<dyn Host>,
     log: AskCoordinator,
     journal: Journal,
     groups: RefCell<BTreeMap<String, Group>>,
@@ -69,14 +97,14 @@ pub struct Shares {
     /// Whether a task holds the [`OffsetsLogGuard`].
     is_taken: Cell<bool>,
     waiting: RefCell<Vec<Waker>>,
-    given_up: Cell<u64>,
+    dropped: Cell<u64>,
 }
 
 /// The loaded queues of one share group.
 struct Group {
     /// The group's incarnation, which changes each time the group has been empty. Its offsets may have been changed in
     /// the meantime.
-    life: u64,
+    incarnation: u64,
     settings: Settings,
     /// The queues by partition, each with its topic name for log messages.
     queues: BTreeMap<PartitionKey, (String, Queue)>,
@@ -100,18 +128,12 @@ impl fmt::Debug for Shares {
 }
 
 impl Shares {
-    /// Returns whether this coordinator handles a request. `frame` has no length prefix.
-    #[must_use]
-    pub fn handles(frame: &[u8]) -> bool {
-        matches!(frame, [0, 44 | 78 | 91 | 92, ..])
-    }
-
     /// Creates the coordinator without reading the log.
     #[must_use]
-    pub fn new(broker: Broker, log: AskCoordinator) -> Self {
-        let journal = Journal::new(broker.clone(), log, COORDINATOR, settings::key_of(""));
-        let (groups, unwritten, is_taken, waiting, given_up) = Default::default();
-        Self { broker, log, journal, groups, unwritten, is_taken, waiting, given_up }
+    pub fn new(host: Rc<dyn Host>, log: AskCoordinator) -> Self {
+        let journal = Journal::new(Rc::clone(&host), log, COORDINATOR, settings::key_of(""));
+        let (groups, unwritten, is_taken, waiting, dropped) = Default::default();
+        Self { host, log, journal, groups, unwritten, is_taken, waiting, dropped }
     }
 
     /// Returns whether this coordinator must be replaced, because a newer one exists or a write has failed.
@@ -121,34 +143,8 @@ impl Shares {
     }
 
     /// Returns the number of records that were dropped after their last delivery attempt since the previous call.
-    pub fn take_given_up(&self) -> u64 {
-        self.given_up.take()
-    }
-
-    /// Handles a request, and returns the response once its changes are durable. `now` is the monotonic time since an
-    /// arbitrary fixed origin.
-    ///
-    /// # Errors
-    /// Fails if the request is malformed or [`Self::handles`] does not accept it.
-    pub async fn answer(
-        &self,
-        frame: Bytes,
-        members: &RefCell<Groups>,
-        now: Duration,
-    ) -> Result<Vec<u8>, Malformed> {
-        let (head, mut reader) = RequestHead::read(frame)?;
-        Ok(match head.api.key {
-            _ if !head.is_supported_version() => return Err(Malformed("unsupported API version")),
-            44 => head.encode_response(&self.change_settings(Field::read(&mut reader)?).await),
-            78 => {
-                let answer = self.exchange(&Exchange::read(&mut reader)?, members, now).await;
-                let failed = |error_code| Exchanged { error_code, ..Default::default() };
-                head.encode_response(&answer.unwrap_or_else(failed))
-            }
-            91 => head.encode_response(&self.reset(Field::read(&mut reader)?, members).await),
-            92 => head.encode_response(&self.delete(Field::read(&mut reader)?, members).await),
-            _ => return Err(Malformed("not a share group request")),
-        })
+    pub fn take_dropped(&self) -> u64 {
+        self.dropped.take()
     }
 
     /// Releases expired locks, and unloads queues that no member uses. Returns whether any queues still need this
@@ -156,7 +152,8 @@ impl Shares {
     pub async fn run_maintenance(&self, members: &RefCell<Groups>, now: Duration) -> bool {
         self.groups.borrow_mut().retain(|name, group| {
             let members = members.borrow();
-            let present = members.share_group(name).filter(|it| it.incarnation() == group.life);
+            let present =
+                members.share_group(name).filter(|it| it.incarnation() == group.incarnation);
             // A queue with locks is kept, because a member may acknowledge after it has left.
             let is_read = |log| present.is_some_and(|it| it.topic(log).is_some());
             group.queues.retain(|(log, _), (_, queue)| is_read(*log) || queue.is_locked(now));
@@ -169,12 +166,17 @@ impl Shares {
         is_written && !self.groups.borrow().is_empty()
     }
 
-    async fn exchange(
+    /// Applies an exchange, and returns the response once its changes are durable. `now` is the monotonic time since an
+    /// arbitrary fixed origin.
+    ///
+    /// # Errors
+    /// Fails if the changes cannot be written. The acknowledged records may then be delivered again.
+    pub async fn exchange(
         &self,
         request: &Exchange,
         members: &RefCell<Groups>,
         now: Duration,
-    ) -> Result<Exchanged, i16> {
+    ) -> Result<Exchanged, CoordinatorError> {
         if !self.missing(request, &members.borrow()).is_empty() {
             let _turn = self.lock_and_flush().await?;
             if let Err(refused) = self.load(request, members).await {
@@ -200,37 +202,27 @@ impl Shares {
         now: Duration,
     ) -> (Exchanged, bool) {
         let (name, mut groups) = (&request.group, self.groups.borrow_mut());
-        let mut unknown = Group { life: 0, settings: Settings::default(), queues: BTreeMap::new() };
+        let mut unknown =
+            Group { incarnation: 0, settings: Settings::default(), queues: BTreeMap::new() };
         let group = groups.get_mut(name).unwrap_or(&mut unknown);
         let (settings, member) = (group.settings, &request.member);
         let holder = Rc::new(Holder { member: member.clone(), broker: request.broker });
         let lock = Lock { holder, until: now + settings.lock };
-        let lock_ms = i32::try_from(settings.lock.as_millis()).unwrap_or(i32::MAX);
-        let mut answer = Exchanged { lock_ms, ..Default::default() };
+        let mut answer = Exchanged { lock: settings.lock, ..Default::default() };
 
-        let named = request.places().filter_map(|(id, index)| self.place(id, index));
+        let ranges = request.gaps.iter().chain(&request.unsent).chain(&request.wanted);
+        let named = request.acknowledged.iter().map(|it| it.0).chain(ranges.map(|it| it.0));
         let named: BTreeSet<PartitionKey> = named.collect();
         let mut has_changed =
             self.expire_and_stage(name, group, |it| named.contains(it), |it| it.until <= now);
-        for topic in &request.acknowledged {
-            for partition in topic.partitions.iter().filter(|it| !it.batches.is_empty()) {
-                let (topic_id, index) = (topic.topic_id, partition.partition_index);
-                let queue =
-                    group.queue(self.place(topic_id, index)).ok_or(error::INVALID_RECORD_STATE);
-                if let Err(error_code) =
-                    queue.and_then(|it| it.acknowledge(&lock, &partition.batches))
-                {
-                    answer.refused.push(Refused { topic_id, partition: index, error_code });
-                }
-            }
+        for (partition, batches) in request.acknowledged.iter().filter(|it| !it.1.is_empty()) {
+            let queue = group.queue(*partition).ok_or(CoordinatorError::RecordNotLocked);
+            let outcome = queue.and_then(|it| it.acknowledge(&lock, batches));
+            answer.rejected.extend(outcome.err().map(|error| (*partition, error)));
         }
-        self.each_range(group, &request.gaps, Queue::skip);
-        self.each_range(group, &request.unsent, |queue, range| queue.release_unsent(member, range));
-        for extent in &request.wanted {
-            if let Some(queue) = group.queue(self.place(extent.topic_id, extent.partition)) {
-                queue.skip(&(0..extent.low.max(0).unsigned_abs()));
-            }
-        }
+        group.each_range(&request.gaps, Queue::skip);
+        group.each_range(&request.unsent, |queue, range| queue.release_unsent(member, range));
+        group.each_range(&request.wanted, |queue, extent| queue.skip(&(0..extent.start)));
         let ends = request.ends_session;
         has_changed |= self.expire_and_stage(
             name,
@@ -239,39 +231,23 @@ impl Shares {
             |it| ends && it.holder == lock.holder,
         );
 
-        let present =
-            members.share_group(name).filter(|it| it.incarnation() == group.life && it.has(member));
-        let records = usize::try_from(request.records_max).unwrap_or(0).min(SHARE_WINDOW_MAX);
+        let present = members
+            .share_group(name)
+            .filter(|it| it.incarnation() == group.incarnation && it.has_member(member));
+        let records = request.records_max.min(SHARE_WINDOW_MAX);
         let mut room = ResponseCapacity { records, is_empty: true };
-        for extent in &request.wanted {
-            let (topic_id, partition, high) =
-                (extent.topic_id, extent.partition, extent.high.max(0).unsigned_abs());
-            let Some(queue) = present.and(group.queue(self.place(topic_id, partition))) else {
+        for (partition, extent) in &request.wanted {
+            let Some(queue) = present.and(group.queue(*partition)) else {
                 answer.is_busy = true;
                 continue;
             };
-            let ranges = queue.acquire(&lock, high, &settings, &mut room);
-            answer.is_busy |= queue.start() < high;
-            if !ranges.is_empty() {
-                answer.acquired.push(Ranges { topic_id, partition, offsets: ranges });
+            let acquired = queue.acquire(&lock, extent.end, &settings, &mut room);
+            answer.is_busy |= queue.start() < extent.end;
+            if !acquired.is_empty() {
+                answer.acquired.push((*partition, acquired));
             }
         }
         (answer, has_changed)
-    }
-
-    fn each_range(
-        &self,
-        group: &mut Group,
-        all: &[Ranges],
-        change: impl Fn(&mut Queue, &Range<u64>),
-    ) {
-        for Ranges { topic_id, partition, offsets: ranges } in all {
-            if let Some(queue) = group.queue(self.place(*topic_id, *partition)) {
-                for it in ranges {
-                    change(queue, &offsets(it.first_offset, it.last_offset));
-                }
-            }
-        }
     }
 
     /// Releases the locks that `over` selects in the `chosen` queues, drops records that have no attempts left, and
@@ -284,10 +260,10 @@ impl Shares {
         over: impl Fn(&Lock) -> bool,
     ) -> bool {
         let mut has_changed = false;
-        for (place, (log, queue)) in group.queues.iter_mut().filter(|(place, _)| chosen(place)) {
+        for (key, (log, queue)) in group.queues.iter_mut().filter(|(key, _)| chosen(key)) {
             let offsets = queue.expire(&over, &group.settings);
             if !offsets.is_empty() {
-                let (partition, attempts) = (place.1, group.settings.attempts);
+                let (partition, attempts) = (key.1, group.settings.attempts);
                 tracing::warn!(
                     group = name,
                     log,
@@ -296,10 +272,10 @@ impl Shares {
                     attempts,
                     "a share group dropped records after their last delivery attempt"
                 );
-                self.given_up.set(self.given_up.get() + offsets.len() as u64);
+                self.dropped.set(self.dropped.get() + offsets.len() as u64);
             }
             if queue.take_changed() {
-                self.stage_record(position(name, *place, Some(queue)));
+                self.stage_record(queue_record(name, *key, Some(queue)));
                 has_changed = true;
             }
         }
@@ -308,66 +284,65 @@ impl Shares {
 
     /// Returns the requested partitions whose queues are not loaded, each with its topic name.
     fn missing(&self, request: &Exchange, members: &Groups) -> BTreeMap<PartitionKey, String> {
-        let present = members.share_group(&request.group).filter(|it| it.has(&request.member));
+        let present =
+            members.share_group(&request.group).filter(|it| it.has_member(&request.member));
         let Some(present) = present else { return BTreeMap::new() };
         let groups = self.groups.borrow();
-        let known = groups.get(&request.group).filter(|group| group.life == present.incarnation());
-        let places = request.wanted.iter().filter_map(|it| self.place(it.topic_id, it.partition));
-        let places = places.filter(|place| known.is_none_or(|it| !it.queues.contains_key(place)));
-        places.filter_map(|place| Some((place, present.topic(place.0)?.to_owned()))).collect()
+        let known =
+            groups.get(&request.group).filter(|group| group.incarnation == present.incarnation());
+        let keys = request.wanted.iter().map(|it| it.0);
+        let keys = keys.filter(|key| known.is_none_or(|it| !it.queues.contains_key(key)));
+        keys.filter_map(|key| Some((key, present.topic(key.0)?.to_owned()))).collect()
     }
 
     /// Loads the missing queues, or creates them. The caller must hold the `OffsetsLogGuard`.
     async fn load(&self, request: &Exchange, members: &RefCell<Groups>) -> Result<(), ErrorReply> {
         let name = &request.group;
-        let Some(life) = members.borrow().share_group(name).map(ModernGroup::incarnation) else {
+        let Some(incarnation) =
+            members.borrow().share_group(name).map(ServerAssignedGroup::incarnation)
+        else {
             return Ok(());
         };
         // The queues of the group's previous incarnation are dropped, and their staged changes are written before
         // anything is loaded.
-        self.groups.borrow_mut().retain(|known, group| known != name || group.life == life);
+        self.groups
+            .borrow_mut()
+            .retain(|known, group| known != name || group.incarnation == incarnation);
         let missing = self.missing(request, &members.borrow());
         self.write().await.map_err(|_code| ErrorCode::Busy)?;
-        let settings = Settings::of(&self.broker.share_settings(name).await?).unwrap_or_default();
-        for (place, topic) in missing {
+        let settings = Settings::of(&self.host.share_settings(name).await?).unwrap_or_default();
+        for (key, topic) in missing {
             if self.groups.borrow().values().map(|it| it.queues.len()).sum::<usize>()
                 >= SHARE_QUEUES_MAX
             {
-                self.broker.complain(&format!(
+                self.host.complain(name, &format!(
                     "share groups have reached the limit of {SHARE_QUEUES_MAX} partitions: {name} \
                      must wait"
                 ));
                 break;
             }
-            let at = match settings.begin {
+            let at = match settings.start {
                 AutoOffsetReset::Earliest => FetchFrom::Earliest,
                 AutoOffsetReset::Latest => FetchFrom::Latest,
                 AutoOffsetReset::Ago(time) => {
                     let us = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
-                    FetchFrom::Time(Timestamp::new(self.broker.now().get().saturating_sub(us)))
+                    FetchFrom::Time(Timestamp::new(self.host.now().get().saturating_sub(us)))
                 }
             };
-            let found = self.broker.find_offset(place, at).await?;
-            let kept = self
-                .broker
-                .position(self.log.log, name, (place.0, PartitionId::new(place.1)))
-                .await?;
-            let stored = kept.as_ref().and_then(|kept| kept.queue.clone());
-            let start = kept.map_or(found.offset, |kept| kept.next);
+            let found = self.host.find_offset(key, at).await?;
+            let committed = self.host.committed_offset(self.log.log, name, key).await?;
+            let stored = committed.as_ref().and_then(|committed| committed.queue.clone());
+            let start = committed.map_or(found.offset, |committed| committed.next);
             let mut queue = stored.clone().unwrap_or_else(|| Queue::new(start.get()));
             queue.truncate_to(found.high.get());
             if stored.as_ref() != Some(&queue) {
-                self.stage_record(position(name, place, Some(&queue)));
+                self.stage_record(queue_record(name, key, Some(&queue)));
             }
             let mut groups = self.groups.borrow_mut();
-            let new = || Group { life, settings, queues: BTreeMap::new() };
-            groups.entry(name.clone()).or_insert_with(new).queues.insert(place, (topic, queue));
+            let new = || Group { incarnation, settings, queues: BTreeMap::new() };
+            groups.entry(name.clone()).or_insert_with(new).queues.insert(key, (topic, queue));
         }
         Ok(())
-    }
-
-    fn place(&self, topic_id: u128, partition: i32) -> Option<PartitionKey> {
-        Some((self.broker.log_of_id(topic_id)?, u32::try_from(partition).ok()?))
     }
 
     /// Stages a record for the next write.
@@ -376,7 +351,7 @@ impl Shares {
     }
 
     /// Acquires the `OffsetsLogGuard`. Resolves once all previously staged records are durable.
-    async fn lock_and_flush(&self) -> Result<OffsetsLogGuard<'_>, i16> {
+    async fn lock_and_flush(&self) -> Result<OffsetsLogGuard<'_>, CoordinatorError> {
         let turn = poll_fn(|context| {
             if self.is_taken.replace(true) {
                 self.waiting.borrow_mut().push(context.waker().clone());
@@ -391,7 +366,7 @@ impl Shares {
     }
 
     /// Writes the staged records. The caller must hold the `OffsetsLogGuard`.
-    async fn write(&self) -> Result<(), i16> {
+    async fn write(&self) -> Result<(), CoordinatorError> {
         let mut records = self.unwritten.take().into_values().peekable();
         while records.peek().is_some() && !self.is_over() {
             let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -401,43 +376,46 @@ impl Shares {
                 batch.push(record);
             }
             let append = async || self.journal.append(&batch).await;
-            if self.broker.retry_while_busy(append, |code| *code).await.is_err() {
+            let is_busy = |error: &_| *error == CoordinatorError::Unavailable;
+            if self.host.retry_while_busy(append, is_busy).await.is_err() {
                 // The in-memory state is now ahead of the log. The next coordinator starts from the state in the log.
                 self.journal.mark_replaced();
             }
         }
-        if self.is_over() { Err(error::NOT_COORDINATOR) } else { Ok(()) }
+        if self.is_over() { Err(CoordinatorError::NotCoordinator) } else { Ok(()) }
     }
 }
 
 impl Group {
-    fn queue(&mut self, place: Option<PartitionKey>) -> Option<&mut Queue> {
-        self.queues.get_mut(&place?).map(|(_, queue)| queue)
+    fn queue(&mut self, partition: PartitionKey) -> Option<&mut Queue> {
+        self.queues.get_mut(&partition).map(|(_, queue)| queue)
+    }
+
+    fn each_range(
+        &mut self,
+        ranges: &[(PartitionKey, Range<u64>)],
+        change: impl Fn(&mut Queue, &Range<u64>),
+    ) {
+        for (partition, range) in ranges {
+            if let Some(queue) = self.queue(*partition) {
+                change(queue, range);
+            }
+        }
     }
 }
 
-impl Exchange {
-    /// Returns the topic id and index of every partition that the exchange refers to.
-    fn places(&self) -> impl Iterator<Item = (u128, i32)> {
-        let acknowledged = self.acknowledged.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|it| (topic.topic_id, it.partition_index))
-        });
-        let returned = self.gaps.iter().chain(&self.unsent).map(|it| (it.topic_id, it.partition));
-        acknowledged.chain(returned).chain(self.wanted.iter().map(|it| (it.topic_id, it.partition)))
-    }
+/// Returns whether `name` is a valid share group id or member id.
+#[must_use]
+pub fn is_name(name: &str) -> bool {
+    (1..=SHARE_NAME_BYTES_MAX).contains(&name.len())
 }
 
 /// Builds the record that stores a queue, or deletes it if `queue` is `None`. Other readers see an ordinary committed
 /// offset.
-fn position(group: &str, (log, partition): PartitionKey, queue: Option<&Queue>) -> JournalRecord {
-    let subject = Subject::Position(log, PartitionId::new(partition));
+fn queue_record(group: &str, partition: PartitionKey, queue: Option<&Queue>) -> JournalRecord {
     JournalRecord {
-        key: PositionKey { group: group.to_owned(), subject }.encode(),
+        key: offset_key(group, partition).encode(),
         value: queue.map(|queue| encode_position(Offset::new(queue.start())).into()),
         header: queue.map(|queue| (queue::HEADER, queue.encode())),
     }
 }
-
-#[cfg(test)]
-#[path = "../../../wire/kafka/src/shares/tests.rs"]
-pub(crate) mod tests;

@@ -1,4 +1,10 @@
-//! The consumer group coordinator. It executes the decisions of [`Groups`] on the core that owns the offsets log.
+//! Runs the coordinators of `pyralog-groups` on the core that leads the offsets log, and passes requests to them.
+
+mod heartbeat;
+pub(crate) mod host;
+mod shares;
+mod term;
+pub(crate) mod transactions;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -6,45 +12,56 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use pyralog_kafka::{
-    Command, Context, Groups, SESSION_TIMEOUT, Shares, StoredGroups, Ticket, Topics, Transactions,
+use pyralog_groups::Host;
+use pyralog_groups::membership::{
+    Context, Groups, RebalanceResult, SESSION_TIMEOUT, StoredGroups, Ticket, Topics,
 };
+use pyralog_groups::shares::Shares;
+use pyralog_groups::transactions::Transactions;
+use pyralog_kafka::Malformed;
+use pyralog_kafka::coordinator::{Destination, GroupDecision, GroupRequest};
 use pyralog_log::ids::{LogId, Timestamp};
-use pyralog_runtime::channel::{Event, Turns};
+use pyralog_runtime::channel::{Event, OnceSender, Turns, oneshot};
 use pyralog_runtime::time::Monotonic;
 use pyralog_runtime::{rng, spawn, time};
 use pyralog_wire::message::{AskCoordinator, CoordinatorAnswered};
 use pyralog_wire::name::POSITIONS_LOG;
-use pyralog_wire::{ErrorCode, ErrorReply, Response};
+use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
-use super::complaints::ClientErrorLogLimiter;
-use super::term::{Term, deposed};
-use super::{is_upgraded, shares, transactions};
+use self::host::LocalHost;
+use self::term::{Term, deposed};
 use crate::catalog::Catalog;
 use crate::connection::run_until_interrupted;
-use crate::service::{CoreReply, Payload, PendingRequest};
+use crate::data_dir::membership::FEATURE_LEVEL;
+use crate::partitions::OwnedPartition;
+use crate::protocols::kafka::complaints::ClientErrorLogLimiter;
+use crate::service::asking::submit_request;
+use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 use crate::shard::{Phase, Shard};
+
+/// The first [`FEATURE_LEVEL`] that supports bound producer ids and stored group membership.
+const LEVEL_OF_STORED_GROUPS: u32 = 6;
 
 /// The consumer groups of a core, and their members' requests that await a response.
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
-    pub(super) groups: RefCell<Groups>,
-    pub(super) transactions: RefCell<Option<Rc<Transactions>>>,
-    pub(super) shares: RefCell<Option<Rc<Shares>>>,
+    groups: RefCell<Groups>,
+    transactions: RefCell<Option<Rc<Transactions>>>,
+    shares: RefCell<Option<Rc<Shares>>>,
     /// The term for which the groups are loaded.
     term: Cell<Option<Term>>,
     /// The lock that is held while groups are loaded or stored.
     storage: Turns,
     /// The lock that is held while an append is submitted to the offsets log.
-    pub(super) appending: Turns,
-    waiting: RefCell<BTreeMap<Ticket, PendingRequest>>,
-    /// Tickets are never reused, so a task of an earlier term cannot respond to a later request.
-    last_ticket: Cell<Ticket>,
+    appending: Turns,
+    waiting: RefCell<BTreeMap<Ticket, OnceSender<RebalanceResult>>>,
+    /// The number of times that the state was dropped, so that a request can tell whether its state is still loaded.
+    unloads: Cell<u64>,
     /// Wakes the expiry task, because its next deadline may have moved earlier.
     changed: Event,
     is_watched: Cell<bool>,
-    pub(super) has_watched_transactions: Cell<bool>,
-    pub(super) has_watched_shares: Cell<bool>,
+    has_watched_transactions: Cell<bool>,
+    has_watched_shares: Cell<bool>,
     pub(crate) complaints: ClientErrorLogLimiter,
     /// The number of open Kafka client connections.
     pub(crate) connections: Cell<usize>,
@@ -65,7 +82,8 @@ impl Coordinator {
         self.groups.take();
         self.transactions.take();
         self.shares.take();
-        self.waiting.take().into_values().for_each(|pending| pending.refuse(deposed()));
+        self.waiting.take();
+        self.unloads.update(|count| count + 1);
     }
 
     /// Loads the groups, unless they are loaded for this term.
@@ -79,7 +97,8 @@ impl Coordinator {
         }
         if self.term.get() != Some(term) {
             self.unload();
-            let stored = StoredGroups::read(&term.broker(shard), term.positions).await?;
+            let stored =
+                StoredGroups::read(&*LocalHost::for_term(shard, term), term.positions).await?;
             self.groups.replace(Groups::restore(stored, now(), session_timeout(shard)));
             self.term.set(Some(term));
         }
@@ -116,63 +135,143 @@ impl Coordinator {
     }
 }
 
-/// Handles a coordinator request for a group whose committed offsets are in a partition of this core.
-pub(crate) fn handle_coordinator_request(
+/// One request's access to the coordinator, which fails once the state that it has seen is dropped.
+struct ActiveCoordinator {
+    shard: Rc<Shard>,
+    term: Term,
+    unloads: u64,
+}
+
+/// Returns the id of the offsets log, if this core knows it.
+pub(crate) fn offsets_log(shard: &Shard) -> Option<LogId> {
+    shard.catalog.borrow().by_name(POSITIONS_LOG).map(|log| log.id)
+}
+
+/// Executes a request for the coordinator when this core does not know the offsets log yet.
+pub(crate) async fn create_offsets_log_and_resubmit(
+    shard: &Rc<Shard>,
+    request: Request,
+) -> Result<Response, ErrorReply> {
+    let host = LocalHost::for_client(shard, None);
+    host.offsets_log().await?;
+    let known = async || offsets_log(shard).ok_or_else(|| busy("the offsets log is being created"));
+    host.retry_while_busy(known, |_| true).await?;
+    Ok(submit_request(shard, request, Vec::new()).await.await?.response)
+}
+
+/// Handles a request for the coordinator. `owned` is the partition that the request was routed to.
+pub(crate) fn handle_request(
     pending: PendingRequest,
-    asked: AskCoordinator,
-    request: Vec<u8>,
+    owned: &OwnedPartition,
+    request: Request,
+    payload: Vec<u8>,
 ) {
-    let shard = Rc::clone(pending.shard());
-    let has_positions =
-        shard.catalog.borrow().get(asked.log).is_some_and(|log| log.name == POSITIONS_LOG);
-    if !has_positions {
+    if owned.name() != POSITIONS_LOG {
         let text = "a coordinator request must be addressed to the offsets log";
         return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
     }
-    let term = Term::current(&shard, asked);
-    let answering = async move {
-        let coordinator = &shard.coordinator;
-        if let Err(error) = coordinator.load(&shard, term).await {
-            return pending.refuse(error);
-        }
-        start_watching(&shard);
-        if Transactions::handles(&request) {
-            Box::pin(transactions::handle_transaction_request(pending, term, request)).await;
-        } else if Shares::handles(&request) {
-            Box::pin(shares::handle_share_request(pending, term, request)).await;
-        } else {
-            handle_member_request(&shard, pending, term, request);
-        }
-    };
+    let shard = Rc::clone(pending.shard());
+    let term =
+        Term::current(&shard, AskCoordinator { log: owned.log(), partition: owned.number() });
+    let answering = async move { pending.answer(execute(shard, term, request, payload).await) };
     spawn(answering).detach(); // The task owns the request.
 }
 
-fn handle_member_request(shard: &Rc<Shard>, pending: PendingRequest, term: Term, request: Vec<u8>) {
-    let coordinator = &shard.coordinator;
-    coordinator.last_ticket.update(|ticket| ticket + 1);
-    let ticket = coordinator.last_ticket.get();
-    coordinator.waiting.borrow_mut().insert(ticket, pending);
-    let mut commands = Vec::new();
-    let handled = {
-        let catalog = shard.catalog.borrow();
-        let context = Context {
-            ticket,
-            now: now(),
-            time: Timestamp::new(time::unix_us()),
-            random: rng::entropy_u64(),
-            topics: &CatalogTopics(&catalog),
-            cluster: shard.identity.cluster_id,
-            session: session_timeout(shard),
-        };
-        coordinator.groups.borrow_mut().handle(request.into(), context, &mut commands)
+async fn execute(shard: Rc<Shard>, term: Term, request: Request, payload: Vec<u8>) -> Outcome {
+    shard.coordinator.load(&shard, term).await?;
+    start_watching(&shard);
+    let active = ActiveCoordinator { unloads: shard.coordinator.unloads.get(), shard, term };
+    let response = match request {
+        Request::GroupHeartbeat(it) => {
+            Response::GroupHeartbeat(Box::pin(active.heartbeat(it)).await?)
+        }
+        _ => {
+            let frame = match Destination::of(&payload) {
+                Destination::Groups => active.kafka_group_request(payload).await?,
+                Destination::Shares => Box::pin(active.kafka_share_request(payload)).await?,
+                Destination::Transactions => {
+                    Box::pin(active.kafka_transaction_request(payload)).await?
+                }
+            };
+            let response = Response::AskCoordinator(CoordinatorAnswered {});
+            return Ok(CoreReply {
+                response,
+                payload: Payload::Bytes(vec![frame.into()]),
+                held: None,
+            });
+        }
     };
-    if let Err(malformed) = handled {
-        let error = ErrorReply::new(ErrorCode::InvalidRequest, malformed.to_string());
-        finish(shard, ticket, Err(error));
+    Ok(response.into())
+}
+
+impl ActiveCoordinator {
+    fn host(&self) -> Rc<dyn Host> {
+        LocalHost::for_term(&self.shard, self.term)
     }
-    execute_group_commands(shard, term, commands);
-    coordinator.changed.notify_all();
-    start_watching(shard);
+
+    fn check_loaded(&self) -> Result<(), ErrorReply> {
+        if self.shard.coordinator.unloads.get() == self.unloads { Ok(()) } else { Err(deposed()) }
+    }
+
+    /// Runs `change` on the groups. A response that exposes their state must wait for [`Self::settle`].
+    fn with_groups<T>(
+        &self,
+        change: impl FnOnce(&mut Groups, Context<'_>) -> T,
+    ) -> Result<T, ErrorReply> {
+        self.check_loaded()?;
+        let (shard, catalog) = (&self.shard, self.shard.catalog.borrow());
+        let (random, session) = (rng::entropy_u64(), session_timeout(shard));
+        let context = Context { now: now(), random, topics: &CatalogTopics(&catalog), session };
+        let outcome = change(&mut shard.coordinator.groups.borrow_mut(), context);
+        // The watching task delivers the responses that have become ready, and its next deadline may have moved.
+        shard.coordinator.changed.notify_all();
+        start_watching(shard);
+        Ok(outcome)
+    }
+
+    /// Resolves when all membership changes so far are committed, and this node is confirmed to be the coordinator.
+    async fn settle(&self) -> Result<(), ErrorReply> {
+        self.shard.coordinator.store(&self.shard, self.term).await?;
+        self.check_loaded()?;
+        self.term.confirm(&self.shard).await
+    }
+
+    async fn kafka_group_request(&self, frame: Vec<u8>) -> Result<Vec<u8>, ErrorReply> {
+        let (cluster, time) = (self.shard.identity.cluster_id, Timestamp::new(time::unix_us()));
+        let decision = self.with_groups(|groups, context| {
+            GroupRequest { groups, context, cluster, time }.decide(frame.into())
+        })?;
+        let frame = match decision.map_err(malformed)? {
+            GroupDecision::Respond(frame) => frame,
+            GroupDecision::Commit(records, [stored, failed]) => {
+                return Ok(self
+                    .term
+                    .append(&self.shard, records)
+                    .await
+                    .map_or(failed, |()| stored));
+            }
+            GroupDecision::Wait(ticket, encoder) => {
+                let (sender, receiver) = oneshot();
+                self.shard.coordinator.waiting.borrow_mut().insert(ticket, sender);
+                encoder.encode(receiver.await.map_err(|_unloaded| deposed())?)
+            }
+        };
+        self.settle().await.map(|()| frame)
+    }
+}
+
+fn malformed(error: Malformed) -> ErrorReply {
+    ErrorReply::new(ErrorCode::InvalidRequest, error.to_string())
+}
+
+/// Returns the feature level that all nodes support.
+fn feature_level(shard: &Shard) -> u32 {
+    shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level())
+}
+
+/// Returns whether all nodes support bound producer ids and stored group membership.
+fn is_upgraded(shard: &Shard) -> bool {
+    feature_level(shard) >= LEVEL_OF_STORED_GROUPS
 }
 
 fn session_timeout(shard: &Shard) -> Duration {
@@ -196,54 +295,8 @@ impl Topics for CatalogTopics<'_> {
     }
 }
 
-pub(super) fn now() -> Duration {
+fn now() -> Duration {
     time::now().since(Monotonic::ZERO)
-}
-
-/// Executes commands. A response is sent only after the state that it exposes is committed, and this node is confirmed
-/// to be the coordinator.
-fn execute_group_commands(shard: &Rc<Shard>, term: Term, commands: Vec<Command>) {
-    let mut responses = Vec::new();
-    for command in commands {
-        match command {
-            Command::Answer(ticket, frame) => responses.push((ticket, frame)),
-            Command::Commit(ticket, records, [kept, failed]) => {
-                let shard = Rc::clone(shard);
-                let committing = async move {
-                    let appended = term.append(&shard, records).await;
-                    finish(&shard, ticket, Ok(if appended.is_ok() { kept } else { failed }));
-                };
-                spawn(committing).detach(); // Ends with the append.
-            }
-        }
-    }
-    let shard = Rc::clone(shard);
-    let responding = async move {
-        let mut outcome = shard.coordinator.store(&shard, term).await;
-        if outcome.is_ok() && !responses.is_empty() {
-            outcome = term.confirm(&shard).await;
-        }
-        for (ticket, frame) in responses {
-            finish(&shard, ticket, outcome.clone().map(|()| frame));
-        }
-    };
-    spawn(responding).detach(); // Ends after the append and the confirmation.
-}
-
-fn finish(shard: &Shard, ticket: Ticket, answer: Result<Vec<u8>, ErrorReply>) {
-    let pending = shard.coordinator.waiting.borrow_mut().remove(&ticket);
-    if let Some(pending) = pending {
-        pending.answer(answer.map(reply));
-    }
-}
-
-/// Wraps an encoded Kafka response in a `CoreReply`.
-pub(super) fn reply(frame: Vec<u8>) -> CoreReply {
-    CoreReply {
-        response: Response::AskCoordinator(CoordinatorAnswered {}),
-        payload: Payload::Bytes(vec![frame.into()]),
-        held: None,
-    }
 }
 
 fn start_watching(shard: &Rc<Shard>) {
@@ -252,7 +305,7 @@ fn start_watching(shard: &Rc<Shard>) {
     }
 }
 
-/// Removes expired group members. Runs for as long as any group has members.
+/// Removes expired group members, and wakes the requests whose rebalance has progressed. Runs for as long as any group has members.
 async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
     while let Some(term) = coordinator.term.get() {
@@ -261,9 +314,15 @@ async fn watch(shard: Rc<Shard>) {
             coordinator.unload();
             break;
         }
-        let mut commands = Vec::new();
-        let next = coordinator.groups.borrow_mut().expire(now(), &mut commands);
-        execute_group_commands(&shard, term, commands);
+        let next = coordinator.groups.borrow_mut().expire(now());
+        for (ticket, result) in coordinator.groups.borrow_mut().take_responses() {
+            if let Some(sender) = coordinator.waiting.borrow_mut().remove(&ticket) {
+                sender.send(result).ok(); // An error means that the request's task has ended.
+            }
+        }
+        let storing = Rc::clone(&shard);
+        // The task ends with the append. A failure unloads the coordinator.
+        spawn(async move { storing.coordinator.store(&storing, term).await.ok() }).detach();
         let Some(next) = next else { break };
         let sleeping = time::sleep(next.saturating_sub(now()));
         run_until_interrupted(stopping, run_until_interrupted(changed, sleeping)).await;

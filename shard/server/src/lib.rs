@@ -34,6 +34,7 @@ mod access;
 mod cluster;
 mod connection;
 mod encryption;
+mod groups;
 mod node;
 mod partitions;
 mod protocols;

@@ -3,15 +3,14 @@
 
 use std::rc::Rc;
 
-use pyralog_kafka::members;
 use pyralog_wire::message::SpaceList;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use crate::catalog::changes;
 use crate::encryption::decrypt_fetch_reply;
+use crate::groups;
 use crate::partitions::OwnedPartition;
-use crate::protocols::kafka::transactions::broker;
-use crate::service::{CoreReply, Outcome, PendingRequest};
+use crate::service::{CoreReply, Outcome, PendingRequest, RequestTarget};
 use crate::shard::Shard;
 
 pub(crate) mod append;
@@ -111,9 +110,8 @@ pub(crate) async fn execute_node_request(
         Request::DescribeLog(describe) => logs::describe(shard, &describe.name, is_from_node).await,
         Request::MeasureLogs(measure) => logs::measure(shard, &measure.names, is_from_node).await,
         Request::SealPartitions(seal) => Ok(replicas::sealed(shard.seal(seal.partitions).await)),
-        Request::GroupHeartbeat(heartbeat) => {
-            let assigned = Box::pin(members::heartbeat(&broker(shard), heartbeat)).await;
-            assigned.map(Response::GroupHeartbeat)
+        request if RequestTarget::of(&request) == RequestTarget::Coordinator => {
+            Box::pin(groups::create_offsets_log_and_resubmit(shard, request)).await
         }
         Request::ExportCatalog(export) => export::page(shard, &export).await,
         Request::Stats(_) => node::stats(shard).await,

@@ -41,10 +41,10 @@ use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request, Response};
 
 use crate::access::{self, Principal};
 use crate::cluster;
+use crate::groups;
 use crate::limits::{APPEND_WAIT, BUSY_RETRY, FORWARDED_FETCH_BYTES_MAX, LEADER_LOOK, LEADER_WAIT};
 use crate::ownership::{self, CATALOG_SHARD};
 use crate::partitions::OwnedPartition;
-use crate::protocols::kafka::coordinator;
 use crate::request::errors::{unknown_id, unknown_partition};
 use crate::request::{self, append::DeferredAppend};
 use crate::sequencers::counters;
@@ -57,10 +57,12 @@ pub(crate) use pending::{Caller, CallerCapacity, CoreReply, Outcome, Payload, Pe
 const IN_FLIGHT_FULL: &str = "the core has reached its limit of in-flight bytes";
 
 /// The target of a request, which determines the core that executes it.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestTarget<'r> {
     /// A partition. Its owning core executes the request.
     Partition(LogId, PartitionId),
+    /// The coordinator of groups and transactions. The core that leads the offsets log executes the request.
+    Coordinator,
     /// The named counter. Its owning core executes the request.
     Counter(&'r str),
     /// A catalog change. Shard 0 executes it, in a cluster on the leader node.
@@ -115,6 +117,7 @@ impl<'r> RequestTarget<'r> {
             | Request::CopyTree(CopyTree { log, partition, .. })
             | Request::ReadReplica(ReadReplica { log, partition, .. })
             | Request::Scrub(Scrub { log, partition }) => Self::Partition(*log, *partition),
+            Request::GroupHeartbeat(_) => Self::Coordinator,
             Request::CreateCounter(CreateCounter { name, .. })
             | Request::TakeNumbers(TakeNumbers { name, .. })
             | Request::DescribeCounter(DescribeCounter { name })
@@ -156,7 +159,6 @@ impl<'r> RequestTarget<'r> {
             | Request::ListSpaces(_)
             | Request::MeasureLogs(_)
             | Request::FindReplicas(_)
-            | Request::GroupHeartbeat(_)
             | Request::DealIds(_)
             | Request::ListCounters(_)
             | Request::Beat(_)
@@ -166,13 +168,13 @@ impl<'r> RequestTarget<'r> {
         }
     }
 
-    /// Returns the core, out of `shards`, that executes the request, or `None` if any core can.
+    /// Returns the core, out of `shards`, that executes the request, or `None` if any core can, or the catalog decides.
     pub(crate) fn owner(self, shards: usize) -> Option<usize> {
         match self {
             Self::Partition(log, partition) => Some(ownership::owner(log, partition, shards)),
             Self::Counter(name) => Some(ownership::counter_owner(name, shards)),
             Self::Catalog | Self::Cluster => Some(CATALOG_SHARD),
-            Self::Node => None,
+            Self::Node | Self::Coordinator => None,
         }
     }
 }
@@ -355,8 +357,10 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             if let Request::Replicate(replicate) = request {
                 return request::replicas::replicate(pending, &owned, replicate, payload);
             }
-            if let Request::AskCoordinator(asked) = request {
-                return coordinator::handle_coordinator_request(pending, asked, payload.to_vec());
+            if request.kind() == Kind::AskCoordinator
+                || RequestTarget::of(&request) == RequestTarget::Coordinator
+            {
+                return groups::handle_request(pending, &owned, request, payload.to_vec());
             }
             match request {
                 Request::AppendIf(append) => {
@@ -527,6 +531,10 @@ impl Shard {
             permitted.and_then(|()| permit_in_cluster(kind, is_member, pending.is_from_node()));
         if let Err(error) = permitted {
             return RequestRoute::Nowhere(error);
+        }
+        if subject == RequestTarget::Coordinator {
+            let log = groups::offsets_log(self);
+            return log.map_or(RequestRoute::Here, |log| self.leader(log, PartitionId::ZERO));
         }
         let RequestTarget::Partition(log, partition) = subject else {
             if !pending.is_from_node()

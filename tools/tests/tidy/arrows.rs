@@ -7,7 +7,7 @@ use crate::tree::{File, cargo_metadata, root, sources};
 
 /// The workspace packages that each package may depend on (the second table of the design document). Development
 /// dependencies are unrestricted, because a test may use anything.
-const ARROWS: [(&str, &[&str]); 22] = [
+const ARROWS: [(&str, &[&str]); 23] = [
     ("pyralog-runtime", &[]),
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
@@ -22,7 +22,8 @@ const ARROWS: [(&str, &[&str]); 22] = [
         "pyralog-http",
         &["pyralog-state", "pyralog-auth", "pyralog-wire", "pyralog-formats", "pyralog-schemas"],
     ),
-    ("pyralog-kafka", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-groups", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-kafka", &["pyralog-groups", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-resp", &["pyralog-kv", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-kv", &["pyralog-wire", "pyralog-formats"]),
     ("pyralog-auth", &["pyralog-wire", "pyralog-formats"]),
@@ -51,6 +52,7 @@ const ARROWS: [(&str, &[&str]); 22] = [
             "pyralog-store",
             "pyralog-wire",
             "pyralog-http",
+            "pyralog-groups",
             "pyralog-kafka",
             "pyralog-resp",
             "pyralog-kv",

@@ -6,40 +6,32 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use pyralog_formats::ids::{LogId, PartitionId, Timestamp};
-use pyralog_wire::message::{LogRoute, Metadata};
+use pyralog_formats::ids::{LogId, PartitionId};
+use pyralog_groups::transactions::Connection;
+pub(crate) use pyralog_groups::{Answer, ask};
+use pyralog_groups::{Host, PartitionKey};
+use pyralog_wire::message::LogRoute;
 use pyralog_wire::rights::{Permission, Rights, Scope};
-use pyralog_wire::{ErrorReply, LogConfig, Request, Response};
+use pyralog_wire::{ErrorReply, LogConfig, Request};
 
 use crate::api::{self, RequestHead};
 use crate::brokers::{BrokerInfo, LeaderLocation, PartitionLeader};
-use crate::codec::{Field, Malformed, Pieces, Reader};
+use crate::codec::{Field, Malformed, Reader};
 use crate::guard::{self, AuthorizationDecision};
 use crate::messages::groups::ListGroupsResponse;
 use crate::messages::transactions::ListTransactionsResponse;
 use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse, InitProducerIdRequest};
-use crate::transactions::connections::Connection;
 use crate::{
-    acls, brokers, configs, error, fetch, groups, login, offsets, produce, producer_id, shares,
-    topics,
+    acls, brokers, configs, error, fetch, groups, login, offsets, produce, shares, topics,
 };
 
-/// A future for the response to a [`Request`] and its record payload.
-pub type Answer = LocalBoxFuture<'static, Result<(Response, Pieces), ErrorReply>>;
-
-/// The core that serves a connection and executes requests on behalf of its client. The default methods describe a core
-/// without accounts.
+/// The accounts and brokers that the core of a connection knows. The default methods describe a core without accounts.
 pub trait Core {
-    /// Submits a request, ordered after earlier ones. Resolves to the future of the response once the core has accepted
-    /// the request.
-    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer>;
-
     /// Returns a handle to the same core that has the server's own rights.
-    fn as_server(&self) -> Option<Rc<dyn Core>> {
+    fn as_server(&self) -> Option<Rc<dyn Host>> {
         None
     }
 
@@ -64,17 +56,6 @@ pub trait Core {
         None
     }
 
-    /// Returns a random number that clients cannot guess.
-    fn random(&self) -> u64;
-
-    /// Returns the current wall-clock time.
-    fn now(&self) -> Timestamp;
-
-    /// Resolves after the given duration, or immediately on a core without a clock.
-    fn sleep(&self, _duration: Duration) -> LocalBoxFuture<'static, ()> {
-        Box::pin(std::future::ready(()))
-    }
-
     /// Returns the brokers of the cluster, ordered by id.
     fn brokers(&self) -> Vec<BrokerInfo> {
         Vec::new()
@@ -89,14 +70,6 @@ pub trait Core {
     fn locate(&self, _log: LogId, _partition: PartitionId) -> LeaderLocation {
         LeaderLocation::ThisBroker
     }
-
-    /// Returns whether new producer ids are [bound to their owner](crate::producer_id).
-    fn binds_producer_ids(&self) -> bool {
-        false
-    }
-
-    /// Logs that a client sent something that cannot be accepted. A client may trigger this continuously.
-    fn complain(&self, _client: &str, _problem: &str) {}
 }
 
 /// The server and connection settings that a broker needs to serve a client.
@@ -131,10 +104,12 @@ pub type Pending = LocalBoxFuture<'static, Reply>;
 /// The request handler of one connection. Clones share the same state.
 #[derive(Clone)]
 pub struct Broker {
+    /// Executes requests with the client's rights.
+    pub(crate) host: Rc<dyn Host>,
     pub(crate) core: Rc<dyn Core>,
-    /// The core handle for the coordinator and the offsets log. It equals `core`, but has the server's rights once the
+    /// The core handle for the coordinator and the offsets log. It equals `host`, but has the server's rights once the
     /// [`guard`] has authorized the request.
-    pub(crate) keeper: Rc<dyn Core>,
+    pub(crate) keeper: Rc<dyn Host>,
     pub(crate) settings: Rc<Settings>,
     /// Identifies the connection to the transaction coordinator.
     pub(crate) connection: Connection,
@@ -144,28 +119,14 @@ pub struct Broker {
     pub(crate) share_session: Rc<RefCell<shares::session::Session>>,
 }
 
-/// Sends a request to a core, and returns the response of the same kind with its payload.
-macro_rules! ask {
-    ($broker:expr, $kind:ident, $request:expr) => {
-        ask!($broker, $kind, $request, Vec::new())
-    };
-    ($broker:expr, $kind:ident, $request:expr, $payload:expr) => {
-        match $broker.ask($request.into(), $payload).await.await {
-            Ok((pyralog_wire::Response::$kind(answer), payload)) => Ok((answer, payload.joined())),
-            Ok((other, _)) => unreachable!("unexpected response kind {}", other.kind()),
-            Err(error) => Err(error),
-        }
-    };
-}
-pub(crate) use ask;
-
 impl Broker {
     /// Creates the broker for one connection.
     #[must_use]
-    pub fn new(core: Rc<dyn Core>, settings: Settings) -> Self {
+    pub fn new(host: Rc<dyn Host>, core: Rc<dyn Core>, settings: Settings) -> Self {
         Self {
-            keeper: Rc::clone(&core),
-            connection: Connection::new(&settings.client, core.now().get() / 1000),
+            keeper: Rc::clone(&host),
+            connection: Connection::new(&settings.client, host.now_ms()),
+            host,
             core,
             login: Rc::default(),
             settings: Rc::new(settings),
@@ -233,7 +194,7 @@ impl Broker {
             AuthorizationDecision::ForCore => self.dispatch_request(head, reader, frame).await,
             AuthorizationDecision::Refused(answer) => Ok(ready(answer)),
             AuthorizationDecision::Allowed(frame, amend) => {
-                let keeper = self.core.as_server().unwrap_or_else(|| Rc::clone(&self.core));
+                let keeper = self.core.as_server().unwrap_or_else(|| Rc::clone(&self.host));
                 let (head, reader) = RequestHead::read(frame.clone())?;
                 Self { keeper, ..self.clone() }
                     .dispatch_request(head, reader, frame)
@@ -311,7 +272,7 @@ impl Broker {
     }
 
     pub(crate) async fn ask(&self, request: Request, payload: Vec<u8>) -> Answer {
-        self.core.ask(request, payload).await
+        self.host.ask(request, payload).await
     }
 
     /// Retries `attempt` for two seconds while the server is busy, as it is just after a log is created. `code` returns
@@ -322,42 +283,17 @@ impl Broker {
         code: impl Fn(&E) -> i16,
     ) -> Result<T, E> {
         const BUSY: [i16; 2] = [error::REQUEST_TIMED_OUT, error::COORDINATOR_NOT_AVAILABLE];
-        for _ in 0..40 {
-            match attempt().await {
-                Err(refused) if BUSY.contains(&code(&refused)) => {}
-                outcome => return outcome,
-            }
-            self.core.sleep(Duration::from_millis(50)).await;
-        }
-        attempt().await
+        self.host.retry_while_busy(attempt, |error| BUSY.contains(&code(error))).await
     }
 
     /// Logs a problem with this client for the operator.
     pub(crate) fn complain(&self, problem: &str) {
-        self.core.complain(&self.settings.client, problem);
-    }
-
-    /// Returns a new, random producer id.
-    pub(crate) fn new_producer(&self) -> i64 {
-        let random = self.core.random();
-        if self.core.binds_producer_ids() {
-            producer_id::bound(random)
-        } else {
-            producer_id::unbound(random)
-        }
-    }
-
-    pub(crate) fn now(&self) -> Timestamp {
-        self.core.now()
-    }
-
-    pub(crate) fn now_ms(&self) -> i64 {
-        self.now().get().div_euclid(1000)
+        self.host.complain(&self.settings.client, problem);
     }
 
     /// Looks up logs by name, and omits those that do not exist.
     pub(crate) async fn logs(&self, names: Vec<String>) -> Result<Vec<LogRoute>, ErrorReply> {
-        Ok(ask!(self, Metadata, Metadata { names })?.0.logs)
+        self.host.logs(names).await
     }
 
     /// Returns the log of a topic. Uses the topic id if it is not 0, and the name otherwise.
@@ -402,6 +338,11 @@ pub(crate) fn topic_id(cluster: u64, log: LogId) -> u128 {
 
 pub(crate) fn log_of_id(cluster: u64, id: u128) -> Option<LogId> {
     u64::try_from(id ^ topic_id(cluster, LogId::new(0))).ok().map(LogId::new)
+}
+
+/// Combines the result of a topic lookup with a Kafka partition index.
+pub(crate) fn partition_key(log: Result<LogId, i16>, index: i32) -> Result<PartitionKey, i16> {
+    Ok((log?, partition(index)?.get()))
 }
 
 /// Converts a Kafka partition index to a partition id.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use pyralog_formats::limits::BATCH_BYTES_MAX;
+use pyralog_groups::shares::{DEFAULTS, is_name};
 use pyralog_wire::limits::SEGMENT_BYTES_UNIT;
 use pyralog_wire::message::AlterLog;
 use pyralog_wire::{LogChanges, LogConfig, LogStorage};
@@ -17,8 +18,6 @@ use crate::messages::admin::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse, DescribeConfigsResult, IncrementalAlterConfigsRequest,
 };
-use crate::shares::admin::is_name;
-use crate::shares::settings::DEFAULTS;
 use crate::{error, source};
 
 // Resource types.
@@ -318,7 +317,7 @@ impl Broker {
                 Ok(settings.into())
             }
             GROUP if is_name(&resource.resource_name) => {
-                let read = async || self.share_settings(&resource.resource_name).await;
+                let read = async || self.keeper.share_settings(&resource.resource_name).await;
                 let set = self.retry_while_busy(read, error::of).await;
                 let set = set.map_err(|refused| (error::of(&refused), refused.message))?;
                 let settings =

@@ -1,6 +1,7 @@
 //! Kafka's error codes, and the mapping from Pyralog errors to them.
 
 use pyralog_formats::batch::kafka::BadRecords;
+use pyralog_groups::{CoordinatorError, Rejection};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 pub(crate) const NONE: i16 = 0;
@@ -80,6 +81,51 @@ pub(crate) type Refusal = (i16, String);
 /// Converts a result to the `error_code` and `error_message` fields of a response.
 pub(crate) fn to_error_fields(outcome: Result<(), Refusal>) -> (i16, Option<String>) {
     outcome.err().map(|(code, text)| (code, Some(text))).unwrap_or_default()
+}
+
+/// Maps a coordinator's error to its Kafka code.
+pub(crate) fn code(error: CoordinatorError) -> i16 {
+    match error {
+        CoordinatorError::Log(code) => of(&code.into()),
+        CoordinatorError::Loading => COORDINATOR_LOAD_IN_PROGRESS,
+        CoordinatorError::Unavailable => COORDINATOR_NOT_AVAILABLE,
+        CoordinatorError::NotCoordinator => NOT_COORDINATOR,
+        CoordinatorError::InvalidRequest => INVALID_REQUEST,
+        CoordinatorError::InvalidConfig => INVALID_CONFIG,
+        CoordinatorError::Internal => UNKNOWN,
+        CoordinatorError::InvalidGroupId => INVALID_GROUP_ID,
+        CoordinatorError::WrongGroupKind => GROUP_ID_NOT_FOUND,
+        CoordinatorError::GroupFull => GROUP_IS_FULL,
+        CoordinatorError::GroupNotEmpty => NON_EMPTY_GROUP,
+        CoordinatorError::InconsistentProtocol => INCONSISTENT_GROUP_PROTOCOL,
+        CoordinatorError::InvalidSessionTimeout => INVALID_SESSION_TIMEOUT,
+        CoordinatorError::RebalanceInProgress => REBALANCE_IN_PROGRESS,
+        CoordinatorError::IllegalGeneration => ILLEGAL_GENERATION,
+        CoordinatorError::UnknownMember => UNKNOWN_MEMBER_ID,
+        CoordinatorError::FencedInstance => FENCED_INSTANCE,
+        CoordinatorError::UnreleasedInstance => UNRELEASED_INSTANCE,
+        CoordinatorError::FencedMemberEpoch => FENCED_MEMBER_EPOCH,
+        CoordinatorError::StaleMemberEpoch => STALE_MEMBER_EPOCH,
+        CoordinatorError::UnsupportedAssignor => UNSUPPORTED_ASSIGNOR,
+        CoordinatorError::InvalidPattern => INVALID_REGULAR_EXPRESSION,
+        CoordinatorError::MetadataTooLarge => OFFSET_METADATA_TOO_LARGE,
+        CoordinatorError::RecordNotLocked => INVALID_RECORD_STATE,
+        CoordinatorError::InvalidTransactionTimeout => INVALID_TRANSACTION_TIMEOUT,
+        CoordinatorError::UnknownProducer => INVALID_PRODUCER_ID_MAPPING,
+        CoordinatorError::ProducerFenced => PRODUCER_FENCED,
+        CoordinatorError::ConcurrentTransaction => CONCURRENT_TRANSACTIONS,
+        CoordinatorError::InvalidTransactionState => INVALID_TXN_STATE,
+    }
+}
+
+/// Returns the `error_code` field for a coordinator's result.
+pub(crate) fn code_of(outcome: Result<(), CoordinatorError>) -> i16 {
+    outcome.err().map_or(NONE, code)
+}
+
+/// Maps a coordinator's error and its message to their Kafka form.
+pub(crate) fn refusal((error, text): Rejection) -> Refusal {
+    (code(error), text)
 }
 
 /// Maps an error to the Kafka code that makes clients react appropriately.

@@ -5,28 +5,24 @@
 
 mod admin;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use pyralog_formats::batch::{Decoder, Items, RecordView};
-use pyralog_formats::ids::{LogId, Offset, PartitionId};
-use pyralog_wire::message::{AskCoordinator, CreateLog, Fetch, FetchFrom, FetchKey, ReadLevel};
-use pyralog_wire::name::POSITIONS_LOG;
-use pyralog_wire::positions::{METADATA, PositionKey, Subject, decode_position};
-use pyralog_wire::{ErrorReply, LogConfig};
+use pyralog_formats::ids::{LogId, PartitionId};
+use pyralog_groups::offsets::Committed;
+use pyralog_wire::ErrorReply;
+use pyralog_wire::message::AskCoordinator;
+use pyralog_wire::positions::Subject;
 
 use crate::api::RequestHead;
 use crate::broker::{Broker, Pending, Reply, ask};
 use crate::brokers::BrokerInfo;
 use crate::error;
-use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE};
+use crate::limits::PARTITIONS_AT_ONCE;
 use crate::messages::groups::{
     OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponseGroup,
     OffsetFetchResponsePartition, OffsetFetchResponseTopic,
 };
 use crate::messages::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
-use crate::shares::queue::{self, Queue};
 pub(crate) use admin::{delete, describe, list};
 
 /// The highest supported key type of a [`FindCoordinatorRequest`]. Type 0 is a group id, and type 1 a transactional id.
@@ -74,27 +70,13 @@ impl Broker {
     /// librdkafka's `send_offsets_to_transaction` blocks until some connection changes its state.
     async fn coordinator(&self) -> Option<BrokerInfo> {
         let leader = async || {
-            let log = self.positions().await.map_err(|_refused| error::UNKNOWN)?;
+            let log = self.host.offsets_log().await.map_err(|_refused| error::UNKNOWN)?;
             let leader = self.core.leaders(log, 1).await.pop().and_then(|it| it.leader);
             leader.ok_or(error::COORDINATOR_NOT_AVAILABLE)
         };
         let leader = self.retry_while_busy(leader, |code| *code).await;
         let mut brokers = self.core.brokers().into_iter();
         brokers.find(|it| leader.map_or(it.is_available, |id| it.id == id))
-    }
-
-    /// Returns the id of the offsets log, and creates the log on first use.
-    pub(crate) async fn positions(&self) -> Result<LogId, ErrorReply> {
-        let names = || vec![POSITIONS_LOG.to_owned()];
-        if let Some(log) = self.logs(names()).await?.first() {
-            return Ok(log.id);
-        }
-        let create = CreateLog { name: POSITIONS_LOG.to_owned(), config: LogConfig::default() };
-        match ask!(self, CreateLog, create) {
-            Ok((log, _)) => Ok(log.id),
-            // Another client may have created the log concurrently.
-            Err(refused) => self.logs(names()).await?.first().map(|log| log.id).ok_or(refused),
-        }
     }
 
     /// Forwards a member's request to the coordinator of its group.
@@ -113,7 +95,7 @@ impl Broker {
     }
 
     pub(crate) async fn ask_coordinator(&self, frame: Vec<u8>) -> Result<Bytes, ErrorReply> {
-        let (log, partition) = (self.positions().await?, PartitionId::ZERO);
+        let (log, partition) = (self.host.offsets_log().await?, PartitionId::ZERO);
         Ok(ask!(self.keeper, AskCoordinator, AskCoordinator { log, partition }, frame)?.1)
     }
 
@@ -123,7 +105,7 @@ impl Broker {
         group: &str,
         topics: Option<Vec<OffsetFetchRequestTopic>>,
     ) -> Result<Vec<OffsetFetchResponseTopic>, ErrorReply> {
-        let positions = self.positions().await?;
+        let positions = self.host.offsets_log().await?;
         let Some(topics) = topics else { return self.all_committed(group, positions).await };
         let mut found = Vec::new();
         for topic in topics {
@@ -141,10 +123,9 @@ impl Broker {
                     return Ok(OffsetFetchResponsePartition { error_code, ..none });
                 };
                 // A failure fails the whole group, because clients retry only group-level errors.
-                let found =
-                    self.position(positions, group, (log, PartitionId::new(number))).await?;
+                let found = self.keeper.committed_offset(positions, group, (log, number)).await?;
                 Ok::<_, ErrorReply>(
-                    found.map_or(none, |committed| committed.into_response_partition(index)),
+                    found.map_or(none, |committed| response_partition(committed, index)),
                 )
             });
             let partitions = partitions.buffered(PARTITIONS_AT_ONCE).try_collect().await?;
@@ -153,84 +134,15 @@ impl Broker {
         Ok(found)
     }
 
-    pub(crate) async fn position(
-        &self,
-        positions: LogId,
-        group: &str,
-        (log, partition): (LogId, PartitionId),
-    ) -> Result<Option<Committed>, ErrorReply> {
-        let subject = Subject::Position(log, partition);
-        let key = PositionKey { group: group.to_owned(), subject }.encode();
-        self.read_latest_record(positions, key, Committed::of).await
-    }
-
-    /// Applies `read` to the newest record with `key` in the offsets log.
-    pub(crate) async fn read_latest_record<T>(
-        &self,
-        positions: LogId,
-        key: Vec<u8>,
-        read: impl FnOnce(&RecordView<'_>) -> Option<T>,
-    ) -> Result<Option<T>, ErrorReply> {
-        let fetch = FetchKey {
-            log: positions,
-            partition: PartitionId::ZERO,
-            key,
-            level: ReadLevel::Linearizable,
-        };
-        let (fetched, records) = ask!(self.keeper, FetchKey, fetch)?;
-        let mut decoder = Decoder::new();
-        let batch = Items::new(&records).batches().flatten().next();
-        let rows = batch.as_ref().and_then(|batch| decoder.rows(batch).ok());
-        let row = rows.filter(|_| fetched.found).and_then(|rows| rows.at(fetched.offset));
-        Ok(row.and_then(|row| read(&row)))
-    }
-
-    /// Scans the compacted offsets log for the entries of the groups that `wanted` selects. The entries for readers of
-    /// `pyralog consume --group` hold no offset, and have the value `None`.
-    pub(crate) async fn records(
-        &self,
-        positions: LogId,
-        wanted: impl Fn(&str) -> bool,
-    ) -> Result<BTreeMap<PositionKey, Option<Committed>>, ErrorReply> {
-        let mut found = BTreeMap::new();
-        let at = AskCoordinator { log: positions, partition: PartitionId::ZERO };
-        let read = self.read_positions(at, FetchFrom::Earliest, None, |row| {
-            let key = row.key.and_then(PositionKey::decode);
-            let Some(key) = key.filter(|key| wanted(&key.group)) else { return };
-            if row.value.is_some() {
-                found.insert(key, Committed::of(row));
-            } else {
-                found.remove(&key);
-            }
-        });
-        read.await?;
-        Ok(found)
-    }
-
-    /// Calls `show` for each record of the offsets log, up to the offset `until` or the end of the log. Returns the
-    /// offset at which reading stopped.
-    pub(crate) async fn read_positions(
-        &self,
-        AskCoordinator { log, partition }: AskCoordinator,
-        mut from: FetchFrom,
-        until: Option<Offset>,
-        mut show: impl FnMut(&RecordView<'_>),
-    ) -> Result<Offset, ErrorReply> {
-        loop {
-            let bytes_max = u32::try_from(ANSWER_BYTES_MAX).unwrap_or(u32::MAX);
-            let (bytes_min, wait_ms, level) = (0, 0, ReadLevel::Linearizable);
-            let fetch = Fetch { log, partition, from, bytes_min, bytes_max, wait_ms, level };
-            let (fetched, records) = ask!(self.keeper, Fetch, fetch)?;
-            let mut decoder = Decoder::new();
-            for batch in Items::new(&records).batches().flatten() {
-                if let Ok(rows) = decoder.rows(&batch) {
-                    rows.iter().for_each(|row| show(&row));
-                }
-            }
-            from = FetchFrom::Offset(fetched.next_offset);
-            if fetched.next_offset >= until.unwrap_or(fetched.high) {
-                return Ok(fetched.next_offset);
-            }
+    /// Queries the coordinator about an `OffsetFetch`. Returns whether the groups have pending transactional offsets,
+    /// and an error code if the member is stale or unknown.
+    async fn check_positions(&self, frame: Bytes) -> (bool, i16) {
+        match self.coordinate(frame).await {
+            Reply::Frame(answer) => match answer.concat()[..] {
+                [is_pending, high, low] => (is_pending != 0, i16::from_be_bytes([high, low])),
+                ref answer => (answer != [0], error::NONE), // An older node sends only the flag.
+            },
+            _ => (true, error::NONE),
         }
     }
 
@@ -242,7 +154,7 @@ impl Broker {
     ) -> Result<Vec<OffsetFetchResponseTopic>, ErrorReply> {
         let mut found: Vec<OffsetFetchResponseTopic> = Vec::new();
         let (records, names) =
-            (self.records(positions, |of| of == group).await?, self.names().await?);
+            (self.keeper.group_entries(positions, |of| of == group).await?, self.names().await?);
         for (key, committed) in records {
             let Subject::Position(log, partition) = key.subject else { continue };
             let (Some(name), Some(committed)) = (names.get(&log), committed) else { continue };
@@ -251,35 +163,18 @@ impl Broker {
                 found.push(OffsetFetchResponseTopic { name: name.clone(), partitions });
             }
             let topic = found.last_mut().expect("an element was just added");
-            topic.partitions.push(committed.into_response_partition(partition.get().cast_signed()));
+            topic.partitions.push(response_partition(committed, partition.get().cast_signed()));
         }
         Ok(found)
     }
 }
 
-/// A group's committed offset for one partition.
-pub(crate) struct Committed {
-    pub(crate) next: Offset,
-    metadata: String,
-    /// The delivery state of the partition, if the group is a share group.
-    pub(crate) queue: Option<Queue>,
-}
-
-impl Committed {
-    fn of(row: &RecordView<'_>) -> Option<Self> {
-        let metadata = row.headers.first(METADATA).flatten().unwrap_or_default();
-        let metadata = String::from_utf8_lossy(metadata).into_owned();
-        let queue = row.headers.first(queue::HEADER).flatten().and_then(Queue::decode);
-        Some(Self { next: decode_position(row.value?)?, metadata, queue })
-    }
-
-    fn into_response_partition(self, partition_index: i32) -> OffsetFetchResponsePartition {
-        OffsetFetchResponsePartition {
-            partition_index,
-            committed_offset: self.next.get().cast_signed(),
-            metadata: Some(self.metadata),
-            ..Default::default()
-        }
+fn response_partition(committed: Committed, partition_index: i32) -> OffsetFetchResponsePartition {
+    OffsetFetchResponsePartition {
+        partition_index,
+        committed_offset: committed.next.get().cast_signed(),
+        metadata: Some(committed.metadata),
+        ..Default::default()
     }
 }
 
@@ -302,7 +197,7 @@ pub(crate) async fn fetch_offsets(
 }
 
 /// Returns the committed offsets of groups.
-pub(crate) async fn positions(
+async fn positions(
     broker: Broker,
     request: OffsetFetchRequest,
     frame: Bytes,

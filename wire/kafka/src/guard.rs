@@ -24,11 +24,11 @@ use crate::broker::{Broker, Pending, Reply};
 use crate::codec::{Field, Malformed};
 use crate::error::{self, Refusal};
 use crate::members::{CONSUMER, subscription};
+use crate::messages::consumer_groups::{ConsumerGroupHeartbeatRequest, GroupHeartbeatResponse};
 use crate::messages::groups::{
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest,
     LeaveGroupResponse, SyncGroupRequest, SyncGroupResponse,
 };
-use crate::messages::modern::{ConsumerGroupHeartbeatRequest, GroupHeartbeatResponse};
 use crate::messages::shares::{
     ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest, ShareFetchResponse,
     ShareGroupHeartbeatRequest,
@@ -141,7 +141,7 @@ pub(crate) fn authorize_request(
         api::OFFSET_DELETE => judge.authorize_parts(parts::delete_positions),
         api::LIST_GROUPS => judge.authorize_parts(parts::list_groups),
         api::DESCRIBE_GROUPS => judge.authorize_parts(parts::describe_groups),
-        api::CONSUMER_GROUP_DESCRIBE => judge.authorize_parts(parts::describe_modern_groups),
+        api::CONSUMER_GROUP_DESCRIBE => judge.authorize_parts(parts::describe_consumer_groups),
         api::SHARE_GROUP_DESCRIBE => judge.authorize_parts(parts::describe_share_groups),
         api::DELETE_GROUPS => judge.authorize_parts(parts::delete_groups),
         api::DESCRIBE_SHARE_GROUP_OFFSETS => judge.authorize_parts(parts::share_offsets),

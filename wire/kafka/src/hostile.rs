@@ -8,6 +8,8 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, ready};
 use pyralog_formats::batch::{BuilderConfig, Items, Owner, Record, RowsBuilder, seal};
 use pyralog_formats::ids::{LogId, Offset, Timestamp};
+use pyralog_groups::membership::{Context, Groups, SESSION_TIMEOUT, Topics};
+use pyralog_groups::{Answer, Host};
 use pyralog_wire::message::{
     Account, AccountChanged, AccountKind, AccountPage, Appended, CoordinatorAnswered, Deleted,
     Fetched, LogDescription, LogPage, LogRoute, OffsetFound, Routes, Truncated,
@@ -18,18 +20,17 @@ use quickcheck::{Arbitrary, Gen, QuickCheck};
 
 use crate::api::{self, Api};
 use crate::codec::{Field, Nullable, Pieces, Writer};
+use crate::coordinator::{Destination, GroupDecision, GroupRequest};
 use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE};
 use crate::messages::access::*;
 use crate::messages::admin::*;
+use crate::messages::consumer_groups::*;
 use crate::messages::groups::*;
-use crate::messages::modern::*;
 use crate::messages::shares::*;
 use crate::messages::transactions::*;
 use crate::messages::*;
 use crate::shares::tests as shares;
-use crate::{
-    Answer, Broker, Command, Context, Core, Groups, Reply, Settings, Topics, Transactions,
-};
+use crate::{Broker, Core, Reply, Settings};
 
 /// A type whose values can be generated randomly, with a bias toward plausible ones.
 pub(crate) trait RandomField: Sized {
@@ -210,9 +211,10 @@ impl Arbitrary for Session {
 struct Server {
     groups: RefCell<Groups>,
     asked: Cell<u64>,
-    /// The client's rights, if the server has accounts.
-    rights: Option<Rc<Rights>>,
 }
+
+/// The client's rights, if the server has accounts.
+struct ClientRights(Option<Rc<Rights>>);
 
 const LOG: LogId = LogId::new(2);
 
@@ -300,24 +302,25 @@ impl Topics for Server {
 impl Server {
     /// Returns the coordinator's response, or `None` if the request waits for other members.
     fn coordinate(&self, frame: Vec<u8>) -> Option<Result<Vec<u8>, ErrorReply>> {
-        if Transactions::handles(&frame) {
+        if Destination::of(&frame) == Destination::Transactions {
             return Some(Err(ErrorCode::Busy.into()));
         }
-        let ticket = self.asked.get();
-        let session = crate::SESSION_TIMEOUT;
-        let (now, time) = (std::time::Duration::from_secs(ticket), Timestamp::ZERO);
-        let context =
-            Context { ticket, now, time, random: ticket, topics: self, cluster: 1, session };
-        let (mut groups, mut commands) = (self.groups.borrow_mut(), Vec::new());
-        let handled = groups.handle(frame.into(), context, &mut commands);
-        groups.expire(now, &mut commands);
-        if handled.is_err() {
-            return Some(Err(ErrorCode::InvalidRequest.into()));
+        let (random, time) = (self.asked.get(), Timestamp::ZERO);
+        let now = std::time::Duration::from_secs(random);
+        let context = Context { now, random, topics: self, session: SESSION_TIMEOUT };
+        let groups = &mut *self.groups.borrow_mut();
+        let decision = GroupRequest { groups, context, cluster: 1, time }.decide(frame.into());
+        groups.expire(now);
+        let mut responses = groups.take_responses().into_iter();
+        match decision {
+            Ok(GroupDecision::Respond(frame) | GroupDecision::Commit(_, [frame, _])) => {
+                Some(Ok(frame))
+            }
+            Ok(GroupDecision::Wait(ticket, encoder)) => {
+                responses.find(|it| it.0 == ticket).map(|it| Ok(encoder.encode(it.1)))
+            }
+            Err(_) => Some(Err(ErrorCode::InvalidRequest.into())),
         }
-        commands.into_iter().find_map(|command| match command {
-            Command::Answer(to, frame) => (to == ticket).then_some(Ok(frame)),
-            Command::Commit(_, _, [kept, _]) => Some(Ok(kept)),
-        })
     }
 }
 
@@ -331,7 +334,7 @@ fn stored() -> Vec<u8> {
     batch
 }
 
-impl Core for Server {
+impl Host for Server {
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
         self.asked.set(self.asked.get() + 1);
         let answer: Answer = if matches!(request, Request::AskCoordinator(_)) {
@@ -349,10 +352,6 @@ impl Core for Server {
         Box::pin(ready(answer))
     }
 
-    fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
-        Ok(self.rights.clone().unwrap_or_else(|| Rights::of_everybody().into()))
-    }
-
     fn random(&self) -> u64 {
         self.asked.get()
     }
@@ -362,25 +361,32 @@ impl Core for Server {
     }
 }
 
-pub(crate) fn settings() -> Settings {
-    Settings {
+impl Core for ClientRights {
+    fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
+        Ok(self.0.clone().unwrap_or_else(|| Rights::of_everybody().into()))
+    }
+}
+
+/// Returns the broker of a connection to a mock server.
+pub(crate) fn connect(host: Rc<dyn Host>, rights: Option<Rights>) -> Broker {
+    let settings = Settings {
         cluster: 1,
         broker: 1,
         client: "10.0.0.7".to_owned(),
         creates_topics: true,
         log_defaults: LogConfig::default(),
-    }
+    };
+    Broker::new(host, Rc::new(ClientRights(rights.map(Rc::new))), settings)
 }
 
 fn broker() -> Broker {
-    Broker::new(Rc::new(Server::default()), settings())
+    connect(Rc::new(Server::default()), None)
 }
 
 #[test]
 fn no_request_makes_it_panic_or_answer_without_end() {
     fn property(Session(requests): Session, is_limited: bool) -> bool {
-        let server = Server { rights: is_limited.then(|| limited().into()), ..Server::default() };
-        let broker = Broker::new(Rc::new(server), settings());
+        let broker = connect(Rc::new(Server::default()), is_limited.then(limited));
         requests.into_iter().all(|request| {
             broker.login.take(); // A failed login would reject all later requests.
             let begun = broker
@@ -398,8 +404,7 @@ fn no_request_makes_it_panic_or_answer_without_end() {
 
 #[test]
 fn a_refusal_of_the_longest_name_fits_its_answer() {
-    let server = Server { rights: Some(limited().into()), ..Server::default() };
-    let broker = Broker::new(Rc::new(server), settings());
+    let broker = connect(Rc::new(Server::default()), Some(limited()));
     let resource_name = "x".repeat(i16::MAX as usize);
     let resources =
         vec![AlterConfigsResource { resource_type: 32, resource_name, configs: vec![] }];

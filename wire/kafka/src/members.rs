@@ -1,9 +1,6 @@
-//! Lets programs that reach the coordinator over another protocol list group members and act as a member.
+//! Lets programs that reach the coordinator over another protocol list group members.
 //!
 //! These functions encode and decode the payloads of `AskCoordinator`, which are Kafka requests and responses.
-
-#[path = "../../../shard/server/src/groups/heartbeat.rs"]
-mod heartbeat;
 
 use std::collections::BTreeMap;
 
@@ -15,7 +12,6 @@ use crate::messages::groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroupMember, ListGroupsRequest,
     ListGroupsResponse,
 };
-pub use heartbeat::heartbeat;
 
 /// The protocol type of consumer groups.
 pub(crate) const CONSUMER: &str = "consumer";

@@ -4,9 +4,9 @@
 
 pub(crate) mod access;
 pub(crate) mod admin;
+pub(crate) mod consumer_groups;
+pub(crate) mod exchange;
 pub(crate) mod groups;
-#[path = "messages/consumer_groups.rs"]
-pub(crate) mod modern;
 pub(crate) mod shares;
 pub(crate) mod transactions;
 

@@ -28,8 +28,8 @@ use crate::messages::{
     InitProducerIdResponse, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
     ProduceResponse, TopicProduceResponse,
 };
-use crate::producer_id::{self, Owner};
 use duplicates::RecordChecksums;
+use pyralog_groups::producer_id::{self, Owner};
 
 /// The number of records per producer and partition after which Kafka's sequence numbers wrap to 0.
 const SEQUENCES: u64 = 1 << 31;
@@ -357,7 +357,7 @@ fn unwrap_sequence(sequence: i32, expected: u64) -> u64 {
 /// Issues an id to a non-transactional producer. As in Kafka, the id is new even if the request includes the current
 /// one.
 pub(crate) fn init_producer(broker: &Broker) -> InitProducerIdResponse {
-    let producer_id = broker.new_producer();
+    let producer_id = broker.host.new_producer_id();
     InitProducerIdResponse { producer_id, producer_epoch: 0, ..Default::default() }
 }
 

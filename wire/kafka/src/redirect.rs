@@ -10,19 +10,19 @@ use pyralog_formats::ids::PartitionId;
 use crate::api::{self, RequestHead};
 use crate::broker::{Broker, Pending, Reply};
 use crate::codec::{Field, Malformed};
+use crate::coordinator::Destination;
 use crate::error;
 use crate::messages::InitProducerIdResponse;
+use crate::messages::consumer_groups::GroupHeartbeatResponse;
 use crate::messages::groups::{
     HeartbeatResponse, JoinGroupResponse, LeaveGroupResponse, OffsetCommitRequest,
     OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
     SyncGroupResponse,
 };
-use crate::messages::modern::GroupHeartbeatResponse;
 use crate::messages::transactions::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopicResult, TxnOffsetCommitRequest, TxnOffsetCommitResponse, TxnResponse,
 };
-use crate::transactions::Transactions;
 
 impl Broker {
     /// Passes a request to the coordinator, or responds with a code that makes the client look up the coordinator and
@@ -30,11 +30,11 @@ impl Broker {
     pub(crate) fn coordinate_or_redirect(&self, frame: Bytes) -> Pending {
         let broker = self.clone();
         Box::pin(async move {
-            let positions = broker.positions().await;
+            let positions = broker.host.offsets_log().await;
             if positions.is_ok_and(|log| broker.check_leader(log, PartitionId::ZERO).is_err()) {
                 return failure(frame, error::NOT_COORDINATOR).unwrap_or(Reply::Close);
             }
-            let client = if Transactions::handles(&frame) {
+            let client = if Destination::of(&frame) == Destination::Transactions {
                 &broker.connection.0
             } else {
                 broker.settings.client.as_bytes()

@@ -2,9 +2,11 @@
 //!
 //! These functions encode and decode the payloads of `AskCoordinator`, which are Kafka requests and responses.
 
-use super::state::Stage;
-use crate::api::{self, RequestHead};
-use crate::codec::Malformed;
+use pyralog_groups::transactions::Stage;
+use pyralog_wire::{ErrorCode, ErrorReply};
+
+use crate::api::{self, Api, RequestHead};
+use crate::codec::Field;
 use crate::error;
 use crate::messages::transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, DescribedTransaction,
@@ -42,12 +44,9 @@ impl TransactionStatus {
     ///
     /// # Errors
     /// Fails if the response is malformed or the coordinator is not ready.
-    pub fn decode_list_response(answer: Vec<u8>) -> Result<Vec<String>, Malformed> {
-        let answer: ListTransactionsResponse =
-            RequestHead::of(&api::LIST_TRANSACTIONS).decode_response(answer)?;
-        if answer.error_code != error::NONE {
-            return Err(Malformed("the coordinator is not ready: try again"));
-        }
+    pub fn decode_list_response(answer: Vec<u8>) -> Result<Vec<String>, ErrorReply> {
+        let answer: ListTransactionsResponse = decode(&api::LIST_TRANSACTIONS, answer)?;
+        check(answer.error_code)?;
         Ok(answer.transaction_states.into_iter().map(|it| it.transactional_id).collect())
     }
 
@@ -58,15 +57,15 @@ impl TransactionStatus {
         RequestHead::encode_internal_request(&api::DESCRIBE_TRANSACTIONS, &request).1
     }
 
-    /// Decodes the response to [`Self::encode_internal_request`]. Omits unknown ids.
+    /// Decodes the response to [`Self::encode_describe_request`]. Omits unknown ids.
     ///
     /// # Errors
-    /// Fails if the response is malformed.
-    pub fn read(answer: Vec<u8>) -> Result<Vec<Self>, Malformed> {
-        let answer: DescribeTransactionsResponse =
-            RequestHead::of(&api::DESCRIBE_TRANSACTIONS).decode_response(answer)?;
-        let known = answer.transaction_states.into_iter().filter(|it| it.error_code == error::NONE);
-        Ok(known.map(Self::of).collect())
+    /// Fails if the response is malformed or the coordinator is not ready.
+    pub fn decode_describe_response(answer: Vec<u8>) -> Result<Vec<Self>, ErrorReply> {
+        let answer: DescribeTransactionsResponse = decode(&api::DESCRIBE_TRANSACTIONS, answer)?;
+        let states = answer.transaction_states.into_iter();
+        let known = states.filter(|it| it.error_code != error::TRANSACTIONAL_ID_NOT_FOUND);
+        known.map(|it| check(it.error_code).map(|()| Self::of(it))).collect()
     }
 
     fn of(described: DescribedTransaction) -> Self {
@@ -82,7 +81,7 @@ impl TransactionStatus {
     /// Returns whether the transaction is still open, so that readers may be waiting for it to end.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        !Stage::is_over(&self.state)
+        !matches!(Stage::named(&self.state), Some(Stage::Empty | Stage::Ended(_)))
     }
 
     /// Encodes a request that aborts the transaction and fences its producer.
@@ -100,12 +99,47 @@ impl TransactionStatus {
     ///
     /// # Errors
     /// Fails if the response is malformed or the transaction cannot be aborted now.
-    pub fn decode_abort_response(answer: Vec<u8>) -> Result<(), Malformed> {
-        let answer: InitProducerIdResponse =
-            RequestHead::of(&api::INIT_PRODUCER_ID).decode_response(answer)?;
-        let is_done = answer.error_code == error::NONE;
-        is_done
-            .then_some(())
-            .ok_or(Malformed("the transaction is currently being ended: try again"))
+    pub fn decode_abort_response(answer: Vec<u8>) -> Result<(), ErrorReply> {
+        let answer: InitProducerIdResponse = decode(&api::INIT_PRODUCER_ID, answer)?;
+        check(answer.error_code)
+    }
+}
+
+fn decode<A: Field>(api: &'static Api, frame: Vec<u8>) -> Result<A, ErrorReply> {
+    let decoded = RequestHead::of(api).decode_response(frame);
+    decoded.map_err(|malformed| ErrorReply::new(ErrorCode::MalformedBody, malformed.to_string()))
+}
+
+/// Converts a Kafka error code. The result is [`ErrorCode::Busy`] if a retry can succeed.
+fn check(code: i16) -> Result<(), ErrorReply> {
+    let busy = |text| Err(ErrorReply::new(ErrorCode::Busy, text));
+    match code {
+        error::NONE => Ok(()),
+        error::CONCURRENT_TRANSACTIONS => busy("the transaction is being ended: try again"),
+        error::COORDINATOR_LOAD_IN_PROGRESS
+        | error::COORDINATOR_NOT_AVAILABLE
+        | error::NOT_COORDINATOR => busy("the transaction coordinator is not ready: try again"),
+        code => {
+            let text = format!("the transaction coordinator responded with Kafka error {code}");
+            Err(ErrorReply::new(ErrorCode::InvalidRequest, text))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_coordinator_that_is_loading_is_busy_and_hides_no_transaction() {
+        let error_code = error::COORDINATOR_LOAD_IN_PROGRESS;
+        let list = ListTransactionsResponse { error_code, ..Default::default() };
+        let list = RequestHead::of(&api::LIST_TRANSACTIONS).encode_response(&list);
+        assert!(TransactionStatus::decode_list_response(list).unwrap_err().is(ErrorCode::Busy));
+        let transaction_states = vec![DescribedTransaction { error_code, ..Default::default() }];
+        let states = DescribeTransactionsResponse { throttle_time_ms: 0, transaction_states };
+        let states = RequestHead::of(&api::DESCRIBE_TRANSACTIONS).encode_response(&states);
+        let error = TransactionStatus::decode_describe_response(states).unwrap_err();
+        assert!(error.is(ErrorCode::Busy));
     }
 }

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pyralog_formats::ids::LogId;
 
-/// A partition, identified by its log and its index.
-pub(crate) type PartitionKey = (LogId, u32);
+use crate::PartitionKey;
 
 /// Maximum number of times that rebalancing examines a partition that it cannot move, in addition to one per partition.
 /// With differing subscriptions, a less even assignment is preferred to delaying other clients.

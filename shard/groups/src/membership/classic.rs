@@ -1,5 +1,4 @@
-//! The consumer group coordinator for Kafka's classic protocol. It tracks members and their partitions as a state
-//! machine without clock or I/O.
+//! Classic consumer groups, in which one member computes the assignment.
 //!
 //! ```text
 //!            a member comes or goes            all have joined               the leader has assigned
@@ -8,73 +7,78 @@
 //!
 //! A *generation* is one assignment of partitions. After the members join, the group leader receives the member list
 //! and computes the assignment, which is opaque to the server. The server rejects requests from an earlier generation,
-//! so a removed member cannot commit offsets. Membership is kept on the core that owns the group's committed offsets,
-//! and is [stored] in the same log for the next coordinator.
+//! so a removed member cannot commit offsets.
 
-#[path = "../../../../wire/kafka/src/coordinator/admin.rs"]
-mod admin;
-#[path = "../membership.rs"]
-mod context;
-#[path = "server_assigned.rs"]
-mod modern;
-#[path = "offsets.rs"]
-mod positions;
-#[path = "stored.rs"]
-mod stored;
-
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::api::RequestHead;
-use crate::codec::{Field, Malformed, Reader};
-use crate::error;
+use super::{ClientInfo, Groups, MemberRef};
+use crate::CoordinatorError;
 use crate::limits::{GROUPS_MAX, MEMBERS_MAX, SESSION_MAX};
-use crate::messages::groups::{
-    HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupRequestProtocol,
-    JoinGroupResponse, JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse,
-    MemberIdentity, MemberResponse, OffsetCommitRequest, SyncGroupRequest, SyncGroupResponse,
-};
-use crate::transactions::GroupMember;
-pub use context::{Context, SESSION_TIMEOUT, Topics};
-pub(crate) use modern::ModernGroup;
-pub(crate) use modern::assignors::PartitionKey;
-pub(crate) use modern::shared::Kind;
-pub use stored::StoredGroups;
 
-/// Identifies a request to the shell, which sends the response.
+/// Identifies a request whose response may have to wait for other members.
 pub type Ticket = u64;
 
-/// An action that the state machine's caller must execute.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Command {
-    /// Send this frame as the response to a request.
-    Answer(Ticket, Vec<u8>),
-    /// Append these records to the offsets log, then respond with the first frame if they are durable, and with the
-    /// second otherwise.
-    Commit(Ticket, Vec<u8>, [Vec<u8>; 2]),
+/// The response to [`Groups::join`] or [`Groups::sync`].
+pub type RebalanceResult = Result<Generation, CoordinatorError>;
+
+type Responses = Vec<(Ticket, RebalanceResult)>;
+
+pyralog_wire::structures! {
+    /// An assignment protocol that a member supports.
+    pub struct Protocol {
+        /// The name of the protocol.
+        name: String [0..],
+        /// The member's input to the assignment, which is opaque to the server.
+        metadata: Bytes [0..],
+    }
+}
+
+/// A request to join the next generation of a classic group.
+#[derive(Debug)]
+pub struct JoinRequest {
+    /// The member. Its epoch is ignored.
+    pub member: MemberRef,
+    /// The member's program.
+    pub client: ClientInfo,
+    /// The time without a heartbeat after which the member is removed.
+    pub session: Duration,
+    /// The time for which a rebalance waits for this member to rejoin.
+    pub rebalance_timeout: Duration,
+    /// The purpose of the group, which all members must agree on.
+    pub protocol_type: String,
+    /// The supported assignment protocols, in order of preference.
+    pub protocols: Vec<Protocol>,
+}
+
+/// One member's view of a generation.
+#[derive(Debug)]
+pub struct Generation {
+    /// The number of the generation.
+    pub number: i32,
+    /// The purpose of the group.
+    pub protocol_type: String,
+    /// The chosen assignment protocol.
+    pub protocol: String,
+    /// The id of the member that computes the assignment.
+    pub leader: String,
+    /// The id, instance id and metadata of each member. Only the leader's join response has them.
+    pub members: Vec<(String, Option<String>, Bytes)>,
+    /// The member's assignment, which is valid in a sync response.
+    pub assignment: Bytes,
 }
 
 /// A request whose response is deferred until the other group members are ready.
 #[derive(Clone, Copy, Debug)]
-struct PendingGroupRequest {
-    ticket: Ticket,
-    head: RequestHead,
-}
-
-/// The context of a member's `JoinGroup` request.
-struct JoinContext {
-    waiting: PendingGroupRequest,
-    now: Duration,
-    /// The client id.
-    client: String,
-    /// The client's address, if the connection provided it.
-    host: String,
+pub(super) enum PendingRequest {
+    Join(Ticket),
+    Sync(Ticket),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum State {
+pub(super) enum State {
     /// A rebalance is in progress. Members that have not rejoined by this deadline are removed.
     Joining(Duration),
     /// The group waits for the leader's assignment.
@@ -85,199 +89,58 @@ enum State {
 }
 
 #[derive(Clone, Debug)]
-struct Member {
-    client: String,
-    host: String,
-    instance: Option<String>,
-    session: Duration,
-    /// The rebalance timeout, for which the group waits for this member to rejoin.
-    patience: Duration,
-    protocols: Vec<JoinGroupRequestProtocol>,
-    assignment: Bytes,
-    heard: Duration,
-    waiting: Option<PendingGroupRequest>,
+pub(super) struct Member {
+    pub(super) client: ClientInfo,
+    pub(super) instance: Option<String>,
+    pub(super) session: Duration,
+    /// The time for which the group waits for this member to rejoin.
+    pub(super) rebalance_timeout: Duration,
+    pub(super) protocols: Vec<Protocol>,
+    pub(super) assignment: Bytes,
+    pub(super) last_heartbeat: Duration,
+    pub(super) waiting: Option<PendingRequest>,
 }
 
 /// A classic consumer group. Invariants: in `Stable` no member has a pending request, and `leader` is a member unless
 /// the group is empty.
 #[derive(Clone, Debug, Default)]
-struct Group {
-    state: State,
-    generation: i32,
-    kind: String,
-    protocol: String,
-    leader: String,
-    members: BTreeMap<String, Member>,
-}
-
-/// The consumer and share groups that a core coordinates.
-#[derive(Debug, Default)]
-pub struct Groups {
-    classic: BTreeMap<String, Group>,
-    /// The groups with server-side assignment. A group with members is in either `classic` or `modern`.
-    modern: BTreeMap<String, ModernGroup>,
-    /// The groups that have changed since the last [`Self::take_changes`].
-    changed: BTreeSet<String>,
+pub(super) struct ClassicGroup {
+    pub(super) state: State,
+    pub(super) generation: i32,
+    pub(super) protocol_type: String,
+    pub(super) protocol: String,
+    pub(super) leader: String,
+    pub(super) members: BTreeMap<String, Member>,
 }
 
 impl Groups {
-    /// Handles a member's request (join, sync, heartbeat, leave, offset commit) or an administrative request. `frame`
-    /// has no length prefix. A join request may be followed by the client's address, and a request to delete a group by
-    /// the records that delete it.
+    /// Adds a member to the next generation. The response is in [`Self::take_responses`] once all members have joined.
     ///
     /// # Errors
-    /// Fails if the frame is malformed or is not a group request.
-    pub fn handle(
+    /// Fails if the request is invalid, or the member does not fit into the group.
+    pub fn join(
         &mut self,
-        frame: Bytes,
-        context: Context<'_>,
-        commands: &mut Vec<Command>,
-    ) -> Result<(), Malformed> {
-        let whole = frame.clone();
-        let (head, mut reader) = RequestHead::read(frame)?;
-        let waiting = PendingGroupRequest { ticket: context.ticket, head };
-        match head.api.key {
-            8 => {
-                let request = OffsetCommitRequest::read(&mut reader)?;
-                self.commit(&request, head, context, commands);
-            }
-            11 => {
-                let mut request = JoinGroupRequest::read(&mut reader)?;
-                let is_new = request.member_id.is_empty();
-                if is_new {
-                    request.member_id = format!("{:016x}", context.random);
-                }
-                let member_id = request.member_id.clone();
-                let (client, host) = client(whole, reader)?;
-                let arrival = JoinContext { waiting, now: context.now, client, host };
-                // A new member gets its id first. Otherwise the group would wait for a client that gave up before it
-                // learned its id.
-                let joined = if is_new && request.group_instance_id.is_none() && head.version >= 4 {
-                    Err(error::MEMBER_ID_REQUIRED)
-                } else {
-                    self.join(request, arrival, commands)
-                };
-                if let Err(error_code) = joined {
-                    let answer = JoinGroupResponse { error_code, member_id, ..Default::default() };
-                    waiting.answer(&answer, commands);
-                }
-            }
-            12 => {
-                let request = HeartbeatRequest::read(&mut reader)?;
-                let error_code = self.handle_classic_heartbeat(&request, context.now);
-                waiting.answer(&HeartbeatResponse { throttle_time_ms: 0, error_code }, commands);
-            }
-            13 => {
-                let request = LeaveGroupRequest::read(&mut reader)?;
-                let answer = self.leave(request, context.now, commands);
-                waiting.answer(&answer, commands);
-            }
-            14 => {
-                let request = SyncGroupRequest::read(&mut reader)?;
-                if let Err(error_code) = self.assign(request, waiting, context.now, commands) {
-                    let answer = SyncGroupResponse { error_code, ..Default::default() };
-                    waiting.answer(&answer, commands);
-                }
-            }
-            68 => {
-                let (request, client) = (Field::read(&mut reader)?, client(whole, reader)?);
-                waiting.answer(&self.heartbeat(Kind::Consumer, request, client, context), commands);
-            }
-            76 => {
-                let (request, client) = (Field::read(&mut reader)?, client(whole, reader)?);
-                waiting.answer(&self.share_heartbeat(request, client, context), commands);
-            }
-            _ => self.administer(head, reader, context, commands)?,
-        }
-        Ok(())
-    }
-
-    /// Removes members that have timed out. Returns the next deadline, if there is one.
-    pub fn expire(&mut self, now: Duration, commands: &mut Vec<Command>) -> Option<Duration> {
-        for (name, group) in &mut self.classic {
-            let before = (group.generation, group.members.len());
-            let silent =
-                |member: &Member| member.waiting.is_none() && now >= member.heard + member.session;
-            let gone: Vec<String> = group
-                .members
-                .iter()
-                .filter(|(_, member)| silent(member))
-                .map(|(id, _)| id.clone())
-                .collect();
-            for id in gone {
-                group.remove(&id, now, commands);
-            }
-            if matches!(group.state, State::Joining(until) if now >= until) {
-                group.members.retain(|_, member| member.waiting.is_some());
-                group.start_generation(now, commands);
-            }
-            if before != (group.generation, group.members.len()) {
-                self.changed.insert(name.clone());
-            }
-        }
-        self.classic.retain(|_, group| !group.members.is_empty());
-        let modern = self.expire_modern(now);
-        self.modern.retain(|_, group| !group.is_empty());
-        self.classic.values().filter_map(Group::deadline).chain(modern).min()
-    }
-
-    /// Checks whether a member may commit offsets in a transaction. Returns a Kafka error code, which is `NONE` if it
-    /// may.
-    pub fn may_commit_for(&mut self, member: &GroupMember, now: Duration) -> i16 {
-        self.may_commit(&member.0, now)
-    }
-
-    /// Checks that a member may join its group.
-    fn joinable(&mut self, request: &JoinGroupRequest) -> Result<(), i16> {
-        if request.group_id.is_empty() {
-            return Err(error::INVALID_GROUP_ID);
-        }
-        if self.modern.get(&request.group_id).is_some_and(|group| !group.is_empty()) {
-            return Err(error::INCONSISTENT_GROUP_PROTOCOL);
-        }
-        let is_known = self.classic.contains_key(&request.group_id);
-        if !is_known && self.classic.len() >= GROUPS_MAX {
-            return Err(error::COORDINATOR_NOT_AVAILABLE);
-        }
-        let group = self.classic.entry(request.group_id.clone()).or_default();
-        if !group.supports_protocols(&request.protocol_type, &request.protocols) {
-            return Err(error::INCONSISTENT_GROUP_PROTOCOL);
-        }
-        if group.members.len() >= MEMBERS_MAX && !group.members.contains_key(&request.member_id) {
-            return Err(error::GROUP_IS_FULL);
-        }
-        Ok(())
-    }
-
-    fn join(
-        &mut self,
-        request: JoinGroupRequest,
-        JoinContext { waiting, now, client, host }: JoinContext,
-        commands: &mut Vec<Command>,
-    ) -> Result<(), i16> {
-        let session = Duration::from_millis(u64::try_from(request.session_timeout_ms).unwrap_or(0));
-        if session.is_zero() || session > SESSION_MAX {
-            return Err(error::INVALID_SESSION_TIMEOUT);
-        }
-        self.joinable(&request)?;
-        self.changed.insert(request.group_id.clone());
-        let group = self.classic.entry(request.group_id).or_default();
-        let (id, instance) = (request.member_id, request.group_instance_id);
-        let patience =
-            u64::try_from(request.rebalance_timeout_ms).map_or(session, Duration::from_millis);
+        request: JoinRequest,
+        now: Duration,
+    ) -> Result<Ticket, CoordinatorError> {
+        self.check_join(&request)?;
+        self.last_ticket += 1;
+        let (ticket, responses) = (self.last_ticket, &mut self.responses);
+        let MemberRef { group, id, instance, .. } = request.member;
+        self.changed.insert(group.clone());
+        let group = self.classic.entry(group).or_default();
         let mut member = Member {
-            client,
-            host,
+            client: request.client,
             instance,
-            session,
-            patience: patience.min(SESSION_MAX),
+            session: request.session,
+            rebalance_timeout: request.rebalance_timeout.min(SESSION_MAX),
             protocols: request.protocols,
             assignment: Bytes::new(),
-            heard: now,
+            last_heartbeat: now,
             waiting: None,
         };
-        group.kind = request.protocol_type;
-        let before = group.replace(&id, &member, commands);
+        group.protocol_type = request.protocol_type;
+        let before = group.replace(&id, &member, responses);
         let is_same =
             before.as_ref().is_some_and(|(_, before)| before.protocols == member.protocols);
         if let Some((_, before)) = &before {
@@ -285,153 +148,162 @@ impl Groups {
         }
         group.members.insert(id.clone(), member);
         match before {
-            // A restarted static member keeps its partitions without a rebalance.
+            // A restarted static member keeps its partitions without a rebalance. It is never named as the leader,
+            // because the partitions are already assigned.
             Some((former, _)) if is_same && former != id && group.state == State::Stable => {
-                waiting.answer(&group.join_response(&id, Some(former)), commands);
+                responses.push((ticket, Ok(Generation { leader: former, ..group.view(&id) })));
             }
             Some(_) if is_same && group.state == State::Stable && group.leader != id => {
-                waiting.answer(&group.join_response(&id, None), commands);
+                responses.push((ticket, Ok(group.join_view(&id))));
             }
             // The member is retrying because the previous response was lost.
             Some(_) if is_same && group.state == State::Assigning => {
-                waiting.answer(&group.join_response(&id, None), commands);
+                responses.push((ticket, Ok(group.join_view(&id))));
             }
             _ => {
-                group.member(&id).waiting = Some(waiting);
-                group.start_rebalance(now, commands);
+                group.member(&id).waiting = Some(PendingRequest::Join(ticket));
+                group.start_rebalance(now, responses);
             }
         }
-        Ok(())
+        Ok(ticket)
     }
 
-    fn assign(
+    /// Requests a member's assignment. The leader passes the `assignments` of all members, by member id. The response
+    /// is in [`Self::take_responses`] once the leader has done so.
+    ///
+    /// # Errors
+    /// Fails if the member is not in the current generation, or a rebalance has started.
+    pub fn sync(
         &mut self,
-        request: SyncGroupRequest,
-        waiting: PendingGroupRequest,
+        member: &MemberRef,
+        assignments: impl IntoIterator<Item = (String, Bytes)>,
         now: Duration,
-        commands: &mut Vec<Command>,
-    ) -> Result<(), i16> {
-        let (id, instance) = (&request.member_id, &request.group_instance_id);
-        let group =
-            self.member_of(&request.group_id, id, instance.as_ref(), request.generation_id)?;
-        group.member(id).heard = now;
+    ) -> Result<Ticket, CoordinatorError> {
+        self.classic_heartbeat(member, now)?;
+        self.last_ticket += 1;
+        let (ticket, responses, id) = (self.last_ticket, &mut self.responses, &member.id);
+        let group = group_of(&mut self.classic, member)?;
+        if group.state == State::Stable {
+            responses.push((ticket, Ok(group.view(id))));
+            return Ok(ticket);
+        }
+        let superseded = group.member(id).waiting.replace(PendingRequest::Sync(ticket));
+        reject(superseded, CoordinatorError::RebalanceInProgress, responses);
+        if group.leader == *id {
+            for (id, assignment) in assignments {
+                group.members.entry(id).and_modify(|member| member.assignment = assignment);
+            }
+            group.state = State::Stable;
+            group.respond_to_all(now, responses, ClassicGroup::view);
+            self.changed.insert(member.group.clone());
+        }
+        Ok(ticket)
+    }
+
+    /// Returns the responses to join and sync requests that have become ready since the last call.
+    pub fn take_responses(&mut self) -> Vec<(Ticket, RebalanceResult)> {
+        std::mem::take(&mut self.responses)
+    }
+
+    /// Keeps a member of a classic group alive.
+    ///
+    /// # Errors
+    /// Fails if the member must rejoin.
+    pub fn classic_heartbeat(
+        &mut self,
+        member: &MemberRef,
+        now: Duration,
+    ) -> Result<(), CoordinatorError> {
+        let group = group_of(&mut self.classic, member)?;
+        group.member(&member.id).last_heartbeat = now;
         match group.state {
-            State::Joining(_) => return Err(error::REBALANCE_IN_PROGRESS),
-            State::Stable => waiting.answer(&group.sync_response(id), commands),
-            State::Assigning => {
-                group.member(id).waiting = Some(waiting);
-                if group.leader == *id {
-                    for assigned in request.assignments {
-                        if let Some(member) = group.members.get_mut(&assigned.member_id) {
-                            member.assignment = assigned.assignment;
-                        }
-                    }
-                    group.state = State::Stable;
-                    group.answer_all(now, commands, Group::sync_response);
-                    self.changed.insert(request.group_id);
-                }
+            State::Joining(_) => Err(CoordinatorError::RebalanceInProgress),
+            State::Assigning | State::Stable => Ok(()),
+        }
+    }
+
+    /// Removes a member from a classic group. A static member is identified by its instance id.
+    ///
+    /// # Errors
+    /// Fails if the group has no such member.
+    pub fn leave(&mut self, member: &MemberRef, now: Duration) -> Result<(), CoordinatorError> {
+        let left = self.classic.get_mut(&member.group).and_then(|group| {
+            let id = match &member.instance {
+                Some(instance) => group.of_instance(instance)?,
+                None => member.id.clone(),
+            };
+            group.remove(&id, now, &mut self.responses)
+        });
+        self.changed.extend(left.map(|()| member.group.clone()));
+        left.ok_or(CoordinatorError::UnknownMember)
+    }
+
+    pub(super) fn expire_classic(&mut self, now: Duration) -> Option<Duration> {
+        for (name, group) in &mut self.classic {
+            let before = (group.generation, group.members.len());
+            let is_expired = |member: &Member| {
+                member.waiting.is_none() && now >= member.last_heartbeat + member.session
+            };
+            let expired = group.members.iter().filter(|(_, member)| is_expired(member));
+            for id in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+                group.remove(&id, now, &mut self.responses);
+            }
+            if matches!(group.state, State::Joining(until) if now >= until) {
+                group.members.retain(|_, member| member.waiting.is_some());
+                group.start_generation(now, &mut self.responses);
+            }
+            if before != (group.generation, group.members.len()) {
+                self.changed.insert(name.clone());
             }
         }
+        self.classic.retain(|_, group| !group.members.is_empty());
+        self.classic.values().filter_map(ClassicGroup::deadline).min()
+    }
+
+    pub(super) fn may_commit_classic(
+        &mut self,
+        member: &MemberRef,
+        now: Duration,
+    ) -> Result<(), CoordinatorError> {
+        let group = group_of(&mut self.classic, member)?;
+        if group.state == State::Assigning {
+            return Err(CoordinatorError::RebalanceInProgress);
+        }
+        group.member(&member.id).last_heartbeat = now;
         Ok(())
     }
 
-    fn handle_classic_heartbeat(&mut self, request: &HeartbeatRequest, now: Duration) -> i16 {
-        let (id, instance) = (&request.member_id, request.group_instance_id.as_ref());
-        match self.member_of(&request.group_id, id, instance, request.generation_id) {
-            Err(code) => code,
-            Ok(group) => {
-                group.member(id).heard = now;
-                match group.state {
-                    State::Joining(_) => error::REBALANCE_IN_PROGRESS,
-                    State::Assigning | State::Stable => error::NONE,
-                }
-            }
+    fn check_join(&mut self, request: &JoinRequest) -> Result<(), CoordinatorError> {
+        let MemberRef { group: name, id, .. } = &request.member;
+        if request.session.is_zero() || request.session > SESSION_MAX {
+            return Err(CoordinatorError::InvalidSessionTimeout);
         }
-    }
-
-    fn leave(
-        &mut self,
-        request: LeaveGroupRequest,
-        now: Duration,
-        commands: &mut Vec<Command>,
-    ) -> LeaveGroupResponse {
-        let mut answer = LeaveGroupResponse::default();
-        let one = MemberIdentity { member_id: request.member_id, ..Default::default() };
-        let members = if request.members.is_empty() { vec![one] } else { request.members };
-        for MemberIdentity { member_id, group_instance_id, .. } in members {
-            let group = self.classic.get_mut(&request.group_id);
-            let left = group.and_then(|group| {
-                let id = match &group_instance_id {
-                    Some(instance) => group.of_instance(instance)?,
-                    None => member_id.clone(),
-                };
-                group.remove(&id, now, commands)
-            });
-            self.changed.extend(left.map(|()| request.group_id.clone()));
-            let error_code = if left.is_some() { error::NONE } else { error::UNKNOWN_MEMBER_ID };
-            answer.error_code =
-                if group_instance_id.is_none() { error_code } else { answer.error_code };
-            answer.members.push(MemberResponse { member_id, group_instance_id, error_code });
+        if name.is_empty() {
+            return Err(CoordinatorError::InvalidGroupId);
         }
-        if answer.members.len() > 1 {
-            answer.error_code = error::NONE; // Each member has its own error code.
+        if self.server_assigned_group(name).is_some() {
+            return Err(CoordinatorError::InconsistentProtocol);
         }
-        answer
-    }
-
-    fn may_commit(&mut self, request: &OffsetCommitRequest, now: Duration) -> i16 {
-        if request.group_id.is_empty() {
-            return error::INVALID_GROUP_ID;
+        if !self.classic.contains_key(name) && self.classic.len() >= GROUPS_MAX {
+            return Err(CoordinatorError::Unavailable);
         }
-        if let Some(group) = self.modern.get(&request.group_id).filter(|group| !group.is_empty()) {
-            return group.may_commit(request);
+        let group = self.classic.entry(name.clone()).or_default();
+        if !group.supports_protocols(&request.protocol_type, &request.protocols) {
+            return Err(CoordinatorError::InconsistentProtocol);
         }
-        let (id, generation) = (&request.member_id, request.generation_id);
-        if generation < 0 && id.is_empty() {
-            // A client that assigns partitions manually may commit only if the group has no members.
-            let is_shared = self.classic.contains_key(&request.group_id);
-            return if is_shared { error::UNKNOWN_MEMBER_ID } else { error::NONE };
+        if group.members.len() >= MEMBERS_MAX && !group.members.contains_key(id) {
+            return Err(CoordinatorError::GroupFull);
         }
-        let instance = request.group_instance_id.as_ref();
-        match self.member_of(&request.group_id, id, instance, generation) {
-            Err(code) => code,
-            Ok(group) if group.state == State::Assigning => error::REBALANCE_IN_PROGRESS,
-            Ok(group) => {
-                group.member(id).heard = now;
-                error::NONE
-            }
-        }
-    }
-
-    /// Returns a member's group, after checking that the member is known, is not fenced and is in the current
-    /// generation.
-    fn member_of(
-        &mut self,
-        group: &str,
-        id: &str,
-        instance: Option<&String>,
-        generation: i32,
-    ) -> Result<&mut Group, i16> {
-        let group = self.classic.get_mut(group).ok_or(error::UNKNOWN_MEMBER_ID)?;
-        if instance.and_then(|instance| group.of_instance(instance)).is_some_and(|now| now != id) {
-            return Err(error::FENCED_INSTANCE);
-        }
-        if !group.members.contains_key(id) {
-            return Err(error::UNKNOWN_MEMBER_ID);
-        }
-        if generation != group.generation {
-            return Err(error::ILLEGAL_GENERATION);
-        }
-        Ok(group)
+        Ok(())
     }
 }
 
-impl Group {
+impl ClassicGroup {
     fn member(&mut self, id: &str) -> &mut Member {
         self.members.get_mut(id).expect("the caller has checked that the member exists")
     }
 
-    /// Returns the id of the static member with this `group.instance.id`, which persists across restarts.
+    /// Returns the id of the static member with this instance id.
     fn of_instance(&self, instance: &str) -> Option<String> {
         let mut members = self.members.iter();
         let found = members.find(|(_, member)| member.instance.as_deref() == Some(instance));
@@ -440,12 +312,12 @@ impl Group {
 
     /// Returns whether a joining member has the group's protocol type and an assignment protocol that all members
     /// support.
-    fn supports_protocols(&self, kind: &str, protocols: &[JoinGroupRequestProtocol]) -> bool {
-        let is_of_kind = self.members.is_empty() || self.kind == kind;
-        is_of_kind && protocols.iter().any(|protocol| self.all_members_support(protocol))
+    fn supports_protocols(&self, kind: &str, protocols: &[Protocol]) -> bool {
+        let has_same_type = self.members.is_empty() || self.protocol_type == kind;
+        has_same_type && protocols.iter().any(|protocol| self.all_members_support(protocol))
     }
 
-    fn all_members_support(&self, protocol: &JoinGroupRequestProtocol) -> bool {
+    fn all_members_support(&self, protocol: &Protocol) -> bool {
         self.members.values().all(|member| member.supports_protocol(&protocol.name))
     }
 
@@ -455,14 +327,17 @@ impl Group {
         &mut self,
         id: &str,
         member: &Member,
-        commands: &mut Vec<Command>,
+        responses: &mut Responses,
     ) -> Option<(String, Member)> {
         let former = member.instance.as_ref().and_then(|instance| self.of_instance(instance));
         let former = former.unwrap_or_else(|| id.to_owned());
         let before = self.members.remove(&former)?;
-        if let Some(waiting) = before.waiting.filter(|_| former != id) {
-            waiting.refuse(error::FENCED_INSTANCE, commands);
-        }
+        let error = if former == id {
+            CoordinatorError::RebalanceInProgress
+        } else {
+            CoordinatorError::FencedInstance
+        };
+        reject(before.waiting, error, responses);
         if self.leader == former {
             id.clone_into(&mut self.leader);
         }
@@ -470,40 +345,30 @@ impl Group {
     }
 
     /// Removes a member and starts a rebalance.
-    fn remove(&mut self, id: &str, now: Duration, commands: &mut Vec<Command>) -> Option<()> {
-        let member = self.members.remove(id)?;
-        if let Some(waiting) = member.waiting {
-            waiting.refuse(error::UNKNOWN_MEMBER_ID, commands);
-        }
-        self.start_rebalance(now, commands);
+    fn remove(&mut self, id: &str, now: Duration, responses: &mut Responses) -> Option<()> {
+        reject(self.members.remove(id)?.waiting, CoordinatorError::UnknownMember, responses);
+        self.start_rebalance(now, responses);
         Some(())
     }
 
     /// Asks every member to rejoin, and starts the next generation once all have.
-    fn start_rebalance(&mut self, now: Duration, commands: &mut Vec<Command>) {
+    fn start_rebalance(&mut self, now: Duration, responses: &mut Responses) {
         if !matches!(self.state, State::Joining(_)) {
-            if self.state == State::Assigning {
-                let others = self.members.values_mut().filter(|member| {
-                    member.waiting.is_some_and(|waiting| waiting.head.api.key == 14)
-                });
-                for member in others {
-                    let waiting = member
-                        .waiting
-                        .take()
-                        .expect("the filter selected members with a pending request");
-                    waiting.refuse(error::REBALANCE_IN_PROGRESS, commands);
-                }
+            for member in self.members.values_mut() {
+                let sync = member.waiting.take_if(|it| matches!(it, PendingRequest::Sync(_)));
+                reject(sync, CoordinatorError::RebalanceInProgress, responses);
             }
-            let patience = self.members.values().map(|member| member.patience).max();
-            self.state = State::Joining(now + patience.unwrap_or_default());
+            let rebalance_timeout =
+                self.members.values().map(|member| member.rebalance_timeout).max();
+            self.state = State::Joining(now + rebalance_timeout.unwrap_or_default());
         }
         if self.members.values().all(|member| member.waiting.is_some()) {
-            self.start_generation(now, commands);
+            self.start_generation(now, responses);
         }
     }
 
     /// Starts the next generation with the members that have joined.
-    fn start_generation(&mut self, now: Duration, commands: &mut Vec<Command>) {
+    fn start_generation(&mut self, now: Duration, responses: &mut Responses) {
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.state = State::Assigning;
         let Some((first, member)) = self.members.first_key_value() else { return };
@@ -512,62 +377,52 @@ impl Group {
         }
         let protocol = member.protocols.iter().find(|protocol| self.all_members_support(protocol));
         self.protocol = protocol.map(|protocol| protocol.name.clone()).unwrap_or_default();
-        self.answer_all(now, commands, |group, id| group.join_response(id, None));
+        self.respond_to_all(now, responses, Self::join_view);
     }
 
-    fn answer_all<A: Field>(
+    fn respond_to_all(
         &mut self,
         now: Duration,
-        commands: &mut Vec<Command>,
-        answer: impl Fn(&Self, &str) -> A,
+        responses: &mut Responses,
+        view: fn(&Self, &str) -> Generation,
     ) {
-        let ids: Vec<String> = self.members.keys().cloned().collect();
-        for id in ids {
+        for id in self.members.keys().cloned().collect::<Vec<_>>() {
             let member = self.member(&id);
-            if let Some(waiting) = member.waiting.take() {
-                member.heard = now;
-                waiting.answer(&answer(self, &id), commands);
+            if let Some(PendingRequest::Join(ticket) | PendingRequest::Sync(ticket)) =
+                member.waiting.take()
+            {
+                member.last_heartbeat = now;
+                responses.push((ticket, Ok(view(self, &id))));
             }
         }
     }
 
-    /// Builds a member's `JoinGroup` response. A static member that `replaced` its old entry is never named as the
-    /// leader, because the partitions are already assigned.
-    fn join_response(&self, id: &str, replaced: Option<String>) -> JoinGroupResponse {
-        let leads = self.leader == id && replaced.is_none();
+    /// Returns a member's view of the generation, with the member list if it is the leader.
+    fn join_view(&self, id: &str) -> Generation {
+        let members = self.members.iter().filter(|_| self.leader == id);
         let members =
-            self.members.iter().filter(|_| leads).map(|(id, member)| JoinGroupResponseMember {
-                member_id: id.clone(),
-                group_instance_id: member.instance.clone(),
-                metadata: member.metadata(&self.protocol),
-            });
-        JoinGroupResponse {
-            generation_id: self.generation,
-            protocol_type: Some(self.kind.clone()),
-            protocol_name: Some(self.protocol.clone()),
-            members: members.collect(),
-            leader: replaced.unwrap_or_else(|| self.leader.clone()),
-            member_id: id.to_owned(),
-            ..Default::default()
-        }
+            members.map(|(id, it)| (id.clone(), it.instance.clone(), it.metadata(&self.protocol)));
+        Generation { members: members.collect(), ..self.view(id) }
     }
 
-    fn sync_response(&self, id: &str) -> SyncGroupResponse {
-        SyncGroupResponse {
-            protocol_type: Some(self.kind.clone()),
-            protocol_name: Some(self.protocol.clone()),
-            assignment: self.members.get(id).map(|it| it.assignment.clone()).unwrap_or_default(),
-            ..Default::default()
+    fn view(&self, id: &str) -> Generation {
+        Generation {
+            number: self.generation,
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            leader: self.leader.clone(),
+            members: Vec::new(),
+            assignment: self.members[id].assignment.clone(),
         }
     }
 
     /// Returns the earliest session or rebalance deadline.
     fn deadline(&self) -> Option<Duration> {
-        let silent = self.members.values().filter(|member| member.waiting.is_none());
-        let silent = silent.map(|member| member.heard + member.session).min();
+        let sessions = self.members.values().filter(|member| member.waiting.is_none());
+        let sessions = sessions.map(|member| member.last_heartbeat + member.session).min();
         match self.state {
-            State::Joining(until) => Some(silent.map_or(until, |silent| silent.min(until))),
-            State::Assigning | State::Stable => silent,
+            State::Joining(until) => Some(sessions.map_or(until, |sessions| sessions.min(until))),
+            State::Assigning | State::Stable => sessions,
         }
     }
 }
@@ -578,33 +433,33 @@ impl Member {
     }
 
     /// Returns the member's metadata for an assignment protocol.
-    fn metadata(&self, protocol: &str) -> Bytes {
+    pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let known = self.protocols.iter().find(|known| known.name == protocol);
         known.map(|known| known.metadata.clone()).unwrap_or_default()
     }
 }
 
-impl PendingGroupRequest {
-    fn answer(&self, message: &impl Field, commands: &mut Vec<Command>) {
-        commands.push(Command::Answer(self.ticket, self.head.encode_response(message)));
+/// Returns a member's group, after checking that the member is known, is not fenced and is in the current generation.
+fn group_of<'a>(
+    groups: &'a mut BTreeMap<String, ClassicGroup>,
+    MemberRef { group, id, instance, epoch }: &MemberRef,
+) -> Result<&'a mut ClassicGroup, CoordinatorError> {
+    let group = groups.get_mut(group).ok_or(CoordinatorError::UnknownMember)?;
+    if instance.as_ref().and_then(|it| group.of_instance(it)).is_some_and(|now| now != *id) {
+        return Err(CoordinatorError::FencedInstance);
     }
-
-    /// Responds to a pending `JoinGroup` or `SyncGroup` request with an error.
-    fn refuse(&self, error_code: i16, commands: &mut Vec<Command>) {
-        if self.head.api.key == 11 {
-            self.answer(&JoinGroupResponse { error_code, ..Default::default() }, commands);
-        } else {
-            self.answer(&SyncGroupResponse { error_code, ..Default::default() }, commands);
-        }
+    if !group.members.contains_key(id) {
+        return Err(CoordinatorError::UnknownMember);
     }
+    if *epoch != group.generation {
+        return Err(CoordinatorError::IllegalGeneration);
+    }
+    Ok(group)
 }
 
-/// Returns the client id from the request header, and the client's address from the bytes in `rest` that follow the
-/// message.
-fn client(request: Bytes, rest: Reader) -> Result<(String, String), Malformed> {
-    Ok((RequestHead::client(request)?, String::from_utf8_lossy(&rest.rest()).into_owned()))
+/// Fails a pending request, if there is one.
+fn reject(request: Option<PendingRequest>, error: CoordinatorError, responses: &mut Responses) {
+    if let Some(PendingRequest::Join(ticket) | PendingRequest::Sync(ticket)) = request {
+        responses.push((ticket, Err(error)));
+    }
 }
-
-#[cfg(test)]
-#[path = "../../../../wire/kafka/src/coordinator/groups/tests.rs"]
-mod tests;

@@ -1,115 +1,133 @@
-//! Describes groups with server-side assignment for administrative requests.
+//! Describes groups for administrative requests.
 
-use super::{Kind, Member, ModernGroup, by_topic};
-use crate::broker::topic_id;
-use crate::codec::{Field, Writer};
-use crate::error;
-use crate::members::{AssignedTopic, Assignment};
-use crate::messages::groups::{DescribedGroup, DescribedGroupMember, ListedGroup};
-use crate::messages::modern::{
-    ConsumerGroupMember, DescribedAssignment, DescribedTopicPartitions, ModernDescribedGroup,
-};
+use std::collections::BTreeMap;
 
-impl ModernGroup {
-    /// Returns Kafka's name for the group's state.
-    fn state(&self) -> &'static str {
-        if self.kind == Kind::Share {
-            "Stable" // Share group members never wait for each other.
-        } else if self.seen.is_none() {
-            "Assigning"
-        } else if self.members.values().all(|member| self.is_reconciled(member)) {
-            "Stable"
-        } else {
-            "Reconciling"
-        }
+use bytes::Bytes;
+use pyralog_formats::ids::LogId;
+
+use super::classic::{ClassicGroup, State};
+use super::{ClientInfo, GroupKind, Groups, ServerAssignedGroup};
+use crate::PartitionKey;
+
+/// A group that has members.
+#[derive(Debug, Default)]
+pub struct GroupDescription {
+    /// The kind of the group.
+    pub kind: GroupKind,
+    /// The state of the group, with the name that tools display.
+    pub state: &'static str,
+    /// The group's epoch, or the generation of a classic group.
+    pub epoch: i32,
+    /// The purpose of a classic group, and otherwise the name of the kind.
+    pub protocol_type: String,
+    /// The name of the assignment protocol or of the assignor.
+    pub protocol: String,
+    /// The names of the logs that the members read, unless the group is classic.
+    pub topics: BTreeMap<LogId, String>,
+    /// The members, ordered by id.
+    pub members: Vec<MemberDescription>,
+}
+
+/// A member of a group. The server knows subscriptions and partitions only for groups that it assigns.
+#[derive(Debug, Default)]
+pub struct MemberDescription {
+    /// The member id.
+    pub id: String,
+    /// The instance id of a static member.
+    pub instance: Option<String>,
+    /// The member's program.
+    pub client: ClientInfo,
+    /// The member's rack.
+    pub rack: Option<String>,
+    /// The member's epoch.
+    pub epoch: i32,
+    /// The names of the subscribed topics.
+    pub topics: Vec<String>,
+    /// The regular expression for further topics, or an empty string.
+    pub pattern: String,
+    /// The partitions that the member owns, in order.
+    pub assigned: Vec<PartitionKey>,
+    /// The partitions that the member will own once it has reconciled, in order.
+    pub target: Vec<PartitionKey>,
+    /// In a classic group, the member's input to the assignment.
+    pub metadata: Bytes,
+    /// In a stable classic group, the leader's assignment for the member.
+    pub assignment: Bytes,
+}
+
+impl Groups {
+    /// Describes a group, or returns `None` if it has no members.
+    #[must_use]
+    pub fn describe(&self, name: &str) -> Option<GroupDescription> {
+        let classic = self.classic_group(name).map(ClassicGroup::describe);
+        classic.or_else(|| self.server_assigned_group(name).map(ServerAssignedGroup::describe))
     }
 
-    pub(in crate::coordinator) fn listed(&self, name: &str) -> ListedGroup {
-        ListedGroup {
-            group_id: name.to_owned(),
-            protocol_type: self.kind.name().to_owned(),
-            group_state: self.state().to_owned(),
-            group_type: self.kind.name().to_owned(),
-        }
+    /// Describes all groups that have members, each with its name.
+    pub fn describe_all(&self) -> impl Iterator<Item = (&String, GroupDescription)> {
+        let classic = self.classic.iter().map(|(name, group)| (name, group.describe()));
+        let others = self.server_assigned.iter().map(|(name, group)| (name, group.describe()));
+        classic.chain(others).filter(|(_, group)| !group.members.is_empty())
     }
+}
 
-    /// Describes the group as a classic group, for clients that support no other type.
-    pub(in crate::coordinator) fn described(&self, name: String) -> DescribedGroup {
-        let members = self.members.iter().map(|(id, member)| DescribedGroupMember {
-            member_id: id.clone(),
-            group_instance_id: member.instance.clone(),
-            client_id: member.client.clone(),
-            client_host: member.host.clone(),
-            member_assignment: self.assignment(member).into(),
+impl ClassicGroup {
+    fn describe(&self) -> GroupDescription {
+        let members = self.members.iter().map(|(id, member)| MemberDescription {
+            id: id.clone(),
+            instance: member.instance.clone(),
+            client: member.client.clone(),
+            metadata: member.metadata(&self.protocol),
+            // The previous generation's assignment is not valid during a rebalance.
+            assignment: match self.state {
+                State::Stable => member.assignment.clone(),
+                State::Joining(_) | State::Assigning => Bytes::new(),
+            },
             ..Default::default()
         });
-        DescribedGroup {
-            group_id: name,
-            group_state: self.state().to_owned(),
-            protocol_type: self.kind.name().to_owned(),
-            protocol_data: self.assignor.name().to_owned(),
+        GroupDescription {
+            kind: GroupKind::Classic,
+            state: match self.state {
+                State::Joining(_) => "PreparingRebalance",
+                State::Assigning => "CompletingRebalance",
+                State::Stable => "Stable",
+            },
+            epoch: self.generation,
+            protocol_type: self.protocol_type.clone(),
+            protocol: self.protocol.clone(),
+            topics: BTreeMap::new(),
             members: members.collect(),
-            ..Default::default()
-        }
-    }
-
-    /// Encodes a member's partitions in the assignment format of a classic group's leader.
-    fn assignment(&self, member: &Member) -> Vec<u8> {
-        let topics = by_topic(member.has.keys(), |log, partitions| AssignedTopic {
-            topic: self.topics.get(&log).map(|(name, _)| name.clone()).unwrap_or_default(),
-            partitions,
-        });
-        let mut writer = Writer::new(Vec::new(), 0, false);
-        Assignment { topics, ..Default::default() }.write(&mut writer);
-        (-1_i32).write(&mut writer); // The user data is null.
-        writer.finish()
-    }
-
-    /// Describes the group in full detail. `cluster` is needed to build the topic ids.
-    pub(in crate::coordinator) fn detailed(
-        &self,
-        name: String,
-        cluster: u64,
-    ) -> ModernDescribedGroup {
-        let partitions = |places: &mut dyn Iterator<Item = &_>| DescribedAssignment {
-            topic_partitions: by_topic(places, |log, partitions| DescribedTopicPartitions {
-                topic_id: topic_id(cluster, log),
-                topic_name: self.topics.get(&log).map(|(name, _)| name.clone()).unwrap_or_default(),
-                partitions,
-            }),
-        };
-        let members = self.members.iter().map(|(id, member)| ConsumerGroupMember {
-            member_id: id.clone(),
-            instance_id: member.instance.clone(),
-            rack_id: member.rack.clone(),
-            member_epoch: member.epoch,
-            client_id: member.client.clone(),
-            client_host: member.host.clone(),
-            subscribed_topic_names: member.topics.clone(),
-            subscribed_topic_regex: Some(member.pattern.text.clone())
-                .filter(|text| !text.is_empty()),
-            assignment: partitions(&mut member.has.keys()),
-            target_assignment: partitions(&mut member.target.iter()),
-            ..Default::default()
-        });
-        ModernDescribedGroup {
-            group_id: name,
-            group_state: self.state().to_owned(),
-            group_epoch: self.epoch,
-            assignment_epoch: self.epoch,
-            assignor_name: self.assignor.name().to_owned(),
-            members: members.collect(),
-            ..Default::default()
         }
     }
 }
 
-/// Returns the error entry for a group that is unknown or has a different type.
-pub(in crate::coordinator) fn missing(group_id: String) -> ModernDescribedGroup {
-    ModernDescribedGroup {
-        error_code: error::GROUP_ID_NOT_FOUND,
-        error_message: Some(format!("{group_id} has no members that use group.protocol=consumer")),
-        group_id,
-        ..Default::default()
+impl ServerAssignedGroup {
+    fn describe(&self) -> GroupDescription {
+        let members = self.members.iter().map(|(id, member)| MemberDescription {
+            id: id.clone(),
+            instance: member.instance.clone(),
+            client: member.client.clone(),
+            rack: member.rack.clone(),
+            epoch: member.epoch,
+            topics: member.topics.clone(),
+            pattern: member.pattern.text.clone(),
+            assigned: member.assigned.keys().copied().collect(),
+            target: member.target.iter().copied().collect(),
+            ..Default::default()
+        });
+        GroupDescription {
+            kind: self.kind,
+            state: match self.kind {
+                GroupKind::Share => "Stable", // Share group members never wait for each other.
+                _ if self.catalog_version.is_none() => "Assigning",
+                _ if self.members.values().all(|member| self.is_reconciled(member)) => "Stable",
+                _ => "Reconciling",
+            },
+            epoch: self.epoch,
+            protocol_type: self.kind.name().to_owned(),
+            protocol: self.assignor.name().to_owned(),
+            topics: self.topics.iter().map(|(log, (name, _))| (*log, name.clone())).collect(),
+            members: members.collect(),
+        }
     }
 }

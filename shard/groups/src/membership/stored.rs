@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! key     0 version u8 = 1 | 1 kind u8 = 5 | 2 name of the group
-//! value   0 protocol u8: 1 classic, 2 KIP-848 | 1 the group, in the flexible encoding of Kafka's messages; none without members
+//! value   0 protocol u8: 1 classic, 2 KIP-848 | 1 the group, in the flexible field encoding; none without members
 //! ```
 //!
 //! The shell appends the batches from [`Groups::take_changes`] before it sends any response that depends on them.
@@ -17,40 +17,40 @@ use pyralog_formats::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_formats::ids::Timestamp;
 use pyralog_formats::limits::VALUE_BYTES_MAX;
 use pyralog_wire::ErrorReply;
+use pyralog_wire::fields::{Field, Reader, Writer};
 use pyralog_wire::message::{AskCoordinator, FetchFrom};
 
-use super::modern::stored::StoredModernGroup;
-use super::{Group, Groups, Kind, Member, ModernGroup, State};
-use crate::broker::Broker;
-use crate::codec::{Field, Reader, Writer, messages};
+use super::classic::{ClassicGroup, Member, State};
+use super::server_assigned::stored::StoredConsumerGroup;
+use super::{ClientInfo, GroupKind, Groups, Protocol, ServerAssignedGroup};
+use crate::Host;
 use crate::limits::SESSION_MAX;
-use crate::messages::groups::JoinGroupRequestProtocol;
 
 const KEY: [u8; 2] = [1, 5];
 const CLASSIC: u8 = 1;
-const MODERN: u8 = 2;
+const CONSUMER: u8 = 2;
 
-messages! {
+pyralog_wire::structures! {
     /// A classic group.
-    StoredGroup {
+    pub(in crate::membership) struct StoredGroup {
         /// The group's state: 0 is stable, 1 is joining and 2 is assigning.
         state: i8 [0..],
         generation: i32 [0..],
-        kind: String [0..],
+        protocol_type: String [0..],
         protocol: String [0..],
         leader: String [0..],
         members: Vec<StoredMember> [0..],
     }
 
     /// A member of a classic group.
-    StoredMember {
+    pub(in crate::membership) struct StoredMember {
         id: String [0..],
         client: String [0..],
         host: String [0..],
         instance: Option<String> [0..],
         session_timeout_ms: i64 [0..],
         rebalance_timeout_ms: i64 [0..],
-        protocols: Vec<JoinGroupRequestProtocol> [0..],
+        protocols: Vec<Protocol> [0..],
         assignment: Bytes [0..],
     }
 }
@@ -64,15 +64,20 @@ impl StoredGroups {
     ///
     /// # Errors
     /// Fails if the log is currently unreadable.
-    pub async fn read(broker: &Broker, log: AskCoordinator) -> Result<Self, ErrorReply> {
+    pub async fn read(
+        host: &(dyn Host + 'static),
+        log: AskCoordinator,
+    ) -> Result<Self, ErrorReply> {
         let mut stored = Self::default();
-        broker
-            .read_positions(log, FetchFrom::Earliest, None, |row| stored.apply(row.key, row.value))
-            .await?;
+        host.scan_offsets_log(log, FetchFrom::Earliest, None, |row| {
+            stored.apply(row.key, row.value)
+        })
+        .await?;
         Ok(stored)
     }
 
-    pub(super) fn apply(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
+    /// Applies the next record of the offsets log.
+    pub fn apply(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
         let name = key.and_then(|key| str::from_utf8(key.strip_prefix(&KEY)?).ok());
         match (name, value) {
             (Some(name), Some(value)) => drop(self.0.insert(name.into(), value.to_vec().into())),
@@ -93,11 +98,13 @@ impl Groups {
             if value.starts_with(&[CLASSIC])
                 && let Ok(group) = StoredGroup::read(&mut reader)
             {
-                groups.classic.insert(name, Group::restore(group, now));
-            } else if value.starts_with(&[MODERN])
-                && let Ok(group) = StoredModernGroup::read(&mut reader)
+                groups.classic.insert(name, ClassicGroup::restore(group, now));
+            } else if value.starts_with(&[CONSUMER])
+                && let Ok(group) = StoredConsumerGroup::read(&mut reader)
             {
-                groups.modern.insert(name, ModernGroup::restore(group, now, session));
+                groups
+                    .server_assigned
+                    .insert(name, ServerAssignedGroup::restore(group, now, session));
             }
         }
         groups
@@ -113,11 +120,11 @@ impl Groups {
     pub fn take_changes(&mut self, create_time: Timestamp) -> Vec<(String, Vec<u8>)> {
         let changed = std::mem::take(&mut self.changed);
         let batches = changed.into_iter().filter_map(|name| {
-            let classic = self.classic.get(&name).filter(|it| !it.members.is_empty());
-            let modern =
-                self.modern.get(&name).filter(|it| !it.is_empty() && it.kind == Kind::Consumer);
+            let classic = self.classic_group(&name);
+            let server_assigned =
+                self.server_assigned_group(&name).filter(|it| it.kind == GroupKind::Consumer);
             let value = classic.map(|it| encode(CLASSIC, &it.stored()));
-            let value = value.or_else(|| modern.map(|it| encode(MODERN, &it.stored())));
+            let value = value.or_else(|| server_assigned.map(|it| encode(CONSUMER, &it.stored())));
             // A group that is too large for one record is not stored, and rebalances after a failover.
             let value = value.filter(|value| value.len() <= VALUE_BYTES_MAX);
             let key = [&KEY, name.as_bytes()].concat();
@@ -131,15 +138,15 @@ impl Groups {
     }
 }
 
-impl Group {
+impl ClassicGroup {
     fn stored(&self) -> StoredGroup {
         let members = self.members.iter().map(|(id, member)| StoredMember {
             id: id.clone(),
-            client: member.client.clone(),
-            host: member.host.clone(),
+            client: member.client.id.clone(),
+            host: member.client.host.clone(),
             instance: member.instance.clone(),
             session_timeout_ms: to_millis(member.session),
-            rebalance_timeout_ms: to_millis(member.patience),
+            rebalance_timeout_ms: to_millis(member.rebalance_timeout),
             protocols: member.protocols.clone(),
             assignment: member.assignment.clone(),
         });
@@ -150,7 +157,7 @@ impl Group {
                 State::Assigning => 2,
             },
             generation: self.generation,
-            kind: self.kind.clone(),
+            protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             leader: self.leader.clone(),
             members: members.collect(),
@@ -158,7 +165,7 @@ impl Group {
     }
 
     fn restore(stored: StoredGroup, now: Duration) -> Self {
-        let StoredGroup { state, generation, kind, protocol, leader, members } = stored;
+        let StoredGroup { state, generation, protocol_type, protocol, leader, members } = stored;
         let rebalance_timeout = members.iter().map(|it| from_millis(it.rebalance_timeout_ms)).max();
         let state = match state {
             0 => State::Stable,
@@ -167,19 +174,18 @@ impl Group {
         };
         let members = members.into_iter().map(|it| {
             let member = Member {
-                client: it.client,
-                host: it.host,
+                client: ClientInfo { id: it.client, host: it.host },
                 instance: it.instance,
                 session: from_millis(it.session_timeout_ms),
-                patience: from_millis(it.rebalance_timeout_ms),
+                rebalance_timeout: from_millis(it.rebalance_timeout_ms),
                 protocols: it.protocols,
                 assignment: it.assignment,
-                heard: now,
+                last_heartbeat: now,
                 waiting: None,
             };
             (it.id, member)
         });
-        Self { state, generation, kind, protocol, leader, members: members.collect() }
+        Self { state, generation, protocol_type, protocol, leader, members: members.collect() }
     }
 }
 

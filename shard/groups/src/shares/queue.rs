@@ -23,9 +23,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::settings::Settings;
-use crate::error;
+use crate::CoordinatorError;
 use crate::limits::SHARE_WINDOW_MAX;
-use crate::messages::shares::{AcknowledgementBatch, AcquiredRecords};
 
 /// The name of the record header that marks a committed offset as belonging to a share group.
 pub(crate) const HEADER: &str = "share";
@@ -33,10 +32,25 @@ pub(crate) const HEADER: &str = "share";
 const VERSION: u8 = 1;
 const RUN_BYTES: usize = 12;
 
-// Acknowledgement types. A member reports a gap for an offset that is missing from its batch.
-const GAP: i8 = 0;
-pub(super) const RELEASE: i8 = 2;
-pub(super) const RENEW: i8 = 4;
+/// What a member has done with a locked record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disposition {
+    /// The record is processed or rejected, and is not delivered again.
+    Done,
+    /// The attempt has failed, and the record is available again.
+    Release,
+    /// The member is still processing the record, and extends its lock.
+    Renew,
+}
+
+/// The acknowledgement of consecutive records.
+#[derive(Clone, Debug)]
+pub struct Acknowledgement {
+    /// The offsets of the records.
+    pub offsets: Range<u64>,
+    /// One disposition for all records, or one per record.
+    pub dispositions: Vec<Disposition>,
+}
 
 /// The holder of a record lock.
 #[derive(Debug, PartialEq, Eq)]
@@ -63,7 +77,7 @@ pub(super) struct ResponseCapacity {
 /// The delivery state of a partition. Invariants: `open` is sorted and below `end`, and every other offset below `end`
 /// is done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Queue {
+pub struct Queue {
     /// The first offset that has never been delivered.
     end: u64,
     open: Vec<OpenRecord>,
@@ -86,12 +100,14 @@ impl Queue {
     }
 
     /// Returns the first offset that is not done.
-    pub(super) fn start(&self) -> u64 {
+    #[must_use]
+    pub fn start(&self) -> u64 {
         self.open.first().map_or(self.end, |open| open.offset)
     }
 
     /// Returns the number of offsets in `extent` that are not done.
-    pub(super) fn lag(&self, extent: &Range<u64>) -> u64 {
+    #[must_use]
+    pub fn lag(&self, extent: &Range<u64>) -> u64 {
         let open = self.open.iter().filter(|open| extent.contains(&open.offset)).count();
         open as u64 + extent.end.saturating_sub(self.end.max(extent.start))
     }
@@ -107,7 +123,7 @@ impl Queue {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Locks available records below `high`, oldest first.
+    /// Locks available records below `high`, oldest first. Returns each offset with the number of its attempt.
     ///
     /// A record that has failed before is delivered alone on its last attempt. Otherwise a record that crashes its
     /// consumer would use up the attempts of all records delivered with it.
@@ -117,7 +133,7 @@ impl Queue {
         high: u64,
         settings: &Settings,
         room: &mut ResponseCapacity,
-    ) -> Vec<AcquiredRecords> {
+    ) -> Vec<(u64, u16)> {
         let mut acquired = Vec::new();
         let mut index = 0;
         while room.records > 0 {
@@ -133,7 +149,7 @@ impl Queue {
             let is_last = open.failed > 0 && open.failed + 1 >= settings.attempts;
             if open.lock.is_none() && (room.is_empty || !is_last) {
                 open.lock = Some(lock.clone());
-                extend(&mut acquired, open.offset, (open.failed + 1).cast_signed());
+                acquired.push((open.offset, open.failed + 1));
                 *room = ResponseCapacity {
                     records: if is_last { 0 } else { room.records - 1 },
                     is_empty: false,
@@ -146,45 +162,45 @@ impl Queue {
     /// Applies the acknowledgements from the holder of `lock`. Renewed records get `lock` as their new lock.
     ///
     /// # Errors
-    /// Returns a Kafka error code if the acknowledgements are invalid, or if the member does not hold the lock on one
+    /// Fails if the acknowledgements are invalid, or if the member does not hold the lock on one
     /// of the records. The queue is then unchanged.
     pub(super) fn acknowledge(
         &mut self,
         lock: &Lock,
-        batches: &[AcknowledgementBatch],
-    ) -> Result<(), i16> {
-        let mut said = Vec::new();
-        for batch in batches {
-            let types = &batch.acknowledge_types;
-            let offsets = offsets(batch.first_offset, batch.last_offset);
-            let is_sound = !offsets.is_empty()
-                && (types.len() == 1 || types.len() as u64 == offsets.end - offsets.start)
-                && types.iter().all(|kind| (GAP..=RENEW).contains(kind));
-            if !is_sound {
-                return Err(error::INVALID_REQUEST);
+        batches: &[Acknowledgement],
+    ) -> Result<(), CoordinatorError> {
+        let mut listed = Vec::new();
+        for Acknowledgement { offsets, dispositions: types } in batches {
+            let is_valid = !offsets.is_empty()
+                && (types.len() == 1 || types.len() as u64 == offsets.end - offsets.start);
+            if !is_valid {
+                return Err(CoordinatorError::InvalidRequest);
             }
             // As in Kafka, acknowledging offsets before the start offset is not an error.
             for offset in offsets.start.max(self.start())..offsets.end {
                 let index = self.open.binary_search_by_key(&offset, |open| open.offset).ok();
                 let index = index.filter(|index| self.open[*index].is_held_by(&lock.holder.member));
                 let place = usize::try_from(offset - offsets.start).unwrap_or(0);
-                said.push((index.ok_or(error::INVALID_RECORD_STATE)?, types[place % types.len()]));
+                listed.push((
+                    index.ok_or(CoordinatorError::RecordNotLocked)?,
+                    types[place % types.len()],
+                ));
             }
             // Each record may appear twice: once renewed and once settled.
-            if said.len() > 2 * SHARE_WINDOW_MAX {
-                return Err(error::INVALID_REQUEST);
+            if listed.len() > 2 * SHARE_WINDOW_MAX {
+                return Err(CoordinatorError::InvalidRequest);
             }
         }
         let mut is_done = vec![false; self.open.len()];
-        for (index, kind) in said {
+        for (index, kind) in listed {
             let open = &mut self.open[index];
             match kind {
                 _ if open.lock.is_none() => {} // The record was listed twice.
-                RENEW => open.lock = Some(lock.clone()),
-                RELEASE => open.fail(),
-                _ => is_done[index] = true,
+                Disposition::Renew => open.lock = Some(lock.clone()),
+                Disposition::Release => open.fail(),
+                Disposition::Done => is_done[index] = true,
             }
-            self.has_changed |= kind != RENEW;
+            self.has_changed |= kind != Disposition::Renew;
         }
         let mut is_done = is_done.into_iter();
         self.open.retain(|_| is_done.next() == Some(false));
@@ -286,29 +302,5 @@ impl OpenRecord {
     }
 }
 
-/// Returns the offsets from `first` to `last`, inclusive. The range is empty if either is negative.
-pub(super) fn offsets(first: i64, last: i64) -> Range<u64> {
-    match (u64::try_from(first), u64::try_from(last)) {
-        (Ok(first), Ok(last)) => first..last + 1,
-        _ => 0..0,
-    }
-}
-
-/// Appends an offset to `ranges`, and extends the last range if possible.
-pub(super) fn extend(ranges: &mut Vec<AcquiredRecords>, offset: u64, delivery_count: i16) {
-    let offset = offset.cast_signed();
-    match ranges.last_mut() {
-        Some(last) if last.last_offset + 1 == offset && last.delivery_count == delivery_count => {
-            last.last_offset = offset;
-        }
-        _ => ranges.push(AcquiredRecords {
-            first_offset: offset,
-            last_offset: offset,
-            delivery_count,
-        }),
-    }
-}
-
 #[cfg(test)]
-#[path = "queue/tests.rs"]
 mod tests;

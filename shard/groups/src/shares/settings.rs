@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use pyralog_wire::ErrorReply;
 
-use crate::broker::Broker;
+use crate::Host;
 use crate::journal::JournalRecord;
 use crate::limits::{SHARE_ATTEMPTS_MAX, SHARE_LOCK_MAX, SHARE_WINDOW_MAX};
 
@@ -25,7 +25,7 @@ const ISOLATION: &str = "share.isolation.level";
 
 /// The name, default value and Kafka `config_type` code of each setting. The defaults are Kafka's, except that members
 /// always read only committed records.
-pub(crate) const DEFAULTS: [(&str, &str, i8); 5] = [
+pub const DEFAULTS: [(&str, &str, i8); 5] = [
     (RESET, "latest", 2),
     (LOCK, "30000", 3),
     (ATTEMPTS, "5", 3),
@@ -33,8 +33,11 @@ pub(crate) const DEFAULTS: [(&str, &str, i8); 5] = [
     (ISOLATION, "read_committed", 2),
 ];
 
+/// The lock duration of a group that has not set one, in milliseconds.
+pub const LOCK_MS_DEFAULT: i32 = 30_000;
+
 /// The explicitly set values, by setting name.
-pub(crate) type SettingOverrides = BTreeMap<String, String>;
+pub type SettingOverrides = BTreeMap<String, String>;
 
 /// The start position of a group in a partition that it has never read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +50,7 @@ pub(super) enum AutoOffsetReset {
 /// The parsed settings of a share group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Settings {
-    pub(super) begin: AutoOffsetReset,
+    pub(super) start: AutoOffsetReset,
     /// The lock duration, within which a member must process a record.
     pub(super) lock: Duration,
     /// The maximum number of delivery attempts before a record is dropped.
@@ -66,7 +69,7 @@ impl Settings {
     /// # Errors
     /// Returns a human-readable message if a value is invalid.
     pub(super) fn of(set: &SettingOverrides) -> Result<Self, String> {
-        let begin = match value(set, RESET) {
+        let start = match value(set, RESET) {
             "earliest" => Some(AutoOffsetReset::Earliest),
             "latest" => Some(AutoOffsetReset::Latest),
             other => {
@@ -78,7 +81,7 @@ impl Settings {
         }
         let lock_max = u64::try_from(SHARE_LOCK_MAX.as_millis()).unwrap_or(u64::MAX);
         Ok(Self {
-            begin: begin.ok_or(format!(
+            start: start.ok_or(format!(
                 "{RESET} must be earliest, latest, or a duration such as by_duration:PT12H"
             ))?,
             lock: Duration::from_millis(number(set, LOCK, 1000..=lock_max)?),
@@ -88,10 +91,13 @@ impl Settings {
     }
 }
 
-impl Broker {
+impl dyn Host {
     /// Returns the settings that were explicitly set for a group.
-    pub(crate) async fn share_settings(&self, group: &str) -> Result<SettingOverrides, ErrorReply> {
-        let found = self.read_latest_record(self.positions().await?, key_of(group), |row| {
+    ///
+    /// # Errors
+    /// Fails if the offsets log is unavailable.
+    pub async fn share_settings(&self, group: &str) -> Result<SettingOverrides, ErrorReply> {
+        let found = self.read_latest_record(self.offsets_log().await?, key_of(group), |row| {
             let lines = str::from_utf8(row.value?).ok()?.lines();
             let pairs = lines.filter_map(|line| line.split_once('='));
             Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
@@ -139,4 +145,24 @@ fn duration(text: &str) -> Option<Duration> {
     let hours = 24 * take(&mut days, 'D')? + take(&mut time, 'H')?;
     let seconds = 3600 * hours + 60 * take(&mut time, 'M')? + take(&mut time, 'S')?;
     (days.is_empty() && time.is_empty()).then(|| Duration::from_secs(seconds))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_start_can_be_a_duration() {
+        let start = |text: &str| {
+            let set = [(RESET.to_owned(), format!("by_duration:{text}"))];
+            Settings::of(&set.into()).ok().map(|settings| settings.start)
+        };
+        assert_eq!(start("P1DT2H3M4S"), Some(AutoOffsetReset::Ago(Duration::from_secs(93_784))));
+        assert_eq!(["P", "PT", "P1H", "PT1S2M", "PT-1S", "1D"].map(start), [None; 6]);
+    }
+
+    #[test]
+    fn the_default_lock_duration_matches_its_setting() {
+        assert_eq!(Settings::default().lock.as_millis().try_into(), Ok(LOCK_MS_DEFAULT));
+    }
 }

@@ -8,15 +8,15 @@
 
 use bytes::Bytes;
 
-use crate::codec::Reader;
-
 /// The identity of the connection on which a request arrived. The broker appends it to the request as
 /// `address@opened_ms`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Connection(pub(crate) Bytes);
+pub struct Connection(pub Bytes);
 
 impl Connection {
-    pub(crate) fn new(address: &str, opened_ms: i64) -> Self {
+    /// Creates the identity of a connection that was opened at `opened_ms`.
+    #[must_use]
+    pub fn new(address: &str, opened_ms: i64) -> Self {
         Self(format!("{address}@{opened_ms}").into())
     }
 
@@ -26,14 +26,6 @@ impl Connection {
         let opened =
             str::from_utf8(&self.0).ok().and_then(|it| it.rsplit_once('@')?.1.parse().ok());
         opened.is_some_and(|opened_ms: i64| opened_ms < time_ms)
-    }
-}
-
-/// Reads the connection from the bytes that follow a request.
-impl From<Reader> for Connection {
-    fn from(reader: Reader) -> Self {
-        // A slice would keep the whole request in memory.
-        Self(Bytes::copy_from_slice(&reader.rest()))
     }
 }
 
@@ -79,17 +71,16 @@ impl ProducerConnections {
         is_admitted
     }
 
-    /// Returns whether an `EndTxn` of this version may end the transaction that began at `began_ms`.
+    /// Returns whether an `EndTxn` may end the transaction that began at `began_ms`.
     pub(super) fn admit_end(
         &mut self,
         connection: &Connection,
-        version: i16,
+        can_retry: bool,
         began_ms: i64,
     ) -> bool {
         let previous = self.transactions.replace(connection.clone());
-        // `KafkaJS` supports only up to version 1 and does not retry `EndTxn`. Without this exception it could never
-        // commit after a failover.
-        let is_known = previous.map_or(version < 2, |it| it == *connection);
+        // Without this exception, a client that does not retry could never commit after a failover.
+        let is_known = previous.map_or(!can_retry, |it| it == *connection);
         let is_admitted =
             is_known || self.is_first_transaction || !connection.is_older_than(began_ms);
         if is_admitted && std::mem::take(&mut self.awaits_offsets) {

@@ -2,28 +2,26 @@
 //!
 //! ```text
 //! key      0 version u8 = 1 | 1 kind u8 = 3 | 2 transactional id, empty for the epoch of the coordinator
-//! value    0 version u8 = 1 | 1 a Transaction in the codec of Kafka's messages, or the epoch alone: u32, little-endian
+//! value    0 version u8 = 1 | 1 a Transaction in the field encoding, or the epoch alone: u32, little-endian
 //! ```
-
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use pyralog_formats::batch::Outcome;
-use pyralog_formats::ids::{LogId, Offset, PartitionId};
-use pyralog_wire::positions::{METADATA, PositionKey, Subject, encode_position};
+use pyralog_formats::ids::{LogId, Offset};
+use pyralog_wire::fields::{Field, Malformed, Reader, Writer};
+use pyralog_wire::positions::{METADATA, encode_position};
 
-use crate::codec::{Field, Malformed, Reader, Writer, messages};
+use super::ProducerEpoch;
+use crate::PartitionKey;
 use crate::journal::JournalRecord;
-use crate::messages::transactions::{
-    AddPartitionsToTxnTopic, DescribedTransaction, ListTransactionsRequest, ListedTransaction,
-};
+use crate::offsets::offset_key;
 
 const VERSION: u8 = 1;
 const KEY: [u8; 2] = [VERSION, 3];
 
 /// The stage of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Stage {
+pub enum Stage {
     /// No transaction has begun since the producer was initialized.
     #[default]
     Empty,
@@ -50,18 +48,16 @@ impl Stage {
         Self::ALL.iter().position(|(stage, _)| *stage == self).expect("every stage is in the list")
     }
 
-    fn name(self) -> &'static str {
+    /// Returns the name that tools display.
+    #[must_use]
+    pub fn name(self) -> &'static str {
         Self::ALL[self.number()].1
     }
 
-    pub(super) fn is_name(name: &str) -> bool {
-        Self::ALL.iter().any(|(_, known)| *known == name)
-    }
-
-    /// Returns whether the stage with this name has no transaction left to end.
-    pub(super) fn is_over(name: &str) -> bool {
-        let is_over = |stage| matches!(stage, Self::Empty | Self::Ended(_));
-        Self::ALL.iter().any(|(stage, known)| *known == name && is_over(*stage))
+    /// Returns the stage with this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.iter().find(|(_, known)| *known == name).map(|(stage, _)| *stage)
     }
 }
 
@@ -76,12 +72,16 @@ impl Field for Stage {
     }
 }
 
-messages! {
+pyralog_wire::structures! {
     /// The state of a transactional id.
-    Transaction {
+    pub struct Transaction {
+        /// The id of the producer that owns the transactional id.
         producer_id: i64 [0..],
+        /// The current epoch of that producer.
         epoch: i16 [0..],
+        /// The time after which an open transaction is aborted.
         timeout_ms: i32 [0..],
+        /// The stage of the current transaction.
         stage: Stage [0..],
         /// The time at which the transaction began, or at which the previous one ended.
         changed_ms: i64 [0..],
@@ -89,55 +89,45 @@ messages! {
         /// received the new epoch.
         is_expired: bool [0..],
         /// The partitions that the transaction writes to.
-        places: Vec<TransactionPartition> [0..],
+        partitions: Vec<TransactionPartition> [0..],
         /// The offset commits that take effect if the transaction commits.
-        positions: Vec<Position> [0..],
+        offsets: Vec<PendingOffset> [0..],
     }
 
     /// A pending offset commit of a group for one partition.
-    Position {
+    pub struct PendingOffset {
+        /// The group id.
         group: String [0..],
-        place: TransactionPartition [0..],
+        /// The partition that the group has read.
+        partition: TransactionPartition [0..],
+        /// The offset of the next record to read.
         next: i64 [0..],
         /// The client's metadata for the offset.
         metadata: String [0..],
     }
 }
 
-/// A partition, identified by its log and its index.
+/// A partition in a transaction's stored state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct TransactionPartition {
-    log: i64,
-    partition: i32,
-}
+pub struct TransactionPartition(pub PartitionKey);
 
 impl Field for TransactionPartition {
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
-        Ok(Self { log: i64::read(reader)?, partition: i32::read(reader)? })
+        let log = LogId::new(i64::read(reader)?.cast_unsigned());
+        Ok(Self((log, i32::read(reader)?.cast_unsigned())))
     }
 
     fn write(&self, writer: &mut Writer) {
-        self.log.write(writer);
-        self.partition.write(writer);
+        let (log, partition) = self.0;
+        log.get().cast_signed().write(writer);
+        partition.cast_signed().write(writer);
     }
 }
 
-impl TransactionPartition {
-    pub(super) fn new(log: LogId, partition: PartitionId) -> Self {
-        Self { log: log.get().cast_signed(), partition: partition.get().cast_signed() }
-    }
-
-    pub(super) fn ids(self) -> (LogId, PartitionId) {
-        (LogId::new(self.log.cast_unsigned()), PartitionId::new(self.partition.cast_unsigned()))
-    }
-}
-
-impl Position {
+impl PendingOffset {
     /// Builds the record that commits this offset, in the same format as a non-transactional commit.
     pub(super) fn record(&self) -> JournalRecord {
-        let (log, partition) = self.place.ids();
-        let key =
-            PositionKey { group: self.group.clone(), subject: Subject::Position(log, partition) };
+        let key = offset_key(&self.group, self.partition.0);
         let next = Offset::new(self.next.unsigned_abs());
         let value = Some(encode_position(next).to_vec());
         let header = (!self.metadata.is_empty()).then(|| (METADATA, self.metadata.clone().into()));
@@ -153,57 +143,29 @@ impl Transaction {
         }
     }
 
+    pub(super) fn add_partitions(&mut self, partitions: &[PartitionKey]) {
+        self.partitions.extend(partitions.iter().copied().map(TransactionPartition));
+        self.partitions.sort_unstable();
+        self.partitions.dedup();
+    }
+
+    /// Adds offset commits, which replace earlier ones for the same group and partition.
+    pub(super) fn add_offsets(&mut self, offsets: Vec<PendingOffset>) {
+        self.offsets.retain(|old| {
+            !offsets.iter().any(|new| (&new.group, new.partition) == (&old.group, old.partition))
+        });
+        self.offsets.extend(offsets);
+    }
+
     /// Returns whether a producer with this id and epoch may continue to use the transactional id.
-    pub(super) fn is_of(&self, producer_id: i64, epoch: i16) -> bool {
+    pub(super) fn is_of(&self, ProducerEpoch { id, epoch }: ProducerEpoch) -> bool {
         let is_former = self.is_expired && epoch.checked_add(1) == Some(self.epoch);
-        self.producer_id == producer_id && (self.epoch == epoch || is_former)
+        self.producer_id == id && (self.epoch == epoch || is_former)
     }
 
-    pub(super) fn is_wanted(&self, request: &ListTransactionsRequest, now_ms: i64) -> bool {
-        let ListTransactionsRequest { state_filters, producer_id_filters, duration_filter_ms } =
-            request;
-        let is_long =
-            self.stage == Stage::Ongoing && now_ms - self.changed_ms > *duration_filter_ms;
-        (state_filters.is_empty() || state_filters.iter().any(|name| name == self.stage.name()))
-            && (producer_id_filters.is_empty() || producer_id_filters.contains(&self.producer_id))
-            && (*duration_filter_ms < 0 || is_long)
-    }
-
-    pub(super) fn listed(&self, id: &str) -> ListedTransaction {
-        ListedTransaction {
-            transactional_id: id.to_owned(),
-            producer_id: self.producer_id,
-            transaction_state: self.stage.name().to_owned(),
-        }
-    }
-
-    pub(super) fn missing(id: String, error_code: i16) -> DescribedTransaction {
-        DescribedTransaction { error_code, transactional_id: id, ..Default::default() }
-    }
-
-    pub(super) fn described(
-        &self,
-        id: String,
-        names: &BTreeMap<LogId, String>,
-    ) -> DescribedTransaction {
-        let mut topics: Vec<AddPartitionsToTxnTopic> = Vec::new();
-        for place in &self.places {
-            let Some(name) = names.get(&place.ids().0) else { continue };
-            if topics.last().is_none_or(|topic| topic.name != *name) {
-                topics.push(AddPartitionsToTxnTopic { name: name.clone(), partitions: Vec::new() });
-            }
-            topics.last_mut().expect("an element was just added").partitions.push(place.partition);
-        }
-        DescribedTransaction {
-            transactional_id: id,
-            transaction_state: self.stage.name().to_owned(),
-            transaction_timeout_ms: self.timeout_ms,
-            transaction_start_time_ms: self.changed_ms,
-            producer_id: self.producer_id,
-            producer_epoch: self.epoch,
-            topics,
-            ..Default::default()
-        }
+    /// Returns the current producer id and epoch.
+    pub(super) fn producer(&self) -> ProducerEpoch {
+        ProducerEpoch { id: self.producer_id, epoch: self.epoch }
     }
 }
 
@@ -227,4 +189,28 @@ pub(super) fn encode(transaction: &Transaction) -> Vec<u8> {
 pub(super) fn decode(value: &[u8]) -> Option<Transaction> {
     let (&VERSION, rest) = value.split_first()? else { return None };
     Transaction::read(&mut Reader::new(Bytes::copy_from_slice(rest), 0, false)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// These bytes are stored in data directories, and must never change.
+    #[test]
+    fn the_stored_format_is_unchanged() {
+        let mut transaction =
+            Transaction { producer_id: 7, epoch: 2, timeout_ms: 9, ..Default::default() };
+        transaction.begin(5);
+        let partition = TransactionPartition((LogId::new(0x1234), 3));
+        transaction.partitions.push(partition);
+        let (group, metadata) = ("g".to_owned(), "m".to_owned());
+        transaction.offsets.push(PendingOffset { group, partition, next: 8, metadata });
+        let bytes = encode(&transaction);
+        let hex = format!("{bytes:02x?}").replace(['[', ',', ' ', ']'], "");
+        let golden = "0100000000000000070002000000090100000000000000050000000001000000000000123400000003\
+                      00000001000167000000000000123400000003000000000000000800016d";
+        assert_eq!(hex, golden);
+        assert_eq!(decode(&bytes), Some(transaction));
+        assert!((0..bytes.len()).all(|len| decode(&bytes[..len]).is_none()));
+    }
 }

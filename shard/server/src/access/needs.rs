@@ -3,7 +3,7 @@
 //! A denial does not reveal what exists. A name is authorized before it is looked up, and the id of a log on which the
 //! account has no permission gets the same error as an id that was never allocated.
 
-use pyralog_kafka::{COORDINATOR_SESSIONS, producer_id};
+use pyralog_groups::{COORDINATOR_SESSIONS, producer_id};
 use pyralog_log::batch::{Decoder, Items};
 use pyralog_log::ids::LogId;
 use pyralog_wire::message::{

@@ -6,13 +6,11 @@
 
 use std::rc::Rc;
 
-use pyralog_kafka::Broker;
 use pyralog_log::ids::Epoch;
 use pyralog_runtime::time;
 use pyralog_wire::message::{Acks, Append, AskCoordinator};
 use pyralog_wire::{ErrorCode, ErrorReply, Request};
 
-use super::KafkaCore;
 use crate::cluster::LeaderEpoch;
 use crate::limits::{APPEND_WAIT, LEADER_WAIT};
 use crate::partitions::OwnedPartition;
@@ -36,11 +34,6 @@ impl Term {
             positions,
             epoch: owned.and_then(|owned| owned.led_epoch().as_ref().map(LeaderEpoch::epoch)),
         }
-    }
-
-    /// Returns a broker whose requests to the offsets log fail once this term has ended.
-    pub(super) fn broker(self, shard: &Rc<Shard>) -> Broker {
-        KafkaCore { term: Some(self), ..KafkaCore::server(shard) }.into_broker()
     }
 
     /// Confirms with a quorum that no other node had taken over at the time of the call.

@@ -1,21 +1,19 @@
-//! Runs the Kafka transaction coordinator, and aborts transactions that their producers have abandoned.
+//! Runs the transaction coordinator, and aborts transactions that their producers have abandoned.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use pyralog_kafka::{Broker, GroupMember, Transactions};
+use pyralog_groups::transactions::Transactions;
+use pyralog_kafka::coordinator::is_offset_fetch;
 use pyralog_log::ids::Timestamp;
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::{spawn, time};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use super::KafkaCore;
-use super::coordinator::{now, reply};
-use super::term::Term;
+use super::{ActiveCoordinator, feature_level, malformed, now};
 use crate::connection::run_until_interrupted;
-use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::partitions::OwnedPartition;
-use crate::service::PendingRequest;
+use crate::protocols::kafka::server_broker;
 use crate::shard::{Phase, Shard};
 
 /// The age at which a partition reports an open transaction to the coordinator.
@@ -24,47 +22,47 @@ const OPEN_TRANSACTION_REPORT_AGE: Duration = Duration::from_secs(10);
 /// The maximum delay before a transaction that has timed out is aborted.
 const TRANSACTION_EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The first [`FEATURE_LEVEL`] at which nodes hide uncommitted transactions from readers.
+/// The first feature level at which nodes hide uncommitted transactions from readers.
 const LEVEL_OF_TRANSACTIONS: u32 = 2;
 
-/// Returns a broker through which this core sends its own requests.
-pub(crate) fn broker(shard: &Rc<Shard>) -> Broker {
-    KafkaCore::server(shard).into_broker()
-}
-
-/// Returns the transactions that this core coordinates. Creates new state if there is none or its term has ended.
-fn transactions(shard: &Rc<Shard>, term: Term) -> Rc<Transactions> {
-    let mut known = shard.coordinator.transactions.borrow_mut();
-    let new = || Rc::new(Transactions::new(term.broker(shard), term.positions));
-    let current = known.take().filter(|transactions| !transactions.is_over()).unwrap_or_else(new);
-    *known = Some(Rc::clone(&current));
-    current
-}
-
-/// Handles a transaction request from a producer or from an admin tool.
-pub(super) async fn handle_transaction_request(
-    pending: PendingRequest,
-    term: Term,
-    request: Vec<u8>,
-) {
-    let shard = Rc::clone(pending.shard());
-    let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
-    if level < LEVEL_OF_TRANSACTIONS && !Transactions::is_about_positions(&request) {
-        let text = "an older node of the cluster would expose uncommitted records: upgrade it";
-        tracing::warn!("a Kafka client requested transactions, but {text}");
-        return pending.refuse(ErrorReply::new(ErrorCode::InvalidRequest, text));
+impl ActiveCoordinator {
+    /// Runs `work` on the transaction coordinator, which is created if there is none or it has been replaced.
+    pub(super) async fn with_transactions<T>(
+        &self,
+        work: impl AsyncFnOnce(&Transactions) -> T,
+    ) -> Result<T, ErrorReply> {
+        self.check_loaded()?;
+        let (shard, coordinator) = (&self.shard, &self.shard.coordinator);
+        let known = coordinator.transactions.take().filter(|it| !it.is_over());
+        let transactions =
+            known.unwrap_or_else(|| Rc::new(Transactions::new(self.host(), self.term.positions)));
+        coordinator.transactions.replace(Some(Rc::clone(&transactions)));
+        let outcome = work(&transactions).await;
+        if !coordinator.has_watched_transactions.replace(true) {
+            spawn(watch(Rc::clone(shard))).detach(); // Ends when no transaction is left or the core is quiesced.
+        }
+        // The outcome may come from the cache alone, which is stale if another node has taken over.
+        self.term.confirm(shard).await.map(|()| outcome)
     }
-    let transactions = transactions(&shard, term);
-    let groups = &shard.coordinator.groups;
-    let may_commit = |member: &GroupMember| groups.borrow_mut().may_commit_for(member, now());
-    let answer = transactions.answer(request.into(), &may_commit).await;
-    pending.answer(match answer {
-        // The response may come from the cache alone, which is stale if another node has taken over.
-        Ok(frame) => term.confirm(&shard).await.map(|()| reply(frame)),
-        Err(malformed) => Err(ErrorReply::new(ErrorCode::InvalidRequest, malformed.to_string())),
-    });
-    if !shard.coordinator.has_watched_transactions.replace(true) {
-        spawn(watch(shard)).detach(); // Ends when no transaction is left or the core is quiesced.
+
+    /// Handles a Kafka request from a transactional producer or from an admin tool.
+    pub(super) async fn kafka_transaction_request(
+        &self,
+        frame: Vec<u8>,
+    ) -> Result<Vec<u8>, ErrorReply> {
+        if feature_level(&self.shard) < LEVEL_OF_TRANSACTIONS && !is_offset_fetch(&frame) {
+            let text = "an older node of the cluster would expose uncommitted records: upgrade it";
+            tracing::warn!("a Kafka client requested transactions, but {text}");
+            return Err(ErrorReply::new(ErrorCode::InvalidRequest, text));
+        }
+        let (broker, groups) = (server_broker(&self.shard), &self.shard.coordinator.groups);
+        let may_commit = |member: &_, partitions: &[_]| {
+            groups.borrow_mut().may_commit(member, partitions, now())
+        };
+        let answer = self.with_transactions(async |it| {
+            broker.handle_transaction_request(it, frame.into(), &may_commit).await
+        });
+        answer.await?.map_err(malformed)
     }
 }
 
@@ -94,7 +92,9 @@ pub(crate) async fn abort_abandoned_transactions(
     let before = Timestamp::new(now.get().saturating_sub(us));
     for session in partition.open_transactions(before) {
         if shard.serves(owned) {
-            broker(shard).end_forgotten(session, owned.name(), owned.number()).await;
+            server_broker(shard)
+                .report_open_transaction(session, owned.name(), owned.number())
+                .await;
         }
     }
 }

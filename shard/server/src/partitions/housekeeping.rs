@@ -19,10 +19,10 @@ use pyralog_runtime::channel::Listener;
 use pyralog_runtime::time::{self, Monotonic};
 use pyralog_runtime::{Class, spawn_into};
 
+use crate::groups::transactions;
 use crate::limits::CLOCK_LEAP_MAX;
 use crate::metrics::Counter;
 use crate::partitions::OwnedPartition;
-use crate::protocols::kafka::transactions;
 use crate::shard::{Phase, Shard};
 
 /// Starts the housekeeping tasks, which run until the core stops serving.

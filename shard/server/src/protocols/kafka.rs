@@ -6,14 +6,6 @@
 pub(crate) mod bodies;
 mod brokers;
 pub(crate) mod complaints;
-#[path = "../groups.rs"]
-pub(crate) mod coordinator;
-#[path = "../groups/shares.rs"]
-mod shares;
-#[path = "../groups/term.rs"]
-mod term;
-#[path = "../groups/transactions.rs"]
-pub(crate) mod transactions;
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -24,31 +16,29 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::{Either, LocalBoxFuture, select};
+use pyralog_groups::Host;
 use pyralog_kafka::limits::{
     IDLE_MAX, REQUEST_BYTES_MAX, REQUESTS_AT_ONCE_MAX, STRANGER_REQUEST_BYTES_MAX, THROTTLE_MAX,
 };
 use pyralog_kafka::{
-    Answer, Broker, BrokerInfo, Core, LeaderLocation, PartitionLeader, Pending, Pieces, Reply,
-    Settings,
+    Broker, BrokerInfo, Core, LeaderLocation, PartitionLeader, Pending, Reply, Settings,
 };
 use pyralog_links::outbox::SEND_PIECES;
-use pyralog_log::ids::{LogId, PartitionId, Timestamp};
+use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_runtime::channel::{Receiver, Sender, bounded};
 use pyralog_runtime::net::{ReadHalf, Stream, WriteHalf};
-use pyralog_runtime::{IoError, IoErrorKind, rng, time};
+use pyralog_runtime::{IoError, IoErrorKind, time};
 use pyralog_wire::rights::{Permission, Rights, Scope};
-use pyralog_wire::{ErrorReply, LogOptions, LogStorage, Request};
+use pyralog_wire::{ErrorReply, LogOptions, LogStorage};
 
 use self::brokers::BrokerView;
-use self::term::Term;
 use crate::access::quota::{self, Cost};
 use crate::access::{self, Principal};
 use crate::config::DataConfig;
 use crate::connection::{ListenerKind, run_until_interrupted};
-use crate::data_dir::membership::FEATURE_LEVEL;
+use crate::groups::host::LocalHost;
 use crate::limits::APPEND_WAIT;
 use crate::metrics::Counter;
-use crate::service::asking::submit_request_as;
 use crate::shard::{Phase, Shard};
 
 /// The size in bytes of one socket read for small requests.
@@ -67,59 +57,27 @@ const PRODUCE: [u8; 2] = [0, 0];
 /// The size of the length prefix of each request.
 const LENGTH_BYTES: usize = 4;
 
-/// The first [`FEATURE_LEVEL`] that supports bound producer ids and stored group membership.
-const LEVEL_OF_STORED_GROUPS: u32 = 6;
-
-/// Returns whether all nodes support bound producer ids and stored group membership.
-fn is_upgraded(shard: &Shard) -> bool {
-    shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level())
-        >= LEVEL_OF_STORED_GROUPS
-}
-
-/// Gives the Kafka broker access to this core, on behalf of a client connection or of the server itself.
+/// Gives the Kafka broker the accounts and brokers of this core, for a client connection or for the server itself.
 struct KafkaCore {
     shard: Rc<Shard>,
     visitor: Option<Rc<Principal>>,
     /// The brokers as the client sees them. The server's own requests are always forwarded.
     view: Option<BrokerView>,
-    /// For a coordinator, the term outside which it must not use the offsets log.
-    term: Option<Term>,
 }
 
-impl KafkaCore {
-    fn server(shard: &Rc<Shard>) -> Self {
-        Self { shard: Rc::clone(shard), visitor: None, view: None, term: None }
-    }
-
-    /// Returns a broker for the server's own requests.
-    fn into_broker(self) -> Broker {
-        let settings = settings(&self.shard, -1, "the server");
-        Broker::new(Rc::new(self), settings)
-    }
+/// Returns a broker for the server's own requests.
+pub(crate) fn server_broker(shard: &Rc<Shard>) -> Broker {
+    let core = KafkaCore { shard: Rc::clone(shard), visitor: None, view: None };
+    Broker::new(
+        LocalHost::for_client(shard, None),
+        Rc::new(core),
+        settings(shard, -1, "the server"),
+    )
 }
 
 impl Core for KafkaCore {
-    #[expect(
-        clippy::async_yields_async,
-        reason = "the outer future submits the request, and the inner one awaits the response"
-    )]
-    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
-        let (shard, visitor, term) = (Rc::clone(&self.shard), self.visitor.clone(), self.term);
-        Box::pin(async move {
-            let asked = match term {
-                Some(term) => term.submit_fenced(&shard, request, payload).await,
-                None => Ok(submit_request_as(&shard, visitor, request, payload).await),
-            };
-            let answer: Answer = Box::pin(async move {
-                let (response, records) = asked?.await?.into_sendable(&shard);
-                Ok((response, Pieces(records)))
-            });
-            answer
-        })
-    }
-
-    fn as_server(&self) -> Option<Rc<dyn Core>> {
-        Some(Rc::new(Self::server(&self.shard)))
+    fn as_server(&self) -> Option<Rc<dyn Host>> {
+        Some(LocalHost::for_client(&self.shard, None))
     }
 
     fn rights(&self) -> Result<Rc<Rights>, ErrorReply> {
@@ -136,18 +94,6 @@ impl Core for KafkaCore {
         self.shard.catalog.borrow().get(log).map(|entry| entry.name.clone())
     }
 
-    fn random(&self) -> u64 {
-        rng::entropy_u64()
-    }
-
-    fn now(&self) -> Timestamp {
-        self.shard.wall()
-    }
-
-    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
-        Box::pin(time::sleep(duration))
-    }
-
     fn brokers(&self) -> Vec<BrokerInfo> {
         self.view.as_ref().map(BrokerView::brokers).unwrap_or_default()
     }
@@ -161,16 +107,6 @@ impl Core for KafkaCore {
 
     fn locate(&self, log: LogId, partition: PartitionId) -> LeaderLocation {
         self.view.as_ref().map_or(LeaderLocation::ThisBroker, |view| view.locate(log, partition))
-    }
-
-    fn binds_producer_ids(&self) -> bool {
-        is_upgraded(&self.shard) && !self.shard.catalog.borrow().accounts().has_no_users()
-    }
-
-    fn complain(&self, client: &str, problem: &str) {
-        if self.shard.coordinator.complaints.is_due(client, time::now()) {
-            tracing::info!(client, "rejected a request from a Kafka client: {problem}");
-        }
     }
 }
 
@@ -206,12 +142,16 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     crate::connection::tls::identify(&stream, &visitor);
     let view = BrokerView::new(&shard, reached);
     let settings = settings(&shard, view.own_id(), &peer);
-    let here = KafkaCore {
+    let core = KafkaCore {
+        shard: Rc::clone(&shard),
         visitor: Some(Rc::clone(&visitor)),
         view: Some(view),
-        ..KafkaCore::server(&shard)
     };
-    let broker = Broker::new(Rc::new(here), settings);
+    let broker = Broker::new(
+        LocalHost::for_client(&shard, Some(Rc::clone(&visitor))),
+        Rc::new(core),
+        settings,
+    );
     let (read, write) = stream.split();
     let (sender, receiver) = bounded(REQUESTS_AT_ONCE_MAX);
     let reading =

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pyralog_formats::batch::{BuilderConfig, Record, RowsBuilder};
 use pyralog_formats::ids::Timestamp;
+use pyralog_groups::membership::GroupKind;
+use pyralog_groups::offsets::OffsetBatch;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::api::{self, Api, RequestHead};
 use crate::broker::Broker;
 use crate::codec::Field;
-use crate::coordinator::Kind;
 use crate::error;
 use crate::messages::groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
@@ -40,12 +40,14 @@ impl Broker {
     async fn kinds(
         &self,
         wanted: impl Fn(&str) -> bool,
-    ) -> Result<BTreeMap<String, Kind>, ErrorReply> {
+    ) -> Result<BTreeMap<String, GroupKind>, ErrorReply> {
         let mut kinds = BTreeMap::new();
-        for (key, committed) in self.records(self.positions().await?, wanted).await? {
+        for (key, committed) in
+            self.keeper.group_entries(self.host.offsets_log().await?, wanted).await?
+        {
             let kind = kinds.entry(key.group).or_default();
             if committed.is_some_and(|committed| committed.queue.is_some()) {
-                *kind = Kind::Share;
+                *kind = GroupKind::Share;
             }
         }
         Ok(kinds)
@@ -62,7 +64,7 @@ impl Broker {
             group_id,
             protocol_type: kind.name().to_owned(),
             group_state: EMPTY.to_owned(),
-            group_type: if kind == Kind::Share { kind.name() } else { "classic" }.to_owned(),
+            group_type: if kind == GroupKind::Share { kind.name() } else { "classic" }.to_owned(),
         }));
         Ok(groups)
     }
@@ -89,19 +91,15 @@ impl Broker {
 
     /// Deletes a group and its committed offsets, unless it has members. Returns a Kafka error code.
     async fn delete_group(&self, name: &str) -> Result<i16, ErrorReply> {
-        let found = self.records(self.positions().await?, |group| group == name).await?;
-        let mut builder = RowsBuilder::new(BuilderConfig::default());
-        for key in found.into_keys() {
-            let key = key.encode();
-            let create_time = Timestamp::new(0);
-            let record = Record { key: Some(&key), value: None, create_time, headers: &[] };
-            let full = |_| {
-                ErrorReply::new(ErrorCode::Internal, "the group has too many committed offsets")
-            };
-            builder.push(&record).map_err(full)?;
-        }
-        // `finish` fails only if there is nothing to delete.
-        let records = builder.finish(None).unwrap_or_default();
+        let found = self
+            .keeper
+            .group_entries(self.host.offsets_log().await?, |group| group == name)
+            .await?;
+        let mut batch = OffsetBatch::new(Timestamp::ZERO);
+        let full =
+            |_| ErrorReply::new(ErrorCode::Internal, "the group has too many committed offsets");
+        found.keys().try_for_each(|key| batch.push(key, None)).map_err(full)?;
+        let records = batch.finish().unwrap_or_default();
         let request = DeleteGroupsRequest { groups_names: vec![name.to_owned()] };
         let answer = self.call_coordinator(&api::DELETE_GROUPS, &request, &records).await?;
         let DeleteGroupsResponse { results, .. } = answer;

@@ -2,18 +2,22 @@
 //! see.
 
 use bytes::Bytes;
+use pyralog_groups::membership::GroupKind;
 use pyralog_wire::rights::Permission::{self, Manage, Read, Write};
 use pyralog_wire::rights::{Rights, Scope};
 
 use super::{Allowed, RequestAuthorizer};
 use crate::configs::{GROUP, TOPIC};
-use crate::coordinator::Kind;
 use crate::error;
 use crate::members::{CONSUMER, assignment, subscription};
 use crate::messages::admin::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
     DescribeConfigsRequest, DescribeConfigsResponse, DescribeConfigsResult,
     IncrementalAlterConfigsRequest,
+};
+use crate::messages::consumer_groups::{
+    ConsumerGroupDescribeResponse, DescribedAssignment, DescribedConsumerGroup,
+    GroupDescribeRequest,
 };
 use crate::messages::groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,
@@ -23,9 +27,6 @@ use crate::messages::groups::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic, OffsetFetchRequest,
     OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
     OffsetFetchResponseTopic,
-};
-use crate::messages::modern::{
-    ConsumerGroupDescribeResponse, DescribedAssignment, GroupDescribeRequest, ModernDescribedGroup,
 };
 use crate::messages::shares::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlteredSharePartition,
@@ -201,7 +202,7 @@ pub(super) fn describe_groups(
     .hiding(|answer, rights| {
         let groups = answer.groups.iter_mut();
         let readers =
-            groups.filter(|it| [CONSUMER, Kind::Share.name()].contains(&&*it.protocol_type));
+            groups.filter(|it| [CONSUMER, GroupKind::Share.name()].contains(&&*it.protocol_type));
         for member in readers.flat_map(|group| &mut group.members) {
             let subscribed = subscription(&member.member_metadata).unwrap_or_default();
             let assigned = assignment(&member.member_assignment).into_iter().map(|it| it.topic);
@@ -216,7 +217,7 @@ fn hide_topics(assignment: &mut DescribedAssignment, rights: &Rights) {
     assignment.topic_partitions.retain(|it| rights.show(Scope::Log, &it.topic_name));
 }
 
-pub(super) fn describe_modern_groups(
+pub(super) fn describe_consumer_groups(
     judge: &RequestAuthorizer<'_>,
     request: &mut GroupDescribeRequest,
 ) -> FilteredRequest<ConsumerGroupDescribeResponse> {
@@ -226,7 +227,12 @@ pub(super) fn describe_modern_groups(
         |group| {
             let (error_code, text) = judge.require(Read, Scope::Group, group).err()?;
             let (group_id, error_message) = (group.clone(), Some(text));
-            Some(ModernDescribedGroup { error_code, error_message, group_id, ..Default::default() })
+            Some(DescribedConsumerGroup {
+                error_code,
+                error_message,
+                group_id,
+                ..Default::default()
+            })
         },
     )
     .hiding(|answer, rights| {

@@ -50,11 +50,11 @@ messages! {
     /// The response to a [`GroupDescribeRequest`] for consumer groups.
     ConsumerGroupDescribeResponse {
         throttle_time_ms: i32 [0..],
-        groups: Vec<ModernDescribedGroup> [0..],
+        groups: Vec<DescribedConsumerGroup> [0..],
     }
 
     /// A group with its members.
-    ModernDescribedGroup {
+    DescribedConsumerGroup {
         error_code: i16 [0..],
         error_message: Option<String> [0..],
         group_id: String [0..],

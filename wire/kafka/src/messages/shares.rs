@@ -1,6 +1,6 @@
 //! Messages of share groups. Version 0 of the member requests was a preview that no current client uses.
 
-use super::modern::{DescribedAssignment, TopicPartitions};
+use super::consumer_groups::{DescribedAssignment, TopicPartitions};
 use crate::codec::{Pieces, messages};
 
 messages! {
@@ -14,7 +14,7 @@ messages! {
         subscribed_topic_names: Option<Vec<String>> [1..],
     }
 
-    /// The response to a [`GroupDescribeRequest`](super::modern::GroupDescribeRequest) for share groups.
+    /// The response to a [`GroupDescribeRequest`](super::consumer_groups::GroupDescribeRequest) for share groups.
     ShareGroupDescribeResponse {
         throttle_time_ms: i32 [1..],
         groups: Vec<DescribedShareGroup> [1..],

@@ -428,7 +428,7 @@ fn every_version_of_a_transactional_offset_commit_response_has_its_partitions() 
 
 #[test]
 fn every_version_about_groups_with_a_server_that_assigns_is_understood() {
-    use super::modern::*;
+    use super::consumer_groups::*;
     exchange::<
         ConsumerGroupHeartbeatRequest,
         GroupHeartbeatResponse,
@@ -449,7 +449,7 @@ fn every_version_about_groups_with_a_server_that_assigns_is_understood() {
 /// The `kafka-protocol` crate has only the first versions of the share group messages.
 #[test]
 fn the_first_version_about_share_groups_is_understood() {
-    use super::modern::{GroupDescribeRequest, GroupHeartbeatResponse};
+    use super::consumer_groups::{GroupDescribeRequest, GroupHeartbeatResponse};
     use super::shares::*;
     macro_rules! same {
         ($api:ident, $request:ident, $answer:ident, $theirs:ident, $their_answer:ident) => {

@@ -41,8 +41,8 @@ impl RecordChecksums {
             (error::REQUEST_TIMED_OUT, text.to_owned())
         };
         // The read uses the server's rights, because the producer may lack read permission.
-        let core = broker.core.as_server().unwrap_or_else(|| broker.core.clone());
-        let server = Broker { core, ..broker.clone() };
+        let host = broker.core.as_server().unwrap_or_else(|| broker.host.clone());
+        let server = Broker { host, ..broker.clone() };
         let (log, partition) = (append.log, append.partition);
         let (mut offset, end) = (base, base.get().saturating_add(self.0.len() as u64));
         while offset.get() < end {

@@ -10,10 +10,11 @@ use kafka_protocol::records::{
 };
 use pyralog_formats::batch::Batch;
 use pyralog_formats::ids::{Offset, Timestamp};
+use pyralog_groups::Host;
 use pyralog_wire::{ErrorReply, Request};
 
 use super::*;
-use crate::{Core, Pieces};
+use crate::codec::Pieces;
 
 /// A mock partition whose next append has a scripted outcome.
 #[derive(Default)]
@@ -24,7 +25,7 @@ struct Scripted {
     last_sequence: Cell<u64>,
 }
 
-impl Core for Scripted {
+impl Host for Scripted {
     fn ask(&self, _: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
         let session = Batch::parse(&payload).unwrap().header().session.unwrap();
         self.last_sequence.set(session.first_sequence);
@@ -53,7 +54,7 @@ impl Core for Scripted {
 /// the last sequence number that the partition saw.
 fn codes<const N: usize>(script: [(i32, Option<ErrorReply>); N]) -> ([i16; N], u64) {
     let core = Rc::new(Scripted::default());
-    let broker = Broker::new(Rc::<Scripted>::clone(&core), crate::hostile::settings());
+    let broker = crate::hostile::connect(Rc::<Scripted>::clone(&core), None);
     let codes = script.map(|(sequence, error)| {
         let is_wrapped = error.as_ref().is_some_and(|it| it.is(ErrorCode::DuplicateTooOld));
         core.probed.replace(if is_wrapped { Some(gap(SEQUENCES)) } else { error.clone() });

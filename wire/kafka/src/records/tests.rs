@@ -64,7 +64,7 @@ fn keep(bytes: &[u8]) -> Result<Vec<u8>, BadRecords> {
     let batch = KafkaBatch::parse(bytes)?;
     let session = |it: Producer| Session {
         first_sequence: it.first_sequence.unsigned_abs().into(),
-        ..crate::producer_id::Owner::User("").session(it.id, it.epoch)
+        ..pyralog_groups::producer_id::Owner::User("").session(it.id, it.epoch)
     };
     batch.keep(batch.producer().map(session))
 }

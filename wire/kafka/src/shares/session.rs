@@ -13,16 +13,16 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
-use pyralog_wire::ErrorReply;
-use pyralog_wire::message::{FetchFrom, FindOffset, OffsetFound, ReadLevel};
+use pyralog_groups::limits::SHARE_QUEUES_MAX;
+use pyralog_groups::shares::{LOCK_MS_DEFAULT, is_name};
+use pyralog_wire::message::{FetchFrom, OffsetFound};
 
-use super::exchange::{Exchange, Exchanged, Extent, Ranges};
-use super::queue::{extend, offsets};
-use crate::broker::{Broker, ask};
+use super::{extend, offsets};
+use crate::broker::Broker;
 use crate::codec::Pieces;
-use crate::coordinator::PartitionKey;
 use crate::fetch::read_from;
-use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE, SHARE_QUEUES_MAX, WAIT_MAX};
+use crate::limits::{ANSWER_BYTES_MAX, PARTITIONS_AT_ONCE, WAIT_MAX};
+use crate::messages::exchange::{Exchange, Exchanged, Extent, Ranges};
 use crate::messages::shares::{
     AcknowledgedTopic, AcquiredRecords, ShareAcknowledgePartition, ShareAcknowledgeRequest,
     ShareAcknowledgeResponse, ShareAcknowledgeTopic, ShareFetchPartition, ShareFetchRequest,
@@ -87,7 +87,7 @@ pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFe
     let mut delivery = Delivery::new(&request.topics, bytes);
     let wait_max_ms = i64::try_from(WAIT_MAX.as_millis()).unwrap_or(i64::MAX);
     let wait_ms = i64::from(request.max_wait_ms).clamp(0, wait_max_ms);
-    let deadline_ms = broker.now_ms() + wait_ms;
+    let deadline_ms = broker.host.now_ms() + wait_ms;
     let acknowledged = broker.readable(request.topics, &mut delivery);
     // Opening a session also releases the records of the previous one, which the new session does not know about.
     let mut exchange =
@@ -104,7 +104,7 @@ pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFe
             // If this fails, the locks eventually expire.
             broker.exchange(&returned, &mut delivery).await;
         }
-        let left_ms = (deadline_ms - broker.now_ms()).min(wait_ms);
+        let left_ms = (deadline_ms - broker.host.now_ms()).min(wait_ms);
         if delivery.bytes_left < bytes || exchange.wanted.is_empty() || left_ms <= 0 {
             break;
         }
@@ -168,7 +168,7 @@ impl Broker {
         member: Option<&String>,
     ) -> Result<Exchange, i16> {
         let name = |name: Option<&String>| {
-            name.filter(|it| super::admin::is_name(it)).cloned().ok_or(error::INVALID_REQUEST)
+            name.filter(|it| is_name(it)).cloned().ok_or(error::INVALID_REQUEST)
         };
         let broker = self.settings.broker;
         Ok(Exchange { group: name(group)?, member: name(member)?, broker, ..Default::default() })
@@ -222,22 +222,12 @@ impl Broker {
         Ok(partitions)
     }
 
-    /// Resolves `at` to an offset, and returns it with the partition's watermarks.
-    pub(super) async fn find_offset(
-        &self,
-        (log, partition): PartitionKey,
-        at: FetchFrom,
-    ) -> Result<OffsetFound, ErrorReply> {
-        let find = FindOffset { log, partition: partition.into(), at, level: ReadLevel::default() };
-        Ok(ask!(self, FindOffset, find)?.0)
-    }
-
     /// Returns the watermarks of the `wanted` partitions. Records an error in `delivery` for each lookup that fails.
     async fn extents(&self, wanted: &[TopicIdPartition], delivery: &mut Delivery) -> Vec<Extent> {
         let extent = async |(topic_id, partition): TopicIdPartition| {
             let log = self.may_read(topic_id)?;
             let number = crate::broker::partition(partition)?.get();
-            let found = self.find_offset((log, number), FetchFrom::Latest).await;
+            let found = self.host.find_offset((log, number), FetchFrom::Latest).await;
             let OffsetFound { low, high, .. } =
                 found.map_err(|refused| error::of_read(&refused))?;
             let (low, high) = (low.get().cast_signed(), high.get().cast_signed());
@@ -354,9 +344,8 @@ impl Broker {
 impl Delivery {
     /// Creates a response with an entry for every partition in `topics`, because clients expect a result for each.
     fn new(topics: &[AcknowledgedTopic], bytes_left: usize) -> Self {
-        let lock = super::Settings::default().lock;
-        let lock_ms = i32::try_from(lock.as_millis()).unwrap_or(i32::MAX);
-        let mut delivery = Self { partitions: BTreeMap::new(), bytes_left, lock_ms };
+        let mut delivery =
+            Self { partitions: BTreeMap::new(), bytes_left, lock_ms: LOCK_MS_DEFAULT };
         for named in named(topics) {
             delivery.partition(named);
         }

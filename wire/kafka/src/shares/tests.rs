@@ -1,26 +1,33 @@
 //! Tests of the connections and the share group coordinator together, on an in-memory mock server.
 
-use std::rc::Weak;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, ready};
 use pyralog_formats::batch::{Batch, BuilderConfig, Decoder, Owner, Record, RowsBuilder, seal};
-use pyralog_formats::ids::LogId;
+use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
+use pyralog_groups::membership::{Context, Groups, SESSION_TIMEOUT, Topics};
+use pyralog_groups::shares::Shares;
+use pyralog_groups::{Answer, Host};
 use pyralog_wire::message::{
-    Appended, CoordinatorAnswered, Fetched, KeyFetched, LogDescription, LogPage, LogRoute,
-    OffsetFound, Routes,
+    Appended, AskCoordinator, CoordinatorAnswered, FetchFrom, Fetched, KeyFetched, LogDescription,
+    LogPage, LogRoute, OffsetFound, Routes,
 };
-use pyralog_wire::{ErrorCode, LogConfig, Request, Response};
+use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 
-use super::queue::RELEASE;
 use super::*;
-use crate::api::{self, Api};
+use crate::api::{self, Api, RequestHead};
+use crate::codec::Field;
+use crate::coordinator::{Destination, GroupDecision, GroupRequest};
+use crate::messages::consumer_groups::{ConsumerGroupHeartbeatRequest, GroupHeartbeatResponse};
 use crate::messages::groups::{
     DeleteGroupsRequest, DeleteGroupsResponse, ListGroupsRequest, ListGroupsResponse,
 };
-use crate::messages::modern::{ConsumerGroupHeartbeatRequest, GroupHeartbeatResponse};
 use crate::messages::shares::*;
-use crate::{Answer, Command, Context, Core, Reply, Topics};
+use crate::{Broker, Reply, error};
 
 const POSITIONS: LogId = LogId::new(1);
 const JOBS: LogId = LogId::new(2);
@@ -28,6 +35,7 @@ const JOBS: LogId = LogId::new(2);
 pub(crate) const TOPIC: u128 = 1 << 64 | 2;
 
 const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
 
 /// The offset range and the bytes of a batch.
 type Sealed = (Range<u64>, Vec<u8>);
@@ -61,7 +69,7 @@ impl Topics for Server {
     }
 }
 
-impl Core for Server {
+impl Host for Server {
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
         let answered = self.carry_out(request, payload);
         let answer: Answer =
@@ -94,7 +102,7 @@ impl Server {
     }
 
     pub(crate) fn connect(&self) -> Broker {
-        Broker::new(self.me.upgrade().unwrap(), crate::hostile::settings())
+        crate::hostile::connect(self.me.upgrade().unwrap(), None)
     }
 
     /// Joins `group`, and returns the member's connection.
@@ -160,24 +168,29 @@ impl Server {
 
     fn coordinate(&self, frame: Vec<u8>) -> Result<Vec<u8>, ErrorReply> {
         let (now, refused) = (self.now.get(), |_| ErrorReply::from(ErrorCode::InvalidRequest));
-        if Shares::handles(&frame) {
+        if Destination::of(&frame) == Destination::Shares {
             let log = AskCoordinator { log: POSITIONS, partition: PartitionId::ZERO };
             let known = self.shares.take().filter(|shares| !shares.is_over());
-            let shares = known.unwrap_or_else(|| Rc::new(Shares::new(self.connect(), log)));
+            let shares =
+                known.unwrap_or_else(|| Rc::new(Shares::new(self.me.upgrade().unwrap(), log)));
             self.shares.replace(Some(Rc::clone(&shares)));
-            return shares
-                .answer(frame.into(), &self.groups, now)
+            return self
+                .connect()
+                .handle_share_request(&shares, frame.into(), &self.groups, now)
                 .now_or_never()
                 .unwrap()
                 .map_err(refused);
         }
-        let (time, random, session) = (Timestamp::ZERO, self.random(), crate::SESSION_TIMEOUT);
-        let context = Context { ticket: 0, now, time, random, topics: self, cluster: 1, session };
-        let mut commands = Vec::new();
-        self.groups.borrow_mut().handle(frame.into(), context, &mut commands).map_err(refused)?;
-        match commands.pop().ok_or(ErrorCode::Busy)? {
-            Command::Answer(_, frame) => Ok(frame),
-            Command::Commit(_, records, [kept, _]) => self.append(records).map(|_| kept),
+        let (time, random, session) = (Timestamp::ZERO, self.random(), SESSION_TIMEOUT);
+        let (context, groups) =
+            (Context { now, random, topics: self, session }, &mut *self.groups.borrow_mut());
+        match (GroupRequest { groups, context, cluster: 1, time })
+            .decide(frame.into())
+            .map_err(refused)?
+        {
+            GroupDecision::Respond(frame) => Ok(frame),
+            GroupDecision::Commit(records, [stored, _]) => self.append(records).map(|_| stored),
+            GroupDecision::Wait(..) => Err(ErrorCode::Busy.into()),
         }
     }
 
@@ -355,6 +368,14 @@ fn an_acknowledgement_that_is_not_written_does_not_count() {
 }
 
 #[test]
+fn an_unknown_acknowledgement_type_or_a_negative_offset_is_invalid() {
+    let server = Server::new(&[(0, 3)]);
+    let member = server.join("a");
+    member.get(3);
+    assert_eq!([member.say(0, 2, 5), member.say(-1, 2, ACCEPT)], [error::INVALID_REQUEST; 2]);
+}
+
+#[test]
 fn a_former_coordinator_writes_nothing() {
     let server = Server::new(&[(0, 3)]);
     let one = server.join("a");
@@ -409,7 +430,7 @@ fn the_records_of_a_silent_member_are_given_up_without_another_request() {
                 .now_or_never()
                 .unwrap()
         );
-        (shares.take_given_up(), server.progress())
+        (shares.take_dropped(), server.progress())
     };
     assert_eq!([look(29), look(30)], [(0, Some((0, 2))), (2, Some((2, 0)))]);
 }
@@ -453,12 +474,6 @@ fn a_consumer_cannot_join_a_share_group_with_members() {
 
 #[test]
 fn settings_are_checked() {
-    let begin = |text: &str| {
-        let set = [("share.auto.offset.reset".to_owned(), format!("by_duration:{text}"))];
-        Settings::of(&set.into()).ok().map(|settings| settings.begin)
-    };
-    assert_eq!(begin("P1DT2H3M4S"), Some(AutoOffsetReset::Ago(Duration::from_secs(93_784))));
-    assert_eq!(["P", "PT", "P1H", "PT1S2M", "PT-1S", "1D"].map(begin), [None; 6]);
     let server = Server::new(&[]);
     for (name, value) in [
         ("share.delivery.count.limit", "0"),

@@ -1,4 +1,4 @@
-//! The [stored](crate::coordinator::stored) form of a KIP-848 group.
+//! The [stored](crate::membership::stored) form of a consumer group with server-side assignment.
 
 use std::time::Duration;
 
@@ -6,31 +6,32 @@ use bytes::{Buf, BufMut, Bytes};
 use pyralog_formats::ids::LogId;
 use pyralog_wire::rights::Rights;
 
-use super::assignors::{Assignor, PartitionKey};
-use super::{Kind, Member, ModernGroup, Pattern};
-use crate::codec::messages;
-use crate::coordinator::stored::{from_millis, to_millis};
+use super::{Member, Pattern, ServerAssignedGroup};
+use crate::PartitionKey;
+use crate::membership::assignors::Assignor;
+use crate::membership::stored::{from_millis, to_millis};
+use crate::membership::{ClientInfo, GroupKind};
 
-messages! {
-    /// A KIP-848 group.
-    StoredModernGroup {
+pyralog_wire::structures! {
+    /// A consumer group with server-side assignment.
+    pub(in crate::membership) struct StoredConsumerGroup {
         epoch: i32 [0..],
         assignor: String [0..],
         /// Whether the target assignment reflects the current members and subscriptions.
         is_assigned: bool [0..],
         topics: Vec<StoredTopic> [0..],
-        members: Vec<StoredModernMember> [0..],
+        members: Vec<StoredConsumer> [0..],
     }
 
     /// A topic that the group reads.
-    StoredTopic {
+    pub(in crate::membership) struct StoredTopic {
         log: i64 [0..],
         name: String [0..],
         partitions: i32 [0..],
     }
 
-    /// A member of a KIP-848 group.
-    StoredModernMember {
+    /// A member of a consumer group with server-side assignment.
+    pub(in crate::membership) struct StoredConsumer {
         id: String [0..],
         client: String [0..],
         host: String [0..],
@@ -53,19 +54,19 @@ messages! {
 }
 
 /// A group's epoch, whether its target assignment is current, its member count, and one of its members.
-type StoredPart = (i32, bool, usize, Option<StoredModernMember>);
+type StoredPart = (i32, bool, usize, Option<StoredConsumer>);
 
-impl ModernGroup {
-    pub(in crate::coordinator) fn stored(&self) -> StoredModernGroup {
+impl ServerAssignedGroup {
+    pub(in crate::membership) fn stored(&self) -> StoredConsumerGroup {
         let topics = self.topics.iter().map(|(log, (name, partitions))| StoredTopic {
             log: log.get().cast_signed(),
             name: name.clone(),
             partitions: partitions.cast_signed(),
         });
-        StoredModernGroup {
+        StoredConsumerGroup {
             epoch: self.epoch,
             assignor: self.assignor.name().to_owned(),
-            is_assigned: self.seen.is_some(),
+            is_assigned: self.catalog_version.is_some(),
             topics: topics.collect(),
             members: self.members.iter().map(|(id, member)| member.stored(id)).collect(),
         }
@@ -73,14 +74,14 @@ impl ModernGroup {
 
     /// Returns a value that differs after a heartbeat of member `id` if the group has to be stored again.
     pub(super) fn stored_part(&self, id: &str) -> Option<StoredPart> {
-        (self.kind == Kind::Consumer).then(|| {
+        (self.kind == GroupKind::Consumer).then(|| {
             let member = self.members.get(id).map(|member| member.stored(id));
-            (self.epoch, self.seen.is_some(), self.members.len(), member)
+            (self.epoch, self.catalog_version.is_some(), self.members.len(), member)
         })
     }
 
-    pub(in crate::coordinator) fn restore(
-        stored: StoredModernGroup,
+    pub(in crate::membership) fn restore(
+        stored: StoredConsumerGroup,
         now: Duration,
         session: Duration,
     ) -> Self {
@@ -88,13 +89,13 @@ impl ModernGroup {
         let topics = topics.map(|it| (log_id(it.log), (it.name, it.partitions.cast_unsigned())));
         let members = stored.members.into_iter();
         Self {
-            kind: Kind::Consumer,
-            life: 0,
+            kind: GroupKind::Consumer,
+            incarnation: 0,
             epoch: stored.epoch,
             assignor: Assignor::of(&stored.assignor).unwrap_or_default(),
             // No catalog has this version, so the next heartbeat compares the topics and keeps the epoch if they are
             // unchanged.
-            seen: stored.is_assigned.then_some(u64::MAX),
+            catalog_version: stored.is_assigned.then_some(u64::MAX),
             topics: topics.collect(),
             members: members.map(|it| (it.id.clone(), Member::restore(it, now, session))).collect(),
         }
@@ -102,12 +103,12 @@ impl ModernGroup {
 }
 
 impl Member {
-    fn stored(&self, id: &str) -> StoredModernMember {
+    fn stored(&self, id: &str) -> StoredConsumer {
         let grants = |rights: &Rights| rights.grants.iter().map(ToString::to_string).collect();
-        StoredModernMember {
+        StoredConsumer {
             id: id.to_owned(),
-            client: self.client.clone(),
-            host: self.host.clone(),
+            client: self.client.id.clone(),
+            host: self.client.host.clone(),
             instance: self.instance.clone(),
             rack: self.rack.clone(),
             epoch: self.epoch,
@@ -117,22 +118,21 @@ impl Member {
             assignor: self.assignor.map(|it| it.name().to_owned()),
             grants: self.rights.as_ref().map(grants),
             reads: self.reads.iter().map(|log| log.get().cast_signed()).collect(),
-            target: pack(self.target.iter().map(|place| (*place, 0))),
-            assigned: pack(self.has.iter().map(|(place, epoch)| (*place, *epoch))),
-            revoked: pack(self.revoked.iter().map(|place| (*place, 0))),
-            rebalance_timeout_ms: to_millis(self.patience),
+            target: pack(self.target.iter().map(|partition| (*partition, 0))),
+            assigned: pack(self.assigned.iter().map(|(partition, epoch)| (*partition, *epoch))),
+            revoked: pack(self.revoked.iter().map(|partition| (*partition, 0))),
+            rebalance_timeout_ms: to_millis(self.rebalance_timeout),
         }
     }
 
-    fn restore(stored: StoredModernMember, now: Duration, session: Duration) -> Self {
+    fn restore(stored: StoredConsumer, now: Duration, session: Duration) -> Self {
         let rights = stored.grants.map(|grants| Rights {
             grants: grants.iter().flat_map(|grant| grant.parse()).collect(),
             ..Rights::default()
         });
-        let patience = from_millis(stored.rebalance_timeout_ms);
+        let rebalance_timeout = from_millis(stored.rebalance_timeout_ms);
         Self {
-            client: stored.client,
-            host: stored.host,
+            client: ClientInfo { id: stored.client, host: stored.host },
             instance: stored.instance,
             rack: stored.rack,
             epoch: stored.epoch,
@@ -142,12 +142,12 @@ impl Member {
             assignor: stored.assignor.and_then(|name| Assignor::of(&name)),
             rights,
             reads: stored.reads.into_iter().map(log_id).collect(),
-            target: unpack(&stored.target).map(|(place, _)| place).collect(),
-            has: unpack(&stored.assigned).collect(),
-            revoked: unpack(&stored.revoked).map(|(place, _)| place).collect(),
-            revoked_until: now + patience,
-            patience,
-            lives_until: now + session,
+            target: unpack(&stored.target).map(|(partition, _)| partition).collect(),
+            assigned: unpack(&stored.assigned).collect(),
+            revoked: unpack(&stored.revoked).map(|(partition, _)| partition).collect(),
+            revocation_deadline: now + rebalance_timeout,
+            rebalance_timeout,
+            session_deadline: now + session,
         }
     }
 }
@@ -157,9 +157,9 @@ fn log_id(stored: i64) -> LogId {
 }
 
 /// Encodes partitions, each with an epoch, as `log u64 | partition u32 | epoch i32`, big-endian.
-fn pack(places: impl Iterator<Item = (PartitionKey, i32)>) -> Bytes {
+fn pack(partitions: impl Iterator<Item = (PartitionKey, i32)>) -> Bytes {
     let mut bytes = Vec::new();
-    for ((log, partition), epoch) in places {
+    for ((log, partition), epoch) in partitions {
         bytes.put_u64(log.get());
         bytes.put_u32(partition);
         bytes.put_i32(epoch);

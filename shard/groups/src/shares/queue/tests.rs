@@ -6,8 +6,7 @@ use quickcheck::{Arbitrary, Gen};
 
 use super::*;
 
-const ACCEPT: i8 = 1;
-const REJECT: i8 = 3;
+use Disposition::{Done, Release, Renew};
 
 fn settings() -> Settings {
     Settings { attempts: 3, window: 10, ..Settings::default() }
@@ -21,21 +20,22 @@ fn lock(member: &str, until: u64) -> Lock {
 impl Queue {
     /// Acquires records from a partition of 100, locked until second 30. Returns the first offset, last offset and
     /// delivery count of each range.
-    fn get(&mut self, member: &str, records: usize) -> Vec<(i64, i64, i16)> {
+    fn get(&mut self, member: &str, records: usize) -> Vec<(u64, u64, u16)> {
         let room = &mut ResponseCapacity { records, is_empty: true };
-        let acquired = self.acquire(&lock(member, 30), 100, &settings(), room).into_iter();
-        acquired.map(|it| (it.first_offset, it.last_offset, it.delivery_count)).collect()
+        let acquired = self.acquire(&lock(member, 30), 100, &settings(), room);
+        let runs = acquired.chunk_by(|one, next| (one.0 + 1, one.1) == *next);
+        runs.map(|run| (run[0].0, run[run.len() - 1].0, run[0].1)).collect()
     }
 
     /// Acknowledges a range of records. Renewed locks last until second 60.
     fn acknowledge_range(
         &mut self,
         member: &str,
-        (first_offset, last_offset): (i64, i64),
-        types: &[i8],
-    ) -> Result<(), i16> {
-        let batch =
-            AcknowledgementBatch { first_offset, last_offset, acknowledge_types: types.into() };
+        (first_offset, last_offset): (u64, u64),
+        types: &[Disposition],
+    ) -> Result<(), CoordinatorError> {
+        let offsets = first_offset..last_offset + 1;
+        let batch = Acknowledgement { offsets, dispositions: types.into() };
         self.acknowledge(&lock(member, 60), &[batch])
     }
 
@@ -48,7 +48,7 @@ impl Queue {
 fn only_released_records_come_again() {
     let mut queue = Queue::new(5);
     assert_eq!((queue.get("a", 4), queue.get("b", 1)), (vec![(5, 8, 1)], vec![(9, 9, 1)]));
-    queue.acknowledge_range("a", (5, 8), &[ACCEPT, RELEASE, REJECT, GAP]).unwrap();
+    queue.acknowledge_range("a", (5, 8), &[Done, Release, Done, Done]).unwrap();
     assert_eq!((queue.start(), queue.lag(&(0..100))), (6, 92));
     assert_eq!(queue.get("b", 3), [(6, 6, 2), (10, 11, 1)]);
 }
@@ -58,7 +58,7 @@ fn a_slow_record_takes_one_place_of_the_window() {
     let mut queue = Queue::new(0);
     queue.get("slow", 1);
     assert_eq!((queue.get("b", 50), queue.get("c", 50)), (vec![(1, 9, 1)], vec![]));
-    queue.acknowledge_range("b", (1, 9), &[ACCEPT]).unwrap();
+    queue.acknowledge_range("b", (1, 9), &[Done]).unwrap();
     assert_eq!((queue.get("c", 50), queue.start()), (vec![(10, 18, 1)], 0));
 }
 
@@ -66,12 +66,15 @@ fn a_slow_record_takes_one_place_of_the_window() {
 fn a_lock_expires_unless_it_is_renewed() {
     let mut queue = Queue::new(0);
     queue.get("a", 2);
-    queue.acknowledge_range("a", (1, 1), &[RENEW]).unwrap();
+    queue.acknowledge_range("a", (1, 1), &[Renew]).unwrap();
     assert!(!queue.take_changed(), "locks are not stored");
     queue.at(30);
     assert_eq!(queue.get("b", 2), [(0, 0, 2), (2, 2, 1)]);
-    assert_eq!(queue.acknowledge_range("a", (0, 0), &[ACCEPT]), Err(error::INVALID_RECORD_STATE));
-    assert_eq!(queue.acknowledge_range("a", (1, 1), &[ACCEPT]), Ok(()));
+    assert_eq!(
+        queue.acknowledge_range("a", (0, 0), &[Done]),
+        Err(CoordinatorError::RecordNotLocked)
+    );
+    assert_eq!(queue.acknowledge_range("a", (1, 1), &[Done]), Ok(()));
 }
 
 #[test]
@@ -84,7 +87,7 @@ fn a_record_comes_alone_at_its_last_attempt_and_is_then_given_up() {
     let acquired = queue.clone().acquire(&lock("a", 30), 2, &settings(), behind_others);
     assert_eq!(acquired, []);
     assert_eq!((queue.get("a", 2), queue.get("b", 2)), (vec![(0, 0, 3)], vec![(1, 1, 3)]));
-    queue.acknowledge_range("b", (1, 1), &[ACCEPT]).unwrap();
+    queue.acknowledge_range("b", (1, 1), &[Done]).unwrap();
     assert_eq!((queue.at(30), queue.start()), (vec![0], 2));
 }
 
@@ -93,14 +96,12 @@ fn a_refused_acknowledgement_changes_nothing() {
     let mut queue = Queue::new(0);
     queue.get("a", 3);
     let before = queue.clone();
-    let refused: [(_, &[i8], _); 7] = [
-        ((0, 3), &[ACCEPT], error::INVALID_RECORD_STATE),
-        ((0, i64::MAX), &[ACCEPT], error::INVALID_RECORD_STATE),
-        ((0, 2), &[ACCEPT, ACCEPT], error::INVALID_REQUEST),
-        ((0, 2), &[], error::INVALID_REQUEST),
-        ((0, 2), &[5], error::INVALID_REQUEST),
-        ((2, 0), &[ACCEPT], error::INVALID_REQUEST),
-        ((-1, 2), &[ACCEPT], error::INVALID_REQUEST),
+    let refused: [(_, &[Disposition], _); 5] = [
+        ((0, 3), &[Done], CoordinatorError::RecordNotLocked),
+        ((0, u64::MAX - 1), &[Done], CoordinatorError::RecordNotLocked),
+        ((0, 2), &[Done, Done], CoordinatorError::InvalidRequest),
+        ((0, 2), &[], CoordinatorError::InvalidRequest),
+        ((2, 0), &[Done], CoordinatorError::InvalidRequest),
     ];
     for (range, types, code) in refused {
         assert_eq!(
@@ -116,7 +117,7 @@ fn a_refused_acknowledgement_changes_nothing() {
 fn the_format_is_what_it_was() {
     let mut queue = Queue::new(7);
     queue.get("a", 4);
-    queue.acknowledge_range("a", (9, 10), &[RELEASE, ACCEPT]).unwrap();
+    queue.acknowledge_range("a", (9, 10), &[Release, Done]).unwrap();
     let bytes = queue.encode();
     let hex = format!("{bytes:02x?}").replace(['[', ',', ' ', ']'], "");
     assert_eq!(hex, "010b00000000000000070000000000000002000000090000000000000001000100");
@@ -134,12 +135,12 @@ fn the_format_is_what_it_was() {
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
     holder: Option<&'static str>,
-    failed: i16,
+    failed: u16,
     is_done: bool,
 }
 
 /// A queue, its last stored encoding, and the reference model.
-struct QueueModel(Queue, Vec<u8>, BTreeMap<i64, Seen>);
+struct QueueModel(Queue, Vec<u8>, BTreeMap<u64, Seen>);
 
 impl QueueModel {
     fn get(&mut self, member: &'static str, records: usize) {
@@ -154,15 +155,15 @@ impl QueueModel {
         }
     }
 
-    fn acknowledge_range(&mut self, member: &'static str, offset: i64, kind: i8) {
-        let is_past = offset.unsigned_abs() < self.0.start();
+    fn acknowledge_range(&mut self, member: &'static str, offset: u64, kind: Disposition) {
+        let is_past = offset < self.0.start();
         let seen = self.2.get_mut(&offset).filter(|seen| seen.holder == Some(member));
         assert_eq!(
             self.0.acknowledge_range(member, (offset, offset), &[kind]).is_ok(),
             is_past || seen.is_some()
         );
-        if let Some(seen) = seen.filter(|_| kind != RENEW) {
-            *seen = Seen { holder: None, failed: seen.failed + 1, is_done: kind != RELEASE };
+        if let Some(seen) = seen.filter(|_| kind != Renew) {
+            *seen = Seen { holder: None, failed: seen.failed + 1, is_done: kind != Release };
         }
     }
 
@@ -174,7 +175,7 @@ impl QueueModel {
         let spent = self.2.iter_mut().filter(|(_, seen)| seen.failed == 3 && !seen.is_done);
         let spent = spent.map(|(offset, seen)| {
             seen.is_done = true;
-            offset.unsigned_abs()
+            *offset
         });
         let given_up = self.0.expire(|lock| lock.holder.member == member, &settings());
         assert_eq!(given_up, spent.collect::<Vec<_>>());
@@ -197,14 +198,14 @@ fn every_record_has_one_holder_and_ends_once_whatever_members_and_restarts_do() 
                 5..17 => {
                     world.acknowledge_range(
                         member,
-                        offset.cast_signed(),
-                        (u8::arbitrary(dice) % 5).cast_signed(),
+                        offset,
+                        *dice.choose(&[Done, Done, Done, Release, Renew]).unwrap(),
                     );
                 }
                 17 => world.settle(member),
                 18 => {
                     world.0.release_unsent(member, &(offset..offset + 1));
-                    let seen = world.2.entry(offset.cast_signed()).or_default();
+                    let seen = world.2.entry(offset).or_default();
                     seen.holder.take_if(|holder| *holder == member);
                 }
                 _ => {
@@ -221,7 +222,7 @@ fn every_record_has_one_holder_and_ends_once_whatever_members_and_restarts_do() 
         }
         for offset in 0..100 {
             world.get("d", 1);
-            world.acknowledge_range("d", world.0.start().cast_signed(), ACCEPT);
+            world.acknowledge_range("d", world.0.start(), Done);
             assert!(world.2[&offset].is_done, "seed {seed}: {offset}");
         }
     }

@@ -320,7 +320,7 @@ fn a_member_of_a_group_cannot_fence_a_coordinator() {
         bob.append(log, 0, &builder.finish(Some(session)).unwrap())
     };
     commit(SessionId::new(1)).unwrap();
-    for session in pyralog_kafka::COORDINATOR_SESSIONS {
+    for session in pyralog_groups::COORDINATOR_SESSIONS {
         assert_refused(commit(session), ErrorCode::Denied);
     }
 }

@@ -20,7 +20,7 @@ pub(crate) fn kafka(address: SocketAddr) -> KafkaConfig {
         advertised: None,
         has_core_ports: false,
         creates_topics: true,
-        session_timeout: pyralog_kafka::SESSION_TIMEOUT,
+        session_timeout: pyralog_groups::membership::SESSION_TIMEOUT,
     }
 }
 

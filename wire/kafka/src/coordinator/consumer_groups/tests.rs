@@ -1,11 +1,18 @@
 //! Tests of KIP-848 groups from the viewpoint of their members.
 
+use std::time::Duration;
+
+use pyralog_formats::ids::LogId;
+use pyralog_groups::membership::LEAVE_EPOCH;
+
 use super::*;
 use crate::api;
-use crate::coordinator::tests::{CoordinatorHarness, Logs};
+use crate::coordinator::groups::tests::{CoordinatorHarness, Logs};
 use crate::members;
+use crate::messages::consumer_groups::{ConsumerGroupDescribeResponse, GroupDescribeRequest};
 use crate::messages::groups::{DescribeGroupsRequest, ListGroupsRequest, ListGroupsResponse};
-use crate::messages::modern::{ConsumerGroupDescribeResponse, GroupDescribeRequest};
+
+const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// A simulated client that applies each assignment as soon as it receives it.
 #[derive(Clone, Debug, Default)]
@@ -44,7 +51,7 @@ impl Client {
 
     fn told(&self) -> Vec<TopicPartitions> {
         let topic = |log, partitions| TopicPartitions { topic_id: topic_id(1, log), partitions };
-        by_topic(self.reads.iter(), topic)
+        by_topic(self.reads.iter().copied(), topic)
     }
 
     /// Sends a heartbeat and applies the response.
@@ -128,7 +135,7 @@ fn a_failover_after_every_heartbeat_changes_no_epoch_and_no_assignment() {
                     room.fail_over();
                 }
             }
-            room.groups.expire(room.now, &mut Vec::new());
+            room.expire();
         }
         assert_eq!(clients.iter().map(|client| client.reads.len()).sum::<usize>(), 9);
         history
@@ -148,7 +155,7 @@ fn partitions_change_hands_once_their_reader_has_let_go() {
     room.now += Duration::from_secs(44);
     clients[1].beat(&mut room);
     room.now += Duration::from_secs(1);
-    assert!(room.groups.expire(room.now, &mut Vec::new()).is_some());
+    assert!(room.expire().is_some());
     assert_eq!(clients[0].beat(&mut room), error::UNKNOWN_MEMBER_ID);
     assert_eq!(settle(&mut room, &mut clients[1..]), [6]);
     // A member does not release its revoked partitions in time.
@@ -162,7 +169,7 @@ fn partitions_change_hands_once_their_reader_has_let_go() {
         assert_eq!(clients[0].reads.len(), 0);
     }
     room.now += Duration::from_secs(20);
-    room.groups.expire(room.now, &mut Vec::new());
+    room.expire();
     assert_eq!(settle(&mut room, &mut clients[..1]), [6]);
 }
 

@@ -1,23 +1,27 @@
 //! Tests of classic consumer groups from the viewpoint of their members.
 
+use std::collections::BTreeMap;
+
 use pyralog_formats::batch::{Decoder, Items};
-use pyralog_formats::ids::{LogId, Timestamp};
+use pyralog_formats::ids::LogId;
+use pyralog_groups::membership::{SESSION_TIMEOUT, StoredGroups, Topics};
 
 use super::*;
-use crate::api;
 use crate::codec::Writer;
 use crate::members;
 use crate::messages::groups::{
-    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
-    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
-    OffsetDeleteResponse, SyncGroupRequestAssignment,
+    DescribeGroupsRequest, DescribeGroupsResponse, JoinGroupRequestProtocol,
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetDeleteRequestPartition,
+    OffsetDeleteRequestTopic, SyncGroupRequestAssignment,
 };
 
 const VERSION: i16 = 5;
 
 /// A mock catalog: its version, and the topics with their partition counts.
-pub(super) struct Logs(pub(super) u64, pub(super) Vec<(&'static str, u32)>);
+pub(in crate::coordinator) struct Logs(
+    pub(in crate::coordinator) u64,
+    pub(in crate::coordinator) Vec<(&'static str, u32)>,
+);
 
 impl Topics for Logs {
     fn version(&self) -> u64 {
@@ -35,12 +39,17 @@ impl Topics for Logs {
 }
 
 /// A test harness with a coordinator, a simulated clock and the responses so far.
-pub(super) struct CoordinatorHarness {
-    pub(super) groups: Groups,
-    pub(super) now: Duration,
-    pub(super) topics: Logs,
+pub(in crate::coordinator) struct CoordinatorHarness {
+    pub(in crate::coordinator) groups: Groups,
+    pub(in crate::coordinator) now: Duration,
+    pub(in crate::coordinator) topics: Logs,
     tickets: Ticket,
-    commands: Vec<Command>,
+    /// The number and encoder of each deferred request, by the coordinator's ticket.
+    waiting: BTreeMap<Ticket, (Ticket, RebalanceEncoder)>,
+    /// The response frames, by the number of their request.
+    responses: BTreeMap<Ticket, Vec<u8>>,
+    /// The number of appends that requests have caused.
+    commits: usize,
     /// The batches in the offsets log.
     log: Vec<u8>,
 }
@@ -48,14 +57,14 @@ pub(super) struct CoordinatorHarness {
 impl Default for CoordinatorHarness {
     fn default() -> Self {
         let topics = Logs(1, vec![("orders", 6)]);
-        let (groups, now, tickets, commands, log) = Default::default();
-        Self { groups, now, topics, tickets, commands, log }
+        let (groups, now, tickets, waiting, responses, commits, log) = Default::default();
+        Self { groups, now, topics, tickets, waiting, responses, commits, log }
     }
 }
 
 impl CoordinatorHarness {
     /// Sends a request, in a non-flexible version if there is one. Returns its ticket.
-    pub(super) fn ask(&mut self, api: &api::Api, request: &impl Field) -> Ticket {
+    pub(in crate::coordinator) fn ask(&mut self, api: &api::Api, request: &impl Field) -> Ticket {
         let mut frame = Vec::new();
         for number in [api.key, VERSION.min(*api.versions.end())] {
             frame.extend(number.to_be_bytes());
@@ -67,22 +76,44 @@ impl CoordinatorHarness {
         }
         let mut writer = Writer::new(frame, version, api.is_flexible(version));
         request.write(&mut writer);
+        self.send(writer.finish())
+    }
+
+    fn send(&mut self, frame: Vec<u8>) -> Ticket {
         self.tickets += 1;
-        let context = Context {
-            ticket: self.tickets,
-            now: self.now,
-            time: Timestamp::new(1),
-            random: self.tickets,
-            topics: &self.topics,
-            cluster: 1,
-            session: Duration::from_secs(45),
-        };
-        self.groups.handle(writer.finish().into(), context, &mut self.commands).unwrap();
+        let (now, random, time) = (self.now, self.tickets, Timestamp::new(1));
+        let context = Context { now, random, topics: &self.topics, session: SESSION_TIMEOUT };
+        let request = GroupRequest { groups: &mut self.groups, context, cluster: 1, time };
+        let decision = request.decide(frame.into()).unwrap();
+        self.commits += usize::from(matches!(decision, GroupDecision::Commit(..)));
+        match decision {
+            GroupDecision::Respond(frame) | GroupDecision::Commit(_, [frame, _]) => {
+                drop(self.responses.insert(self.tickets, frame))
+            }
+            GroupDecision::Wait(ticket, encoder) => {
+                drop(self.waiting.insert(ticket, (self.tickets, encoder)))
+            }
+        }
+        self.collect_responses();
         self.tickets
     }
 
+    /// Removes the members that have timed out, and returns the next deadline.
+    pub(in crate::coordinator) fn expire(&mut self) -> Option<Duration> {
+        let deadline = self.groups.expire(self.now);
+        self.collect_responses();
+        deadline
+    }
+
+    fn collect_responses(&mut self) {
+        for (ticket, result) in self.groups.take_responses() {
+            let (number, encoder) = self.waiting.remove(&ticket).unwrap();
+            self.responses.insert(number, encoder.encode(result));
+        }
+    }
+
     /// Stores the pending changes, and replaces the coordinator with one restored from the log.
-    pub(super) fn fail_over(&mut self) {
+    pub(in crate::coordinator) fn fail_over(&mut self) {
         self.log.extend(self.groups.take_changes(Timestamp::ZERO).into_iter().flat_map(|it| it.1));
         let (mut stored, mut decoder) = (StoredGroups::default(), Decoder::new());
         for batch in Items::new(&self.log).batches() {
@@ -93,21 +124,20 @@ impl CoordinatorHarness {
     }
 
     /// Returns the response to a request, if it has been sent.
-    pub(super) fn answer<A: Field>(&self, api: &api::Api, ticket: Ticket) -> Option<A> {
+    pub(in crate::coordinator) fn answer<A: Field>(
+        &self,
+        api: &api::Api,
+        ticket: Ticket,
+    ) -> Option<A> {
         let version = VERSION.min(*api.versions.end());
-        let frame = self.commands.iter().find_map(|command| match command {
-            Command::Answer(to, frame) | Command::Commit(to, _, [frame, _]) if *to == ticket => {
-                Some(frame.clone())
-            }
-            _ => None,
-        })?;
+        let frame = self.responses.get(&ticket)?.clone();
         let head = if api.is_flexible(version) { 9 } else { 8 };
         let body = Bytes::from(frame).slice(head..);
         let mut reader = crate::codec::Reader::new(body, version, api.is_flexible(version));
         Some(A::read(&mut reader).unwrap())
     }
 
-    pub(super) fn join(&mut self, id: &str, instance: Option<&str>) -> Ticket {
+    pub(in crate::coordinator) fn join(&mut self, id: &str, instance: Option<&str>) -> Ticket {
         let protocol = JoinGroupRequestProtocol {
             name: "range".to_owned(),
             metadata: Bytes::from_static(b"\0\0\0\0\0\x01\0\x06orders"),
@@ -125,7 +155,7 @@ impl CoordinatorHarness {
         self.ask(&api::JOIN_GROUP, &request)
     }
 
-    pub(super) fn joined(&self, ticket: Ticket) -> Option<JoinGroupResponse> {
+    pub(in crate::coordinator) fn joined(&self, ticket: Ticket) -> Option<JoinGroupResponse> {
         self.answer(&api::JOIN_GROUP, ticket)
     }
 
@@ -165,7 +195,7 @@ impl CoordinatorHarness {
         self.answer::<HeartbeatResponse>(&api::HEARTBEAT, ticket).unwrap().error_code
     }
 
-    pub(super) fn commit(&mut self, id: &str, generation_id: i32) -> i16 {
+    pub(in crate::coordinator) fn commit(&mut self, id: &str, generation_id: i32) -> i16 {
         let partition = OffsetCommitRequestPartition { committed_offset: 9, ..Default::default() };
         let topic =
             OffsetCommitRequestTopic { name: "orders".to_owned(), partitions: vec![partition] };
@@ -231,7 +261,7 @@ fn the_next_coordinator_continues_a_generation_and_a_rebalance() {
     for seconds in [9, 1] {
         assert_eq!(room.beat(&first, 2), 0);
         room.now += Duration::from_secs(seconds);
-        room.groups.expire(room.now, &mut Vec::new());
+        room.expire();
     }
     room.fail_over();
     assert_eq!(room.commit(&second, 2), error::UNKNOWN_MEMBER_ID, "its session has expired");
@@ -267,16 +297,15 @@ fn a_silent_member_is_left_out_and_the_others_go_on() {
     let (mut room, [first, second]) = CoordinatorHarness::of_two();
     room.now += Duration::from_secs(9);
     assert_eq!(room.beat(&first, 2), 0);
-    let mut commands = Vec::new();
-    assert_eq!(room.groups.expire(room.now, &mut commands), Some(Duration::from_secs(10)));
+    assert_eq!(room.expire(), Some(Duration::from_secs(10)));
     room.now += Duration::from_secs(1);
-    room.groups.expire(room.now, &mut commands);
+    room.expire();
     assert_eq!(room.beat(&second, 2), error::UNKNOWN_MEMBER_ID);
     assert_eq!(room.beat(&first, 2), error::REBALANCE_IN_PROGRESS);
     let ticket = room.join(&first, None);
     assert_eq!(room.joined(ticket).unwrap().generation_id, 3);
     room.now += Duration::from_secs(10);
-    assert_eq!(room.groups.expire(room.now, &mut commands), None, "nobody is left");
+    assert_eq!(room.expire(), None, "nobody is left");
     assert_eq!(room.commit("", -1), 0);
 }
 
@@ -285,14 +314,12 @@ fn members_that_do_not_come_in_time_are_left_out() {
     let (mut room, [first, second]) = CoordinatorHarness::of_two();
     let (_, third) = room.enter();
     let again = room.join(&first, None);
-    let mut commands = Vec::new();
     for _ in 0..7 {
         room.now += Duration::from_secs(9);
         // The member sends heartbeats but does not rejoin.
         room.beat(&second, 2);
-        room.groups.expire(room.now, &mut commands);
+        room.expire();
     }
-    room.commands.append(&mut commands);
     assert_eq!(room.joined(again).unwrap().members.len(), 2);
     assert_eq!(room.joined(third).unwrap().generation_id, 3);
     assert_eq!(room.beat(&second, 3), error::UNKNOWN_MEMBER_ID);
@@ -321,23 +348,12 @@ fn other_programs_read_who_is_in_a_group() {
     let assigned = "\0\0\0\0\0\x01\0\x06orders\0\0\0\x02\0\0\0\x01\0\0\0\x02";
     let again = room.join(&first, None);
     room.now += Duration::from_mins(1);
-    room.groups.expire(room.now, &mut room.commands);
+    room.expire();
     let generation = room.joined(again).unwrap().generation_id;
     room.sync(&first, generation, &[(&first, assigned)]);
     let mut ask = |frame: Vec<u8>| {
-        room.commands.clear();
-        let context = Context {
-            ticket: 0,
-            now: room.now,
-            time: Timestamp::new(1),
-            random: 0,
-            topics: &room.topics,
-            cluster: 1,
-            session: Duration::ZERO,
-        };
-        room.groups.handle(frame.into(), context, &mut room.commands).unwrap();
-        let Some(Command::Answer(0, frame)) = room.commands.pop() else { panic!("no answer") };
-        frame
+        let ticket = room.send(frame);
+        room.responses.remove(&ticket).unwrap()
     };
     let named = members::decode_group_names(ask(members::encode_list_groups())).unwrap();
     assert_eq!(named, BTreeMap::from([("g".to_owned(), "classic".to_owned())]));
@@ -370,8 +386,8 @@ fn administrators_see_members_and_delete_only_what_nobody_reads() {
     assert_eq!(room.forget("orders"), error::GROUP_SUBSCRIBED_TO_TOPIC);
     assert_eq!(room.forget("others"), error::UNKNOWN_TOPIC_OR_PARTITION);
     room.now += Duration::from_secs(10);
-    room.groups.expire(room.now, &mut Vec::new());
+    room.expire();
     assert_eq!(room.delete(), error::GROUP_ID_NOT_FOUND, "it came without records");
     assert_eq!(room.forget("orders"), 0);
-    assert!(matches!(room.commands.last(), Some(Command::Commit(..))));
+    assert_eq!(room.commits, 1);
 }

@@ -1,25 +1,20 @@
 //! Tests of the transaction coordinator on an in-memory server with a simulated clock and disk.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, ready};
 use pyralog_formats::batch::{Batch, Decoder, Items, Owner, seal};
-use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
-use pyralog_wire::message::{Appended, Fetched, LogRoute, Routes};
-use pyralog_wire::{ErrorReply, LogConfig, Request, Response};
-use quickcheck::{Arbitrary, Gen};
+use pyralog_formats::ids::{LogId, Offset, Timestamp};
+use pyralog_groups::{Answer, Host};
+use pyralog_wire::message::{Append, Appended, AskCoordinator, Fetched, LogRoute, Routes};
+use pyralog_wire::positions::PositionKey;
+use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 
-use super::state::{Position, Stage, TransactionPartition, decode, encode};
 use super::*;
-use crate::api::{self, Api};
-use crate::hostile::RandomField;
-use crate::messages::transactions::{
-    AddPartitionsToTxnTopic, TxnOffsetCommitPartition, TxnOffsetCommitResponse,
-    TxnOffsetCommitTopic,
-};
-use crate::{Answer, Core, Settings};
+use crate::api::Api;
+use crate::messages::transactions::{TxnOffsetCommitPartition, TxnOffsetCommitTopic};
 
 const POSITIONS: LogId = LogId::new(1);
 const ORDERS: LogId = LogId::new(2);
@@ -116,7 +111,7 @@ fn appended(base: u64) -> Response {
     Response::Append(Appended { base_offset, next_offset: base_offset, append_time, duplicate })
 }
 
-impl Core for Server {
+impl Host for Server {
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
         let answered = self.carry_out(request, payload);
         let answer: Answer =
@@ -134,23 +129,25 @@ impl Core for Server {
 }
 
 /// Creates a coordinator that starts from the state that its predecessors left on `disk`.
-fn coordinator(disk: &Rc<Disk>) -> Transactions {
-    let settings = Settings {
-        cluster: 1,
-        broker: 1,
-        client: String::new(),
-        creates_topics: false,
-        log_defaults: LogConfig::default(),
-    };
-    let broker = Broker::new(Rc::new(Server(Rc::clone(disk))), settings);
-    Transactions::new(broker, AskCoordinator { log: POSITIONS, partition: PartitionId::ZERO })
+fn coordinator(disk: &Rc<Disk>) -> Coordinator {
+    let host: Rc<dyn Host> = Rc::new(Server(Rc::clone(disk)));
+    let log = AskCoordinator { log: POSITIONS, partition: PartitionId::ZERO };
+    Coordinator(Transactions::new(Rc::clone(&host), log), crate::hostile::connect(host, None))
 }
 
-impl Transactions {
+/// A transaction coordinator, and the broker that translates its requests.
+struct Coordinator(Transactions, Broker);
+
+impl Coordinator {
     fn ask<A: Field>(&self, api: &'static Api, request: &impl Field) -> A {
         let (head, mut frame) = RequestHead::encode_internal_request(api, request);
         frame.extend(CONNECTION.with_borrow(|it| it.0.clone()));
-        let answer = self.answer(frame.into(), &|_| error::NONE).now_or_never().unwrap().unwrap();
+        let answer = self
+            .1
+            .handle_transaction_request(&self.0, frame.into(), &|_, _| Ok(()))
+            .now_or_never()
+            .unwrap()
+            .unwrap();
         head.decode_response(answer).unwrap()
     }
 
@@ -209,7 +206,7 @@ fn committed_positions(disk: &Disk) -> usize {
     let batches = Items::new(&log).batches().flatten();
     let count = |batch| {
         let rows = decoder.rows(&batch).unwrap();
-        rows.iter().filter(|row| state::id_of(row.key.unwrap()).is_none()).count()
+        rows.iter().filter(|row| PositionKey::decode(row.key.unwrap()).is_some()).count()
     };
     batches.map(count).sum()
 }
@@ -223,13 +220,14 @@ fn positions_count_when_the_transaction_is_committed_and_not_before() {
     for (committed, positions) in [(false, 0), (true, 1)] {
         assert_eq!(transactions.write(producer), error::NONE);
         assert_eq!(transactions.read_up_to(9, producer), error::NONE);
-        let groups = OffsetFetchRequest { group_id: "movers".to_owned(), ..Default::default() };
-        assert!(transactions.has_pending_positions(&groups));
+        let is_pending =
+            || transactions.0.has_pending_offsets(|it| it == "movers").now_or_never().unwrap();
+        assert!(is_pending());
         assert_eq!(committed_positions(&disk), 0);
         assert_eq!(transactions.end_with(committed, producer), error::NONE);
         assert_eq!(transactions.end_with(committed, producer), error::NONE, "asked again");
         assert_eq!(transactions.end_with(!committed, producer), error::INVALID_TXN_STATE);
-        assert!(!transactions.has_pending_positions(&groups));
+        assert!(!is_pending());
         assert_eq!(committed_positions(&disk), positions);
     }
     assert_eq!(*disk.markers.borrow(), [(0, Outcome::Aborted), (0, Outcome::Committed)]);
@@ -243,7 +241,7 @@ fn a_producer_that_takes_too_long_is_fenced_and_may_begin_anew() {
     assert_eq!(transactions.write(slow), error::NONE);
     for (now, markers) in [(4999, 0), (5000, 1)] {
         disk.now_ms.set(now);
-        assert!(transactions.run_timeouts().now_or_never().unwrap().is_some());
+        assert!(transactions.0.run_timeouts().now_or_never().unwrap().is_some());
         assert_eq!(disk.markers.borrow().len(), markers);
     }
     assert_eq!(*disk.markers.borrow(), [(1, Outcome::Aborted)], "of an epoch that fences it");
@@ -278,19 +276,19 @@ fn who_comes_next_ends_what_was_begun_and_the_one_before_is_refused() {
     assert_eq!(first.end_with(true, producer), error::CONCURRENT_TRANSACTIONS);
 
     let second = coordinator(&disk);
-    assert!(second.run_timeouts().now_or_never().unwrap().is_some());
+    assert!(second.0.run_timeouts().now_or_never().unwrap().is_some());
     assert_eq!(
         second.end_with(false, producer),
         error::INVALID_TXN_STATE,
         "it is certain how it ends"
     );
     disk.refuses_markers.set(false);
-    assert!(second.run_timeouts().now_or_never().unwrap().is_some());
+    assert!(second.0.run_timeouts().now_or_never().unwrap().is_some());
     assert_eq!(*disk.markers.borrow(), [(0, Outcome::Committed)]);
     assert_eq!(second.write(producer), error::NONE, "the next transaction");
 
     assert_eq!(first.begin(producer), Err(error::NOT_COORDINATOR));
-    assert!(first.is_over() && !second.is_over());
+    assert!(first.0.is_over() && !second.0.is_over());
 }
 
 #[test]
@@ -320,39 +318,4 @@ fn a_late_request_on_an_abandoned_connection_does_not_reach_the_next_transaction
     let outcomes = disk.markers.take().into_iter().map(|it| it.1);
     assert!(outcomes.eq([Outcome::Committed, Outcome::Aborted, Outcome::Committed]));
     assert_eq!(committed_positions(&disk), 0);
-}
-
-/// These bytes are stored in data directories, and must never change.
-#[test]
-fn the_format_of_a_state_is_what_it_was() {
-    let mut transaction =
-        Transaction { producer_id: 7, epoch: 2, timeout_ms: 9, ..Default::default() };
-    transaction.begin(5);
-    let place = TransactionPartition::new(LogId::new(0x1234), PartitionId::new(3));
-    transaction.places.push(place);
-    transaction.positions.push(Position {
-        group: "g".to_owned(),
-        place,
-        next: 8,
-        metadata: "m".to_owned(),
-    });
-    let bytes = encode(&transaction);
-    let hex = format!("{bytes:02x?}").replace(['[', ',', ' ', ']'], "");
-    let golden = "0100000000000000070002000000090100000000000000050000000001000000000000123400000003\
-                  00000001000167000000000000123400000003000000000000000800016d";
-    assert_eq!(hex, golden);
-    assert_eq!(decode(&bytes), Some(transaction));
-    assert!((0..bytes.len()).all(|len| decode(&bytes[..len]).is_none()));
-}
-
-impl RandomField for TransactionPartition {
-    fn thrown(dice: &mut Gen) -> Self {
-        Self::new(ORDERS, PartitionId::new(u32::arbitrary(dice)))
-    }
-}
-
-impl RandomField for Stage {
-    fn thrown(_: &mut Gen) -> Self {
-        Self::Ongoing
-    }
 }

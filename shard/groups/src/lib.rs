@@ -1,0 +1,29 @@
+//! The coordinators of consumer groups, share groups and transactions. They are independent of client protocols.
+//!
+//! All three run on the core that leads the offsets log, and store their state in that log. [`membership`] is a state
+//! machine without clock or I/O. [`shares`] and [`transactions`] reach logs through a [`Host`], which the server
+//! provides. [`offsets`] reads committed offsets on any core.
+
+#![forbid(unsafe_code)]
+
+mod error;
+mod host;
+mod journal;
+pub mod limits;
+pub mod membership;
+pub mod offsets;
+pub mod producer_id;
+pub mod shares;
+pub mod transactions;
+
+use pyralog_formats::ids::{LogId, SessionId};
+
+pub use error::{CoordinatorError, Rejection};
+pub use host::{Answer, Host};
+
+/// A partition, identified by its log and its index.
+pub type PartitionKey = (LogId, u32);
+
+/// The producer sessions in which coordinators write to the offsets log. Any client that appends in one of them can
+/// fence its coordinator.
+pub const COORDINATOR_SESSIONS: [SessionId; 2] = [shares::COORDINATOR, transactions::COORDINATOR];

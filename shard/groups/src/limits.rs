@@ -1,0 +1,62 @@
+//! The limits of groups and transactions, each with its unit and derivation.
+
+use std::time::Duration;
+
+use pyralog_formats::limits::{Limit, declare_limits};
+
+declare_limits! {
+    /// All limits, in the order in which they are printed.
+    list LISTED;
+
+    /// Maximum number of non-empty groups on a core. Each needs a few hundred bytes, plus the memory for its members.
+    pub const GROUPS_MAX: usize = 10_000, "groups";
+
+    /// Maximum number of members in a group. Members beyond a log's partition count would be idle.
+    pub const MEMBERS_MAX: usize = 1024, "members";
+
+    /// Maximum length of a regular expression in a subscription. It fits four topic names of the maximum length.
+    pub const PATTERN_BYTES_MAX: usize = 1024, "bytes";
+
+    /// Maximum memory for a compiled regular expression: 64 bytes per character, and the same again for repetitions.
+    /// `orders-.*` needs 1 KiB.
+    pub const PATTERN_MEMORY_MAX: usize = 128 << 10, "bytes";
+
+    /// Maximum number of partitions that share groups read, counted once per group. Each needs 100 bytes, plus 40 per
+    /// in-flight record.
+    pub const SHARE_QUEUES_MAX: usize = 10_000, "partitions";
+
+    /// Maximum number of in-flight records that a share group may allow per partition, as in Kafka. Their stored state
+    /// needs at most 48 KB.
+    pub const SHARE_WINDOW_MAX: usize = 4000, "records";
+
+    /// Maximum number of delivery attempts that a share group may allow per record. It is ten times Kafka's limit.
+    pub const SHARE_ATTEMPTS_MAX: u16 = 100, "attempts";
+
+    /// Maximum duration of a record lock. It equals the longest that can be configured in Kafka.
+    pub const SHARE_LOCK_MAX: Duration = Duration::from_hours(1), "ms";
+
+    /// Maximum length of a share group id or member id. It fits four log names.
+    pub const SHARE_NAME_BYTES_MAX: usize = 1024, "bytes";
+
+    /// Maximum number of known transactional ids. Each needs a few hundred bytes.
+    pub const TRANSACTION_IDS_MAX: usize = 100_000, "ids";
+
+    /// Maximum transaction timeout that a producer may request, as in Kafka. Readers may have to wait this long for a
+    /// transaction.
+    pub const TRANSACTION_MAX: Duration = Duration::from_mins(15), "ms";
+
+    /// Time without a transaction after which a transactional id expires, as in Kafka.
+    pub const TRANSACTION_ID_UNUSED_MAX: Duration = Duration::from_hours(7 * 24), "ms";
+
+    /// Maximum size of the metadata of a committed offset, as in Kafka.
+    pub const METADATA_BYTES_MAX: usize = 4096, "bytes";
+
+    /// Maximum session timeout and maximum rebalance timeout of a group member, as in Kafka.
+    pub const SESSION_MAX: Duration = Duration::from_mins(30), "ms";
+}
+
+/// Returns all limits, in the order in which they are printed.
+#[must_use]
+pub fn limits() -> Vec<Limit> {
+    LISTED.to_vec()
+}

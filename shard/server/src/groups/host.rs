@@ -1,0 +1,80 @@
+//! Gives the coordinators and the Kafka broker access to this core.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use pyralog_groups::{Answer, Host};
+use pyralog_log::ids::Timestamp;
+use pyralog_runtime::{rng, time};
+use pyralog_wire::Request;
+use pyralog_wire::fields::Pieces;
+
+use super::is_upgraded;
+use super::term::Term;
+use crate::access::Principal;
+use crate::service::asking::submit_request_as;
+use crate::shard::Shard;
+
+/// Submits requests to the Service of this core.
+pub(crate) struct LocalHost {
+    shard: Rc<Shard>,
+    visitor: Option<Rc<Principal>>,
+    /// For a coordinator, the term outside which it must not use the offsets log.
+    term: Option<Term>,
+}
+
+impl LocalHost {
+    /// Returns a host with the rights of a client, or of the server itself.
+    pub(crate) fn for_client(shard: &Rc<Shard>, visitor: Option<Rc<Principal>>) -> Rc<dyn Host> {
+        Rc::new(Self { shard: Rc::clone(shard), visitor, term: None })
+    }
+
+    /// Returns a host whose requests to the offsets log fail once `term` has ended.
+    pub(super) fn for_term(shard: &Rc<Shard>, term: Term) -> Rc<dyn Host> {
+        Rc::new(Self { shard: Rc::clone(shard), visitor: None, term: Some(term) })
+    }
+}
+
+impl Host for LocalHost {
+    #[expect(
+        clippy::async_yields_async,
+        reason = "the outer future submits the request, and the inner one awaits the response"
+    )]
+    fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer> {
+        let (shard, visitor, term) = (Rc::clone(&self.shard), self.visitor.clone(), self.term);
+        Box::pin(async move {
+            let asked = match term {
+                Some(term) => term.submit_fenced(&shard, request, payload).await,
+                None => Ok(submit_request_as(&shard, visitor, request, payload).await),
+            };
+            let answer: Answer = Box::pin(async move {
+                let (response, records) = asked?.await?.into_sendable(&shard);
+                Ok((response, Pieces(records)))
+            });
+            answer
+        })
+    }
+
+    fn random(&self) -> u64 {
+        rng::entropy_u64()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.shard.wall()
+    }
+
+    fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
+        Box::pin(time::sleep(duration))
+    }
+
+    fn binds_producer_ids(&self) -> bool {
+        is_upgraded(&self.shard) && !self.shard.catalog.borrow().accounts().has_no_users()
+    }
+
+    fn complain(&self, client: &str, problem: &str) {
+        if self.shard.coordinator.complaints.is_due(client, time::now()) {
+            tracing::info!(client, "rejected a request from a Kafka client: {problem}");
+        }
+    }
+}
