@@ -20,6 +20,7 @@ use std::time::Duration;
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::{self, Monotonic};
 
+use crate::backoff::Backoff;
 use crate::ids::{LogId, PartitionId};
 use crate::limits::{
     REMOTE_READ_WAIT, REMOTE_UPLOAD_WAIT, REMOTE_WAIT, TIER_PAUSE_MAX, TIER_PAUSE_MIN,
@@ -71,8 +72,8 @@ struct Shared {
     /// The blocks being downloaded, each with the event that its readers wait on.
     coming: RefCell<BTreeMap<BlockKey, Rc<Event>>>,
     stats: Cell<TierStats>,
-    /// The earliest time for the next background work, and the backoff to apply after the next failure.
-    pause: Cell<(Monotonic, Duration)>,
+    /// The time at which background work may use the object store again, and the number of consecutive failures.
+    retry: Cell<(Monotonic, u32)>,
     /// True if the last read from the object store failed.
     reads_fail: Cell<bool>,
 }
@@ -109,7 +110,7 @@ impl Tier {
             cache: RefCell::new(Cache::new(cache_bytes)),
             coming: RefCell::default(),
             stats: Cell::default(),
-            pause: Cell::new((Monotonic::ZERO, TIER_PAUSE_MIN)),
+            retry: Cell::default(),
             reads_fail: Cell::default(),
         };
         Self { shared: Rc::new(shared) }
@@ -131,18 +132,17 @@ impl Tier {
     /// Returns whether background work may use the object store now, because no backoff is in effect.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        time::now() >= self.shared.pause.get().0
+        time::now() >= self.shared.retry.get().0
     }
 
     /// Records the outcome of background work. A failure starts an exponential backoff, and a success resets it.
     pub(crate) fn note_work(&self, failed: bool) {
-        let (_, pause) = self.shared.pause.get();
-        let next = if failed {
-            (time::now() + pause, (pause * 2).min(TIER_PAUSE_MAX))
-        } else {
-            (Monotonic::ZERO, TIER_PAUSE_MIN)
-        };
-        self.shared.pause.set(next);
+        const BACKOFF: Backoff = Backoff { min: TIER_PAUSE_MIN, max: TIER_PAUSE_MAX };
+        let (_, failures) = self.shared.retry.take();
+        if failed {
+            let failures = failures.saturating_add(1);
+            self.shared.retry.set((time::now() + BACKOFF.delay_without_jitter(failures), failures));
+        }
     }
 
     pub(crate) fn count(&self, change: impl FnOnce(&mut TierStats)) {

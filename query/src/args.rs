@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use pyralog_auth::tls::{Certificates, TlsConfig};
 use pyralog_client::{ClientError, Security, Tls};
+use pyralog_formats::quantity::parse_size;
 use pyralog_query::limits::{MEMORY_DEFAULT, MEMORY_MIN, QUERIES_DEFAULT, SERVER_TIMEOUT_DEFAULT};
 use pyralog_query::output::Format;
 use pyralog_query::{Failure, ServerSettings, Settings};
@@ -312,22 +313,7 @@ fn number(setting: &(String, String)) -> Result<u64, Failure> {
 }
 
 fn size(setting: &(String, String)) -> Result<usize, Failure> {
-    const UNITS: [(&str, usize); 8] = [
-        ("KiB", 1 << 10),
-        ("MiB", 1 << 20),
-        ("GiB", 1 << 30),
-        ("TiB", 1 << 40),
-        ("kB", 1_000),
-        ("MB", 1_000_000),
-        ("GB", 1_000_000_000),
-        ("B", 1),
-    ];
-    let text = setting.1.trim();
-    let (digits, unit) = UNITS
-        .iter()
-        .find_map(|(name, bytes)| Some((text.strip_suffix(name)?.trim(), *bytes)))
-        .unwrap_or((text, 1));
-    let bytes = digits.parse::<usize>().ok().and_then(|number| number.checked_mul(unit));
+    let bytes = parse_size(&setting.1).ok().and_then(|bytes| usize::try_from(bytes).ok());
     bytes.ok_or_else(|| wrong(setting, "size, such as 512MiB or 4GiB"))
 }
 

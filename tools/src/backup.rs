@@ -18,6 +18,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use pyralog_client::{Integrity, LogDescription, LogStorage, PartitionId};
+use pyralog_formats::hex::to_hex;
 use pyralog_formats::quantity::{bytes_human, counted, seconds_human};
 use pyralog_runtime::file::FileLock;
 use pyralog_runtime::file::blocking::{self, Locking};
@@ -36,7 +37,7 @@ use crate::session::Session;
 use files::{failed, name, parse_name};
 pub(crate) use verify::verified;
 
-use manifest::{LogBackup, Manifest, PartitionBackup, to_hex};
+use manifest::{LogBackup, Manifest, PartitionBackup};
 use source::{BackupSource, SourceLog, require_grants};
 use take::{BackupProgress, BackupTarget, CopyTotals};
 use tree::ServerCheckpoint;

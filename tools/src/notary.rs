@@ -8,6 +8,7 @@ pub(crate) use notarize::notarize;
 use std::fs::OpenOptions;
 use std::path::Path;
 
+use pyralog_formats::hex::to_hex;
 use pyralog_formats::moment::rfc3339;
 use pyralog_log::proof::notary::hash_of;
 use pyralog_log::proof::{ProvenRecord, PublicKey, Receipt};
@@ -65,7 +66,7 @@ fn print_verification(
             "name": receipt.committed.name,
             "note": receipt.committed.note,
             "length": receipt.committed.length,
-            "blake3": blake3_hex(&receipt.committed.hash),
+            "blake3": to_hex(&receipt.committed.hash),
             "cluster": checkpoint.cluster,
             "log_id": checkpoint.log.get(),
             "partition": checkpoint.partition.get(),
@@ -109,8 +110,4 @@ fn print_verification(
     output.line(&output.paint(if is_pinned { Tone::Faint } else { Tone::Caution }, warning))?;
     let not = "not proven that the signer's clock was right, who created the file, or that no one had it earlier";
     output.line(&output.paint(Tone::Faint, not))
-}
-
-fn blake3_hex(hash: &[u8; 32]) -> String {
-    pyralog_log::proof::key::hex(hash)
 }

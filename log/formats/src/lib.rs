@@ -4,8 +4,10 @@
 //! these formats, the native protocol carries them, and clients build, read and verify them.
 #![forbid(unsafe_code)]
 
+pub mod backoff;
 pub mod batch;
 pub mod durability;
+pub mod hex;
 pub mod ids;
 pub mod layout;
 pub mod limits;

@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select};
+use pyralog_log::backoff::Backoff;
 pub use pyralog_replication::failover::Health;
 use pyralog_replication::ids::NodeId;
 use pyralog_runtime::buffer::Slice;
@@ -194,7 +195,7 @@ struct Peer {
 /// The reconnect backoff for a node.
 #[derive(Debug, Clone, Copy, Default)]
 struct Redial {
-    pause: Duration,
+    failures: u32,
     after: Monotonic,
 }
 
@@ -472,10 +473,11 @@ impl Links {
 }
 
 impl Peer {
-    /// Delays the next connection attempt with exponential backoff, up to `most`.
-    fn pause(&self, most: Duration) {
-        let pause = (self.redial.get().pause * 2).max(REDIAL_PAUSE).min(most);
-        self.redial.set(Redial { pause, after: time::now() + pause });
+    /// Delays the next connection attempt with exponential backoff, up to `max`. Zero resets the backoff.
+    fn pause(&self, max: Duration) {
+        let failures = if max.is_zero() { 0 } else { self.redial.get().failures.saturating_add(1) };
+        let pause = Backoff { min: REDIAL_PAUSE, max }.delay_without_jitter(failures);
+        self.redial.set(Redial { failures, after: time::now() + pause });
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pyralog_log::backoff::Backoff;
 use pyralog_runtime::time::Monotonic;
 
 /// Backoff state that determines when the next attempt may start.
@@ -14,11 +15,11 @@ pub(super) struct ElectionBackoff {
 impl ElectionBackoff {
     /// Returns whether an attempt may start now, and if so delays the next one. The backoff doubles each time, and
     /// resets once a further backoff period passes without an attempt.
-    pub(super) fn attempt(&mut self, now: Monotonic, [first, longest]: [Duration; 2]) -> bool {
+    pub(super) fn attempt(&mut self, now: Monotonic, [min, max]: [Duration; 2]) -> bool {
         if now < self.next {
             return false;
         }
-        let pause = |attempts: u32| (first * (1 << attempts.min(16))).min(longest);
+        let pause = |attempts: u32| Backoff { min, max }.delay_without_jitter(attempts + 1);
         if now > self.next + pause(self.attempts) {
             self.attempts = 0;
         }

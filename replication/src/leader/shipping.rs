@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::{Either, LocalBoxFuture, select};
 use futures_util::stream::FuturesUnordered;
+use pyralog_log::backoff::Backoff;
 use pyralog_log::batch::{Item, Items};
 use pyralog_log::durability::Durability;
 use pyralog_log::ids::{Epoch, Offset};
@@ -25,10 +26,8 @@ const MESSAGE_BYTES_MAX: usize = GATHER_LARGE_BYTES;
 const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 /// Idle time after which the commit point is sent in a separate message. No client waits for that message.
 const COMMIT_AFTER: Duration = Duration::from_millis(50);
-/// Backoff after the first failed call. It doubles with each further failure.
-const BACKOFF_MIN: Duration = Duration::from_millis(1);
-/// Maximum backoff. [`call_again`](super::Leading::call_again) ends a backoff early.
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The backoff between failed calls. [`call_again`](super::Leading::call_again) ends a backoff early.
+const BACKOFF: Backoff = Backoff { min: Duration::from_millis(1), max: Duration::from_secs(5) };
 /// Number of consecutive failures that are tolerated before a warning is logged. A restart or an election causes one or
 /// two.
 const FAILURES_BEFORE_WARNING: u32 = 3;
@@ -109,7 +108,7 @@ impl Leader {
             if failures == FAILURES_BEFORE_WARNING {
                 tracing::warn!(partition = ?self.partition, node = %peer.node, %error, "replication to a follower failed; will retry");
             }
-            let pause = BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX);
+            let pause = BACKOFF.delay_without_jitter(peer.failures.get());
             // Retry whether the backoff has elapsed or was ended early.
             time::timeout(pause, self.call_again.listen()).await.ok();
         }

@@ -6,13 +6,13 @@ mod libraries;
 mod patterns;
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::rc::Rc;
 use std::time::Duration;
 
 use mlua::{
     Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, Variadic, VmState,
 };
+use pyralog_formats::hex::to_hex;
 use pyralog_wire::message::AskSpace;
 use pyralog_wire::resp::{DEPTH_MAX, Reply};
 
@@ -67,10 +67,7 @@ impl From<mlua::Error> for CommandError {
 
 fn sha1(text: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, text);
-    digest.as_ref().iter().fold(String::new(), |mut hex, byte| {
-        write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
-        hex
-    })
+    to_hex(digest.as_ref())
 }
 
 impl Scripts {

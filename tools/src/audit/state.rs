@@ -14,11 +14,11 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use pyralog_formats::hex::to_hex;
 use pyralog_log::ids::Offset;
 use pyralog_log::merkle::Hash;
 use pyralog_log::proof::audit::{ENTRY_BYTES, Entry};
 use pyralog_log::proof::auditor::Alarm;
-use pyralog_log::proof::key::hex;
 use pyralog_log::proof::{CHECKPOINT_BYTES, SignedCheckpoint, Subject};
 use pyralog_runtime::file::FileLock;
 use pyralog_runtime::file::blocking::{self, Locking};
@@ -179,7 +179,7 @@ impl PartitionAuditState {
         let file = StateFile {
             log: self.log.clone(),
             batches: entries.len() as u64,
-            checkpoint: last.encode().chunks(32).map(hex).collect(),
+            checkpoint: last.encode().chunks(32).map(to_hex).collect(),
         };
         let text = serde_json::to_string_pretty(&file)
             .expect("strings and numbers always serialize to JSON");
@@ -196,7 +196,7 @@ impl PartitionAuditState {
     pub(super) fn save_evidence(&self, alarm: &Alarm) -> Result<Option<PathBuf>, Failure> {
         let Some(evidence) = &alarm.evidence else { return Ok(None) };
         let bytes = evidence.encode();
-        let name = &hex(blake3_of(&bytes).as_bytes())[..16];
+        let name = &to_hex(blake3_of(&bytes).as_bytes())[..16];
         let path = self.file.with_extension(format!("{name}.equivocation"));
         replace(&path, &bytes)?;
         Ok(Some(path))

@@ -9,12 +9,13 @@ use std::io::{BufReader, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use pyralog_formats::hex::to_hex;
 use pyralog_log::batch::{Batch, BatchHeader, HEADER_BYTES};
 use pyralog_log::ids::Offset;
 use pyralog_log::limits::BATCH_BYTES_MAX;
 use pyralog_runtime::file::blocking;
 
-use super::manifest::{BatchFile, to_hex};
+use super::manifest::BatchFile;
 use crate::exit::Failure;
 use crate::limits::READ_BYTES;
 

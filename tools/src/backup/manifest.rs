@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use pyralog_formats::hex::from_hex;
 use pyralog_log::ids::LogId;
 use pyralog_log::merkle::nodes_before;
 use pyralog_log::proof::checkpoint::CHECKPOINT_BYTES;
@@ -427,27 +428,6 @@ impl CounterBackup {
         let named = CounterMode::NAMES.iter().find(|(_, name)| *name == self.mode);
         named.map(|(mode, _)| *mode).ok_or_else(|| format!("mode {} is unknown", self.mode))
     }
-}
-
-/// Encodes bytes as hex digits.
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
-    }
-    text
-}
-
-/// Decodes hex digits into bytes. Returns `None` if `text` is not valid hex.
-pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes();
-    if !digits.len().is_multiple_of(2) {
-        return None;
-    }
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let pair = |pair: &[u8]| u8::try_from(digit(pair[0])? * 16 + digit(pair[1])?).ok();
-    digits.chunks(2).map(pair).collect()
 }
 
 #[cfg(test)]

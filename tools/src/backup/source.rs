@@ -10,6 +10,7 @@ use pyralog_client::blocking::Client;
 use pyralog_client::{
     ClientError, ErrorCode, LogDescription, LogStorage, PartitionId, ReadLevel, StartFrom,
 };
+use pyralog_formats::hex::to_hex;
 use pyralog_shard::catalog::{self, Accounts, Command};
 use pyralog_wire::message::{
     CatalogExport, CatalogSection, CounterConfig, ExportedLog, SpaceConfig,
@@ -17,7 +18,7 @@ use pyralog_wire::message::{
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, SCHEMAS_LOG, VIEWS_LOG};
 use pyralog_wire::rights::{Grant, Permission, Rights, Scope};
 
-use super::manifest::{CounterBackup, Replication, to_hex};
+use super::manifest::{CounterBackup, Replication};
 use crate::args::BackupArgs;
 use crate::connect::{Connected, explain};
 use crate::exit::Failure;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use pyralog_client::blocking::{Client, StoredReader};
 use pyralog_client::{PartitionId, Stored};
+use pyralog_formats::hex::from_hex;
 use pyralog_log::batch::{Batch, BatchHeader, HEADER_BYTES, Item, Items};
 use pyralog_runtime::file::blocking;
 use pyralog_seq::scarab::ScarabId;
@@ -15,7 +16,7 @@ use super::files::{
     PartialBatchFile, backup_partition_dir, continues, failed, name, offset, parse_name, part_name,
     walk, walk_each,
 };
-use super::manifest::{BatchFile, PartitionBackup, from_hex};
+use super::manifest::{BatchFile, PartitionBackup};
 use crate::connect::explain;
 use crate::exit::Failure;
 use crate::limits::BACKUP_FILE_BYTES;

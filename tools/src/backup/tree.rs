@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use pyralog_client::blocking::Client;
 use pyralog_client::{LogDescription, PartitionId, TreeState};
+use pyralog_formats::hex::to_hex;
 use pyralog_log::batch::{BatchHeader, BodyKind};
 use pyralog_log::limits::MERKLE_NODES_READ_MAX;
 use pyralog_log::merkle::{
@@ -20,7 +21,7 @@ use pyralog_log::proof::Checkpoint;
 use pyralog_runtime::file::blocking;
 
 use super::files::{failed, parse_range};
-use super::manifest::{NodeFile, TreeBackup, to_hex};
+use super::manifest::{NodeFile, TreeBackup};
 use super::take::BackupTarget;
 use crate::connect::explain;
 use crate::exit::Failure;

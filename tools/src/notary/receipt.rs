@@ -3,8 +3,8 @@
 use std::io::Read;
 use std::path::Path;
 
+use pyralog_formats::hex::{from_hex, to_hex};
 use pyralog_log::merkle::{ConsistencyProof, Hash};
-use pyralog_log::proof::key::hex;
 use pyralog_log::proof::{Committed, Receipt, RecordProof, SignedCheckpoint};
 use serde::{Deserialize, Serialize};
 
@@ -88,18 +88,18 @@ fn parse(text: &str) -> Result<Receipt, String> {
 /// Serializes a receipt to JSON text.
 pub(super) fn render(receipt: &Receipt) -> String {
     let before = receipt.before.as_ref().map(|(before, proof)| BeforeFile {
-        checkpoint: hex(&before.encode()),
-        consistency: hex(&proof.encode()),
+        checkpoint: to_hex(&before.encode()),
+        consistency: to_hex(&proof.encode()),
     });
     let file = ReceiptFile {
         format: FORMAT.to_owned(),
         name: receipt.committed.name.clone(),
         note: receipt.committed.note.clone(),
         length: receipt.committed.length,
-        blake3: hex(&receipt.committed.hash),
-        salt: hex(&receipt.committed.salt),
-        record_proof: hex(&receipt.proof.encode()),
-        checkpoint: hex(&receipt.checkpoint.encode()),
+        blake3: to_hex(&receipt.committed.hash),
+        salt: to_hex(&receipt.committed.salt),
+        record_proof: to_hex(&receipt.proof.encode()),
+        checkpoint: to_hex(&receipt.checkpoint.encode()),
         before,
     };
     let mut text =
@@ -122,13 +122,7 @@ fn hash(field: &str, digits: &str) -> Result<[u8; 32], String> {
 
 /// Decodes hex digits into bytes.
 fn bytes(field: &str, digits: &str) -> Result<Vec<u8>, String> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (pairs, rest) = digits.as_bytes().as_chunks::<2>();
-    let byte = |pair: &[u8; 2]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
-    let bytes: Option<Vec<u8>> = pairs.iter().map(byte).collect();
-    bytes
-        .filter(|_| rest.is_empty())
-        .ok_or_else(|| format!("{field} is not pairs of hexadecimal digits"))
+    from_hex(digits).ok_or_else(|| format!("{field} is not pairs of hexadecimal digits"))
 }
 
 #[cfg(test)]

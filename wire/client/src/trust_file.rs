@@ -22,7 +22,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use pyralog_formats::proof::key::hex;
+use pyralog_formats::hex::{from_hex, to_hex};
 use pyralog_formats::proof::{CHECKPOINT_BYTES, Stated, Subject};
 use tokio::sync::{mpsc, oneshot};
 
@@ -80,7 +80,7 @@ impl TrustFile {
                 "# {name}, partition {partition}: {} batches, the offsets below {}\n{name} {}",
                 checkpoint.tree_size,
                 checkpoint.end_offset,
-                hex(&stated.encode())
+                to_hex(&stated.encode())
             )
             .expect("writing to a string cannot fail");
         }
@@ -169,12 +169,7 @@ impl TrustFile {
 
 /// Decodes hexadecimal digits. Returns `None` if they are invalid or longer than a checkpoint.
 fn unhex(digits: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (pairs, rest) = digits.as_bytes().as_chunks::<2>();
-    if !rest.is_empty() || pairs.len() > CHECKPOINT_BYTES {
-        return None;
-    }
-    pairs.iter().map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect()
+    from_hex(digits).filter(|bytes| bytes.len() <= CHECKPOINT_BYTES)
 }
 
 fn failed(path: &Path, problem: String) -> ClientError {
@@ -355,14 +350,14 @@ mod tests {
         assert_eq!(said, "line 2 is not a log name followed by a checkpoint");
         let mut forged = checkpoint(0, 1).sign(&NodeKey::from_seed(&[1; 32])).encode();
         forged[60] ^= 1;
-        let said = checked(format!("{FORMAT}\nx {}\n", hex(&forged)));
+        let said = checked(format!("{FORMAT}\nx {}\n", to_hex(&forged)));
         assert_eq!(said, "line 2: the signature of the checkpoint is false");
-        let line = format!("x {}", hex(&checkpoint(0, 1).encode()));
+        let line = format!("x {}", to_hex(&checkpoint(0, 1).encode()));
         let said = checked(format!("{FORMAT}\n{line}\n{line}\n"));
         assert_eq!(said, "line 3: the partition is listed twice");
         let mut again = checkpoint(1, 1);
         again.log = LogId::new(8);
-        let said = checked(format!("{FORMAT}\n{line}\nx {}\n", hex(&again.encode())));
+        let said = checked(format!("{FORMAT}\n{line}\nx {}\n", to_hex(&again.encode())));
         assert!(said.starts_with("line 3: it remembers another log `x`"), "{said}");
     }
 }

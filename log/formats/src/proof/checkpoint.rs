@@ -291,7 +291,7 @@ fn array_at<const LEN: usize>(bytes: &[u8], at: usize) -> [u8; LEN] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proof::key::hex;
+    use crate::hex::to_hex;
 
     fn checkpoint() -> Checkpoint {
         Checkpoint {
@@ -317,11 +317,11 @@ mod tests {
             4400000000000000 5500000000000000 6600000000000000 \
             7777777777777777777777777777777777777777777777777777777777777777 8800000000000000 \
             9999999999999999999999999999999999999999999999999999999999999999";
-        assert_eq!(hex(&checkpoint().encode()), statement.replace(' ', ""));
+        assert_eq!(to_hex(&checkpoint().encode()), statement.replace(' ', ""));
         let signed = checkpoint().sign(&key(7));
         let bytes = signed.encode();
         assert_eq!(
-            hex(&bytes[128..160]),
+            to_hex(&bytes[128..160]),
             "ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c"
         );
         assert_eq!(SignedCheckpoint::decode(&bytes), Ok(signed));

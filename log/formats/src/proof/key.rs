@@ -8,6 +8,7 @@ use std::fmt;
 
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 
+use crate::hex::to_hex;
 use crate::layout::{Builder, Fields, FormatError};
 
 /// Length of a public or secret key in bytes.
@@ -95,7 +96,7 @@ impl PublicKey {
     /// Returns a short fingerprint for manual comparison: 16 hexadecimal digits in groups of four.
     #[must_use]
     pub fn fingerprint(self) -> String {
-        let digits = hex(&blake3::derive_key(FINGERPRINT_CONTEXT, &self.to_bytes())[..8]);
+        let digits = to_hex(&blake3::derive_key(FINGERPRINT_CONTEXT, &self.to_bytes())[..8]);
         [&digits[..4], &digits[4..8], &digits[8..12], &digits[12..]].join("-")
     }
 
@@ -110,7 +111,7 @@ impl PublicKey {
 
 impl fmt::Display for PublicKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.pad(&hex(&self.to_bytes()))
+        formatter.pad(&to_hex(&self.to_bytes()))
     }
 }
 
@@ -178,16 +179,6 @@ impl fmt::Debug for NodeKey {
     }
 }
 
-/// Formats `bytes` as lowercase hexadecimal digits.
-#[must_use]
-pub fn hex(bytes: &[u8]) -> String {
-    use fmt::Write;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
-        text
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -205,7 +196,7 @@ mod tests {
     #[test]
     fn a_key_signs_as_rfc_8032_says() {
         assert_eq!(key().public().to_string(), PUBLIC);
-        assert_eq!(hex(&key().sign(b"")), EMPTY_SIGNED);
+        assert_eq!(to_hex(&key().sign(b"")), EMPTY_SIGNED);
         assert!(key().public().verifies(b"", &key().sign(b"")));
         assert!(!key().public().verifies(b"x", &key().sign(b"")));
     }

@@ -13,6 +13,7 @@ use futures_util::StreamExt;
 use futures_util::future::{LocalBoxFuture, pending, select};
 use futures_util::stream::FuturesUnordered;
 use pyralog_links::LinkError;
+use pyralog_log::backoff::Backoff;
 use pyralog_log::ids::Epoch;
 use pyralog_log::limits::MERKLE_NODES_READ_MAX;
 use pyralog_log::merkle::{NODE_BYTES, Node};
@@ -27,9 +28,8 @@ use pyralog_wire::message::{CopyTree, HandOverKey, KeepCheckpoint};
 use super::Cluster;
 use crate::shard::Shard;
 
-/// The backoff after the first failed call. It doubles with each further failure.
-const CHECKPOINT_BACKOFF_MIN: Duration = Duration::from_millis(10);
-const CHECKPOINT_BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The backoff between failed calls.
+const BACKOFF: Backoff = Backoff { min: Duration::from_millis(10), max: Duration::from_secs(5) };
 /// Failures are logged once the backoff reaches this value, because a few failures are normal during an election.
 const CHECKPOINT_BACKOFF_LOGGED: Duration = Duration::from_secs(1);
 
@@ -93,14 +93,12 @@ impl CheckpointReplicator {
         if let Err(error) = partition.lead_checkpoints(self.epoch, before) {
             tracing::debug!(partition = %self.key, %error, "cannot create signed checkpoints");
         }
-        let mut pause = CHECKPOINT_BACKOFF_MIN;
-        for from in self.others().iter().cycle() {
+        for (attempt, from) in (1..).zip(self.others().iter().cycle()) {
             if !partition.lacks_nodes() {
                 return;
             }
             copy_tree(&self.shard, partition, self.key, *from).await;
-            time::sleep(pause).await;
-            pause = (pause * 2).min(CHECKPOINT_BACKOFF_MAX);
+            time::sleep(BACKOFF.delay_without_jitter(attempt)).await;
         }
     }
 
@@ -131,8 +129,10 @@ impl CheckpointReplicator {
         let keep = KeepCheckpoint { log, partition, epoch: self.epoch, checkpoint };
         Box::pin(async move {
             let links = shard.links.as_ref().expect("the node belongs to a cluster");
-            let mut pause = CHECKPOINT_BACKOFF_MIN;
+            let mut attempt = 0;
             loop {
+                attempt += 1;
+                let pause = BACKOFF.delay_without_jitter(attempt);
                 let problem = match links.call(node, keep.clone().into(), Vec::new()).await {
                     Ok(reply) => match decode(&reply.response) {
                         Ok(kept) => return (node, kept),
@@ -146,7 +146,6 @@ impl CheckpointReplicator {
                     tracing::warn!(%log, %partition, %node, problem, "a replica did not store a signed checkpoint; will retry");
                 }
                 time::sleep(pause).await;
-                pause = (pause * 2).min(CHECKPOINT_BACKOFF_MAX);
             }
         })
     }
@@ -223,8 +222,10 @@ impl Cluster {
     /// take part.
     pub(crate) async fn fetch_signing_key(&self) -> NodeKey {
         self.broadcast_member_addresses();
-        let mut pause = CHECKPOINT_BACKOFF_MIN;
+        let mut attempt = 0;
         loop {
+            attempt += 1;
+            let pause = BACKOFF.delay_without_jitter(attempt);
             let members = self.first.borrow().members.clone();
             for to in
                 members.iter().map(|it| NodeId::new(it.node)).filter(|to| *to != self.host.node)
@@ -244,7 +245,6 @@ impl Cluster {
                 }
             }
             time::sleep(pause).await;
-            pause = (pause * 2).min(CHECKPOINT_BACKOFF_MAX);
         }
     }
 }

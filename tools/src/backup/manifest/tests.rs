@@ -1,5 +1,6 @@
 //! Tests that the manifest matches its golden file and that any modification is rejected.
 
+use pyralog_formats::hex::to_hex;
 use pyralog_log::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
 use pyralog_log::proof::NodeKey;
 use pyralog_wire::LogConfig;
@@ -174,11 +175,4 @@ fn a_later_version_is_called_one() {
     let text = String::from_utf8(manifest().encode()).unwrap();
     let later = text.replace("PYRALOG-BACKUP 1", "PYRALOG-BACKUP 3");
     assert!(Manifest::decode(later.as_bytes()).unwrap_err().contains("version 3"));
-}
-
-#[test]
-fn hex_is_read_as_it_is_written() {
-    let bytes: Vec<u8> = (0..=255).collect();
-    assert_eq!(from_hex(&to_hex(&bytes)), Some(bytes));
-    assert_eq!((from_hex("abc"), from_hex("zz")), (None, None));
 }

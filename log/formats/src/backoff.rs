@@ -12,7 +12,7 @@ use fastrand::Rng;
 ///
 /// ```
 /// use std::time::Duration;
-/// use pyralog_client::backoff::Backoff;
+/// use pyralog_formats::backoff::Backoff;
 ///
 /// let backoff = Backoff { min: Duration::from_millis(10), max: Duration::from_secs(1) };
 /// let mut rng = fastrand::Rng::with_seed(7);
@@ -34,12 +34,18 @@ impl Backoff {
         if failures == 0 {
             return Duration::ZERO;
         }
-        // Cap the factor at 2^31 to avoid overflow. At that factor, any realistic `min` already exceeds `max`.
-        let factor = 1_u32.checked_shl(failures - 1).unwrap_or(1 << 31);
-        let whole = self.min.saturating_mul(factor).min(self.max);
-        let half = whole / 2;
+        let half = self.delay_without_jitter(failures) / 2;
         let spread = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX);
         half + Duration::from_nanos(rng.u64(0..=spread))
+    }
+
+    /// Returns the longest delay after `failures` consecutive failures, or zero if there were none. It suits callers
+    /// that are too few to need jitter, such as the nodes of a cluster.
+    #[must_use]
+    pub fn delay_without_jitter(&self, failures: u32) -> Duration {
+        let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
+        // Cap the factor at 2^31 to avoid overflow. At that factor, any realistic `min` already exceeds `max`.
+        self.min.saturating_mul(1 << doublings.min(31)).min(self.max)
     }
 }
 
@@ -55,6 +61,7 @@ mod tests {
         let mut rng = Rng::with_seed(1);
         for (failures, whole) in [(1, 10), (2, 20), (3, 40), (4, 80), (5, 100), (40, 100)] {
             let whole = Duration::from_millis(whole);
+            assert_eq!(BACKOFF.delay_without_jitter(failures), whole);
             for _ in 0..100 {
                 let delay = BACKOFF.delay(failures, &mut rng);
                 assert!((whole / 2..=whole).contains(&delay), "{failures}: {delay:?}");
