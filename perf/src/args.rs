@@ -8,9 +8,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use pyralog_text::exit::Failure;
 use serde::Serialize;
 
-use crate::failure::Failure;
 use crate::scenario::{
     Compression, Driver, DurabilityLevel, Partitioner, Proofs, Storage, Workload,
 };
@@ -366,9 +366,9 @@ impl KeyArgs {
 /// Parses a list of CPUs, such as `0,2-3`.
 ///
 /// # Errors
-/// Returns [`Failure::Usage`] if `text` is not a valid list, or if it contains a CPU that is not in `allowed`.
+/// Returns [`Failure::usage`] if `text` is not a valid list, or if it contains a CPU that is not in `allowed`.
 pub(crate) fn cpu_list(flag: &str, text: &str, allowed: &[u32]) -> Result<Vec<u32>, Failure> {
-    let wrong = |why: String| Failure::Usage(format!("--{flag} {text}: {why}"));
+    let wrong = |why: String| Failure::usage(format!("--{flag} {text}: {why}"));
     let mut cpus = Vec::new();
     for part in text.split(',').map(str::trim) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));

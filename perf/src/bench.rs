@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context as _;
 use pyralog_client::{Security, Tls};
+use pyralog_text::exit::Failure;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::args::{BenchArgs, BenchCommand, PlacementArgs, RunArgs, cpu_list};
 use crate::clock::unix_us;
 use crate::driver::connection::raise_file_limit;
 use crate::environment;
-use crate::failure::Failure;
 use crate::limits::SCENARIO_BYTES_MAX;
 use crate::live::ProgressDisplay;
 use crate::result::{Ceiling, FORMAT, ResultFile, Run};
@@ -119,9 +119,9 @@ impl BenchHost {
         &self.all_cpus
     }
 
-    /// Returns `Failure::Interrupted` if a signal was received.
+    /// Returns an interruption if a signal was received.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        if self.interrupted.load(Ordering::Relaxed) { Err(Failure::Interrupted) } else { Ok(()) }
+        if self.interrupted.load(Ordering::Relaxed) { Err(Failure::interrupted()) } else { Ok(()) }
     }
 
     /// Starts a server for a scenario.
@@ -207,11 +207,11 @@ fn run_scenario_command(args: &RunArgs, form: OutputFormat) -> Result<(), Failur
 fn security(args: &RunArgs, scenario: &Scenario) -> Result<Security, Failure> {
     let Some(ca) = &args.ca else { return Ok(Security::default()) };
     if scenario.driver == Driver::Frames || scenario.idle_connections > 0 {
-        return Err(Failure::Usage(
-            "--ca: the frames driver and idle connections do not support TLS".into(),
+        return Err(Failure::usage(
+            "--ca: the frames driver and idle connections do not support TLS",
         ));
     }
-    let tls = Tls::trusting(ca).map_err(|error| Failure::Usage(error.to_string()))?;
+    let tls = Tls::trusting(ca).map_err(|error| Failure::usage(error.to_string()))?;
     Ok(Security::default().with_tls(tls))
 }
 
@@ -285,14 +285,14 @@ fn read_scenario(args: &RunArgs) -> Result<Scenario, Failure> {
     let path = Path::new(name);
     if !path.exists() {
         let names: Vec<&str> = built_ins().iter().map(|built_in| built_in.name).collect();
-        return Err(Failure::Usage(format!(
+        return Err(Failure::usage(format!(
             "{name} is neither a built-in scenario nor a file; the built-in scenarios are {}",
             names.join(", ")
         )));
     }
-    let unreadable = |error: std::io::Error| Failure::Usage(format!("cannot read {name}: {error}"));
+    let unreadable = |error: std::io::Error| Failure::usage(format!("cannot read {name}: {error}"));
     if std::fs::metadata(path).map_err(unreadable)?.len() > SCENARIO_BYTES_MAX {
-        return Err(Failure::Usage(format!("{name} is too large to be a scenario")));
+        return Err(Failure::usage(format!("{name} is too large to be a scenario")));
     }
     let text = std::fs::read_to_string(path).map_err(unreadable)?;
     Scenario::read(&text, args.keys.table())

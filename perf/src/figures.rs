@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use pyralog_formats::quantity::many;
+use pyralog_text::exit::Failure;
 use serde::Serialize;
 
 use crate::bench::OutputFormat;
-use crate::failure::Failure;
 use crate::statistics::{median, spread};
 use crate::summary;
 

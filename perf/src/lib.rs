@@ -25,7 +25,6 @@ mod clock;
 pub mod compare;
 mod driver;
 pub mod environment;
-mod failure;
 mod figures;
 mod life;
 pub mod limits;
@@ -55,4 +54,3 @@ pub mod words;
 
 pub use args::{BenchArgs, BenchCommand};
 pub use bench::{OutputFormat, run};
-pub use failure::Failure;

@@ -14,10 +14,10 @@ mod tier;
 use std::time::Duration;
 
 use clap::ValueEnum as _;
+use pyralog_text::exit::Failure;
 
 use crate::args::{LifeArgs, LifePart};
 use crate::bench::{BenchHost, OutputFormat};
-use crate::failure::Failure;
 use crate::figures::Figures;
 use crate::live::ProgressDisplay;
 

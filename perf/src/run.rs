@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use pyralog_client::{Client, Security};
 use pyralog_formats::quantity::{bytes, many, nanoseconds, ns_human, to_f64};
+use pyralog_text::exit::Failure;
 
 use crate::driver::client::{connect_with, recreate, remove};
 use crate::driver::lookup::write_keys;
-use crate::failure::Failure;
 use crate::limits::{MEASURE_MAX, STEP_DRAIN_MAX, STEPS_MAX};
 use crate::live::ProgressDisplay;
 use crate::result::{Run, Step};
@@ -54,7 +54,7 @@ impl RunTarget {
     }
 
     fn check(&self) -> Result<(), Failure> {
-        if self.interrupted.load(Ordering::Relaxed) { Err(Failure::Interrupted) } else { Ok(()) }
+        if self.interrupted.load(Ordering::Relaxed) { Err(Failure::interrupted()) } else { Ok(()) }
     }
 }
 

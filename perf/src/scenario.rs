@@ -12,13 +12,12 @@ mod words;
 
 use std::time::Duration;
 
+use pyralog_text::exit::Failure;
 use serde::{Deserialize, Serialize};
 
 pub use arrivals::{Arrivals, Keys, Payload, Sizes};
 pub use builtin::{BuiltIn, built_in, built_ins};
 pub use words::{Compression, Driver, DurabilityLevel, Partitioner, Proofs, Storage, Workload};
-
-use crate::failure::Failure;
 
 /// A benchmark scenario. Invariant after [`Scenario::read`]: every value is in range, and the values are consistent
 /// with each other.
@@ -165,10 +164,10 @@ impl Scenario {
     /// Parses a scenario from the TOML in `text`, with `overrides` applied.
     ///
     /// # Errors
-    /// [`Failure::Usage`]: an unknown key, a value outside its range, or values that do not agree.
+    /// [`Failure::usage`]: an unknown key, a value outside its range, or values that do not agree.
     pub fn read(text: &str, overrides: toml::Table) -> Result<Self, Failure> {
-        let usage = |problem: String| Failure::Usage(format!("invalid scenario: {problem}"));
-        let mut table: toml::Table = text.parse().map_err(|error| usage(format!("{error}")))?;
+        let usage = |problem: String| Failure::usage(format!("invalid scenario: {problem}"));
+        let mut table = text.parse::<toml::Table>().map_err(|error| usage(error.to_string()))?;
         table.extend(overrides);
         let in_a_line = |error: toml::de::Error| error.to_string().trim_end().replace('\n', " ");
         let scenario: Self = table.try_into().map_err(|error| usage(in_a_line(error)))?;

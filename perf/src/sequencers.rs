@@ -8,9 +8,10 @@
 mod local;
 mod served;
 
+use pyralog_text::exit::Failure;
+
 use crate::args::SeqArgs;
 use crate::bench::{BenchHost, OutputFormat};
-use crate::failure::Failure;
 use crate::figures::Figures;
 use crate::live::ProgressDisplay;
 use crate::scenario::Scenario;

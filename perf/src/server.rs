@@ -8,13 +8,13 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use anyhow::{Context as _, anyhow, bail};
 use pyralog_formats::quantity::{duration_exact, size_exact};
+use pyralog_text::exit::Failure;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde::Deserialize;
 use tempfile::TempDir;
 
 use crate::clock::{Clock, pause};
-use crate::failure::Failure;
 use crate::limits::SERVER_STOP_MAX;
 use crate::scenario::{Scenario, Storage};
 
@@ -64,9 +64,9 @@ pub(crate) struct Server {
 pub(crate) fn parent(given: Option<&Path>, allow_tmpfs: bool) -> Result<PathBuf, Failure> {
     if let Some(given) = given {
         std::fs::create_dir_all(given)
-            .map_err(|error| Failure::Usage(format!("cannot use {}: {error}", given.display())))?;
+            .map_err(|error| Failure::usage(format!("cannot use {}: {error}", given.display())))?;
         if in_memory(given) && !allow_tmpfs {
-            return Err(Failure::Usage(format!(
+            return Err(Failure::usage(format!(
                 "{} is in memory (tmpfs), where a synced write costs nothing: set --data-dir to a \
                  directory on a disk, or pass --allow-tmpfs to measure it anyway",
                 given.display()
@@ -77,7 +77,7 @@ pub(crate) fn parent(given: Option<&Path>, allow_tmpfs: bool) -> Result<PathBuf,
     let candidates = [std::env::temp_dir(), PathBuf::from(".")];
     let found = candidates.iter().find(|path| allow_tmpfs || !in_memory(path));
     found.cloned().ok_or_else(|| {
-        Failure::Usage(format!(
+        Failure::usage(format!(
             "{} is in memory (tmpfs), where a synced write costs nothing: set --data-dir to a directory on a disk",
             candidates[0].display()
         ))
@@ -206,7 +206,7 @@ fn not_started(status: ExitStatus, log: &str) -> Failure {
     };
     let message = format!("the server did not start: {}", error.message);
     // The server's settings come from the scenario, so its usage error is also a usage error of the benchmark.
-    if error.status == "usage" { Failure::Usage(message) } else { anyhow!(message).into() }
+    if error.status == "usage" { Failure::usage(message) } else { anyhow!(message).into() }
 }
 
 /// Runs `start` with this thread pinned to `cpus`, so that the threads and processes that it spawns inherit them.

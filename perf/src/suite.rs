@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use pyralog_formats::quantity::to_f64;
+use pyralog_text::exit::Failure;
 
 use crate::args::{CeilingArgs, PlacementArgs};
 use crate::bench::{BenchHost, OutputFormat, file, on_own_server};
 use crate::ceiling::{self, CeilingOptions};
 use crate::clock::unix_us;
-use crate::failure::Failure;
 use crate::limits::RATE_MIN;
 use crate::live::ProgressDisplay;
 use crate::result::{Ceiling, Run};

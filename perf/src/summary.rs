@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use pyralog_formats::quantity::{bytes, many, ns_human, percent, to_f64};
+use pyralog_text::exit::Failure;
 
 use crate::args::{CompareArgs, PlacementArgs, ReportArgs};
 use crate::bench::OutputFormat;
 use crate::compare::Measure;
-use crate::failure::Failure;
 use crate::result::{ResourceUsage, ResultFile, Run, Share, Unit};
 use crate::table::Table;
 use crate::{bottleneck, ceiling, compare, page, result_file, store, words};
@@ -63,7 +63,7 @@ pub(crate) fn write(
     if invalid.is_empty() {
         return Ok(());
     }
-    Err(Failure::Failed(anyhow::anyhow!("some runs are invalid: {}", invalid.join("; "))))
+    Err(Failure::failed(format!("some runs are invalid: {}", invalid.join("; "))))
 }
 
 /// Writes the compact form of a result to `path`.
@@ -89,7 +89,7 @@ pub(crate) fn compare(args: &CompareArgs, form: OutputFormat) -> Result<(), Fail
 pub(crate) fn report(args: &ReportArgs, form: OutputFormat) -> Result<(), Failure> {
     if args.files.len() > page::FILES_MAX {
         let most = page::FILES_MAX;
-        return Err(Failure::Usage(format!("a page shows at most {most} results")));
+        return Err(Failure::usage(format!("a page shows at most {most} results")));
     }
     let files: Vec<ResultFile> =
         args.files.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
@@ -105,7 +105,7 @@ pub(crate) fn report(args: &ReportArgs, form: OutputFormat) -> Result<(), Failur
 }
 
 fn read(path: &Path) -> Result<ResultFile, Failure> {
-    result_file::read(path).map_err(|error| Failure::Usage(error.to_string()))
+    result_file::read(path).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Returns a separate result directory for each invocation, named after its start time.

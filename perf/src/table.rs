@@ -1,6 +1,6 @@
 //! Tables of results, rendered as aligned text or as HTML.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 /// A header and rows of equal length. The first and last columns are left-aligned text, and the columns between them
 /// are right-aligned numbers.
@@ -41,22 +41,11 @@ impl Table {
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let last = self.rows[0].len() - 1;
-        let width = |column: usize| self.rows.iter().map(|row| row[column].chars().count()).max();
-        let widths: Vec<usize> = (0..=last).map(|column| width(column).unwrap_or(0)).collect();
-        for (at, row) in self.rows.iter().enumerate() {
-            let mut line = String::new();
-            for (column, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-                match column {
-                    0 => write!(line, "{cell:<width$}")?,
-                    _ if column == last => write!(line, "  {cell}")?,
-                    _ => write!(line, "  {cell:>width$}")?,
-                }
-            }
-            let end = if at + 1 < self.rows.len() { "\n" } else { "" };
-            write!(f, "{}{end}", line.trim_end())?;
-        }
-        Ok(())
+        let header: Vec<&str> = self.rows[0].iter().map(String::as_str).collect();
+        let is_numeric = |column| column > 0 && column + 1 < header.len();
+        f.write_str(
+            &pyralog_text::table::lines(&header, &self.rows[1..], None, is_numeric).join("\n"),
+        )
     }
 }
 

@@ -5,38 +5,10 @@ use std::fmt::Write as _;
 use datafusion::common::{Column, DataFusionError, Diagnostic, SchemaError};
 use datafusion::sql::sqlparser::parser::ParserError;
 use pyralog_client::{ClientError, ErrorCode, ErrorReply};
+pub use pyralog_text::exit::Status;
 use serde_json::{Value, json};
 
 use crate::error::{Misfit, cause};
-
-/// The exit codes, which are those of `pyralog`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
-    /// Done.
-    Ok = 0,
-    /// Something failed.
-    Failure = 1,
-    /// Wrong usage, settings or SQL; nothing was attempted.
-    Usage = 2,
-    /// No server answered.
-    Unavailable = 3,
-    /// Stopped by Ctrl-C.
-    Interrupted = 130,
-}
-
-impl Status {
-    /// A stable word for programs.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Failure => "failure",
-            Self::Usage => "usage",
-            Self::Unavailable => "unavailable",
-            Self::Interrupted => "interrupted",
-        }
-    }
-}
 
 /// A place in the SQL: line and column from 1, and how many characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,6 +11,7 @@ use pyralog_client::{Account, AccountKind, ChangeAccount, Grant, Quota, Timestam
 use pyralog_formats::quantity::{parse_duration, parse_size};
 use pyralog_runtime::file::blocking;
 use pyralog_shard::DataConfig;
+use pyralog_text::exit::Failure;
 use pyralog_wire::name::{self, MACHINE_ACCOUNT, MACHINE_FILE};
 use pyralog_wire::scram::MachineLogin;
 use serde_json::json;
@@ -21,7 +22,6 @@ use crate::args::{
 };
 use crate::connect::{Connected, connect, connect_as, explain, servers};
 use crate::credentials::{self, Credentials};
-use crate::exit::Failure;
 use crate::output::{Output, Tone, plain};
 use crate::session::Session;
 

@@ -15,12 +15,12 @@ use pyralog_log::ids::Offset;
 use pyralog_log::proof::auditor::{Alarm, Auditor, Coverage, Kind};
 use pyralog_log::proof::{PublicKey, Subject, Trust};
 use pyralog_runtime::file::FileLock;
+use pyralog_text::exit::{Failure, Status};
 use pyralog_wire::Integrity;
 use serde_json::{Value, json};
 
 use crate::args::AuditArgs;
 use crate::connect::{connect, explain};
-use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone, plain};
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::session::Session;

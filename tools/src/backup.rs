@@ -23,11 +23,11 @@ use pyralog_formats::quantity::{bytes_human, counted, seconds_human};
 use pyralog_runtime::file::FileLock;
 use pyralog_runtime::file::blocking::{self, Locking};
 use pyralog_shard::catalog::{self, Command};
+use pyralog_text::exit::Failure;
 use serde_json::json;
 
 use crate::args::{BackupArgs, BackupCommand};
 use crate::connect::{Connected, connect, explain};
-use crate::exit::Failure;
 use crate::id_command::issued_unix_ms;
 use crate::limits::{BACKUP_ID_MARGIN_MS, LOCK_BYTES_MAX};
 use crate::output::{Output, Tone};

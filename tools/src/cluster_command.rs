@@ -11,6 +11,7 @@ use pyralog_shard::data_dir::ExpectedOwner;
 use pyralog_shard::data_dir::membership::{self, JoiningNode};
 use pyralog_shard::data_dir::offline::recover::RecoveryMode;
 use pyralog_shard::{DataConfig, ServerConfig};
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::{
@@ -18,7 +19,6 @@ use crate::args::{
     ClusterTokenArgs,
 };
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::session::Session;
 use crate::stopwatch::pause;

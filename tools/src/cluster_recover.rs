@@ -4,9 +4,9 @@ use std::path::Path;
 
 use pyralog_log::ids::Offset;
 use pyralog_shard::data_dir::offline::recover::{RecoveryMode, RecoveryReport, recover};
+use pyralog_text::exit::Failure;
 use serde_json::json;
 
-use crate::exit::Failure;
 use crate::inspect::end_on_disk;
 use crate::output::{Output, Tone};
 

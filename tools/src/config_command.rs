@@ -1,9 +1,9 @@
 //! `pyralog config`: prints, shows and validates settings.
 
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::{ConfigCommand, ValidateArgs};
-use crate::exit::Failure;
 use crate::machine;
 use crate::output::{Output, Tone};
 use crate::session::{Session, read_settings};

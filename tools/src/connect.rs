@@ -6,6 +6,7 @@ use std::time::Duration;
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientConfig, ClientError, ErrorCode, Security, Tls};
 use pyralog_formats::quantity::{duration_exact, parse_duration};
+use pyralog_text::exit::{Failure, Status};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -13,7 +14,6 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::args::{ClientArgs, DurabilityArg};
 use crate::credentials::Credentials;
-use crate::exit::{Failure, Status};
 use crate::output::Output;
 use crate::session::Session;
 use crate::settings::{ClientTls, Settings};

@@ -19,11 +19,11 @@ use pyralog_client::{
 };
 use pyralog_formats::quantity::counted;
 use pyralog_http::start::Start;
+use pyralog_text::exit::{Failure, Status};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::args::{ConsumeArgs, OutputFormat};
 use crate::connect::{connect, explain};
-use crate::exit::{Failure, Status};
 use crate::limits::WRITE_BYTES;
 use crate::output::{Output, Tone};
 use crate::session::Session;

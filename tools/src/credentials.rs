@@ -9,12 +9,12 @@ use std::{env, fmt, fs};
 
 use pyralog_runtime::file::blocking;
 use pyralog_runtime::rng;
+use pyralog_text::exit::Failure;
 use pyralog_wire::limits::PASSWORD_BYTES_MAX;
 use pyralog_wire::name;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::{Deserialize, Serialize};
 
-use crate::exit::Failure;
 use crate::limits::{CONFIG_FILE_BYTES_MAX, PASSWORD_BYTES_MIN};
 
 /// A user name and password.

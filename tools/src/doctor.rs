@@ -8,10 +8,10 @@ mod judge;
 mod probe;
 
 use pyralog_formats::quantity::counted;
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::DoctorArgs;
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::session::Session;
 

@@ -12,12 +12,12 @@ use pyralog_formats::quantity::{count_human, counted};
 use pyralog_http::start::Start;
 use pyralog_kafka::Malformed;
 use pyralog_kafka::members::{self, Member};
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::{GroupCommand, GroupListArgs, GroupNameArgs, GroupResetArgs};
 use crate::connect::{connect, explain};
 use crate::consume::{common_start_position, last};
-use crate::exit::Failure;
 use crate::output::{Output, Tone, plain};
 use crate::session::Session;
 

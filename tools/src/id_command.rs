@@ -6,12 +6,12 @@ use std::time::Duration;
 use pyralog_client::blocking::IdSource;
 use pyralog_client::{ClientError, ErrorCode, IdConfig, ScarabId};
 use pyralog_formats::moment::rfc3339;
+use pyralog_text::exit::Failure;
 use pyralog_wire::Retry;
 use serde_json::{Value, json};
 
 use crate::args::{IdCommand, IdDecodeArgs, IdFormat, IdNextArgs};
 use crate::connect::{Connected, connect, explain};
-use crate::exit::Failure;
 use crate::output::Output;
 use crate::session::Session;
 

@@ -18,9 +18,9 @@ use pyralog_log::ids::Offset;
 use pyralog_log::segment::parse_segment_name;
 use pyralog_runtime::file::blocking;
 use pyralog_shard::catalog::Catalog;
+use pyralog_text::exit::Failure;
 
 use crate::args::InspectArgs;
-use crate::exit::Failure;
 use crate::output::Output;
 use crate::session::Session;
 use files::unreadable;

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use pyralog_shard::DataConfig;
 use pyralog_shard::data_dir::node_key;
+use pyralog_text::exit::Failure;
 use serde_json::json;
 
 use crate::args::KeyArgs;
-use crate::exit::Failure;
 use crate::output::Tone;
 use crate::session::Session;
 

@@ -9,6 +9,7 @@ use pyralog_client::{ClientError, CreateSpace, Durability, KeyChange, SpaceConfi
 use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
 use pyralog_http::json_record::bytes_field;
 use pyralog_log::limits::VALUE_BYTES_MAX;
+use pyralog_text::exit::{Failure, Status};
 use serde_json::{Map, Value, json};
 
 use crate::args::{
@@ -16,7 +17,6 @@ use crate::args::{
     KvSpaceArgs,
 };
 use crate::connect::{connect, explain};
-use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone, plain};
 use crate::session::Session;
 

@@ -16,6 +16,7 @@ use pyralog_client::{
 };
 use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_exact, size_exact};
+use pyralog_text::exit::Failure;
 use pyralog_wire::Request;
 use pyralog_wire::message::SetReplicas;
 use pyralog_wire::name::is_internal;
@@ -23,7 +24,6 @@ use serde_json::{Value, json};
 
 use crate::args::{ClientArgs, DeleteArgs, ListArgs, LogCommand, ReplicaArgs};
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::session::Session;
 use usage::Usage;

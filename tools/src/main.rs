@@ -16,7 +16,6 @@ mod connect;
 mod consume;
 mod credentials;
 mod doctor;
-mod exit;
 mod group;
 mod id_command;
 mod inspect;
@@ -47,9 +46,9 @@ mod txn;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
+use pyralog_text::exit::{Failure, Status};
 
 use args::{Cli, Command, CompletionsArgs, GlobalArgs};
-use exit::{Failure, Status};
 use output::Output;
 use pyralog_client::ChangeAccount;
 use session::Session;

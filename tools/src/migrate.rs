@@ -18,12 +18,12 @@ use std::time::Duration;
 
 use pyralog_formats::quantity::counted;
 use pyralog_kafka::source::{Source, SourceError, Topology};
+use pyralog_text::exit::{Failure, Status};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::args::{MigrateCommand, MigrateKafkaArgs};
 use crate::connect::{check_address, connect};
-use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone, plain};
 use crate::progress::Progress;
 use crate::session::Session;

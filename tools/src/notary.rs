@@ -12,10 +12,10 @@ use pyralog_formats::hex::to_hex;
 use pyralog_formats::moment::rfc3339;
 use pyralog_log::proof::notary::hash_of;
 use pyralog_log::proof::{ProvenRecord, PublicKey, Receipt};
+use pyralog_text::exit::Failure;
 use serde_json::json;
 
 use crate::args::VerifyArgs;
-use crate::exit::Failure;
 use crate::output::{Output, Tone, plain};
 
 /// Runs `verify`.

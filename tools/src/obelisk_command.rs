@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 
 use pyralog_client::{ClientError, CounterConfig, CounterInfo, CounterMode, ErrorCode};
 use pyralog_formats::quantity::{bytes_human, count_human, duration_exact};
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::{
@@ -13,7 +14,6 @@ use crate::args::{
     CounterStatArgs, ObeliskCommand,
 };
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::session::Session;
 
@@ -287,7 +287,7 @@ mod tests {
         ];
         for args in wrong {
             let failure = counter_config_from_flags(&args).unwrap_err();
-            assert_eq!(failure.status(), crate::exit::Status::Usage, "{args:?}");
+            assert_eq!(failure.status(), pyralog_text::exit::Status::Usage, "{args:?}");
         }
         let unsafe_one = CounterCreateArgs { interval, ..asked(CounterModeArg::UnsafeInterval) };
         assert_eq!(

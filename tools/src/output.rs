@@ -8,16 +8,15 @@
 mod visible;
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, presets};
+use pyralog_text::exit::{Failure, Status};
+use pyralog_text::table::{self, GAP};
 use serde_json::{Value, json};
 use terminal_size::{Height, Width, terminal_size_of};
 
 use crate::args::ColorWhen;
-use crate::exit::{Failure, Status};
 pub(crate) use visible::plain;
 use visible::{for_terminal, json_text, message, visible, wrapped};
 
@@ -176,12 +175,13 @@ impl Output {
     fn columns(self, optional: &[&str], header: &[&str], rows: &[Vec<String>]) -> Vec<usize> {
         let mut columns: Vec<usize> = (0..header.len()).collect();
         let Some(width) = self.width else { return columns };
+        let gap = usize::from(GAP);
         let width_of = |at: usize| {
             let cells = rows.iter().map(|row| plain(&row[at]).chars().count());
-            cells.chain([header[at].len()]).max().unwrap_or(0) + GAP
+            cells.chain([header[at].len()]).max().unwrap_or(0) + gap
         };
         for title in optional {
-            if columns.iter().map(|at| width_of(*at)).sum::<usize>() <= usize::from(width) + GAP {
+            if columns.iter().map(|at| width_of(*at)).sum::<usize>() <= usize::from(width) + gap {
                 break;
             }
             columns.retain(|at| header[*at] != *title);
@@ -222,38 +222,17 @@ impl Output {
     }
 
     fn table_text(self, header: &[&str], rows: &[Vec<String>]) -> String {
-        let mut table = Table::new();
-        table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-        table.set_header(header);
-        for row in rows {
-            table.add_row(row);
+        let is_numeric = |column: usize| {
+            !rows.is_empty()
+                && rows.iter().all(|row| row.get(column).is_some_and(|cell| numeric(cell)))
+        };
+        let mut lines = table::lines(header, rows, self.width, is_numeric);
+        if let Some(first) = lines.first_mut() {
+            *first = self.paint(Tone::Strong, first);
         }
-        if let Some(width) = self.width {
-            table.set_width(width);
-            table.set_content_arrangement(ContentArrangement::Dynamic);
-        }
-        for (index, column) in table.column_iter_mut().enumerate() {
-            // Padding after the last column would make the line wrap.
-            column.set_padding((0, if index + 1 == header.len() { 0 } else { 2 }));
-            let numeric = rows.iter().all(|row| row.get(index).is_some_and(|cell| numeric(cell)));
-            if numeric && !rows.is_empty() {
-                column.set_cell_alignment(CellAlignment::Right);
-                column.set_constraint(ColumnConstraint::ContentWidth);
-            }
-        }
-        let mut text = String::new();
-        for (index, line) in table.lines().enumerate() {
-            let line = line.trim_end();
-            let line = if index == 0 { &self.paint(Tone::Strong, line) } else { line };
-            writeln!(text, "{line}").expect("writing to a String cannot fail");
-        }
-        text.truncate(text.trim_end_matches('\n').len());
-        text
+        lines.join("\n")
     }
 }
-
-/// Number of spaces between two columns.
-const GAP: usize = 2;
 
 /// Returns the terminal's width, or `None` if there is no terminal or it reports no width.
 fn columns(size: Option<(Width, Height)>) -> Option<u16> {

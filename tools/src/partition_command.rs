@@ -6,12 +6,12 @@ use pyralog_client::{
     ReplicaDescription,
 };
 use pyralog_formats::quantity::counted;
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::{PartitionCommand, PartitionListArgs, PartitionTransferArgs};
 use crate::cluster_command::{find, name_of};
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::session::Session;
 

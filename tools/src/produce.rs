@@ -25,11 +25,11 @@ use pyralog_formats::quantity::counted;
 use pyralog_http::json_record::InRecord;
 use pyralog_http::lines::Lines;
 use pyralog_log::ids::Timestamp;
+use pyralog_text::exit::{Failure, Status};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::args::{Compression, InputFormat, ProduceArgs};
 use crate::connect::{connect, explain};
-use crate::exit::{Failure, Status};
 use crate::output::Output;
 use crate::progress::Progress;
 use crate::session::Session;

@@ -21,11 +21,11 @@ use std::time::Duration;
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientConfig, LogConfig, ShardStats};
 use pyralog_shard::{DataConfig, Server, ServerConfig};
+use pyralog_text::exit::{Failure, Status};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::args::QuickstartArgs;
 use crate::connect::explain;
-use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
 use crate::session::Session;
 use crate::stopwatch::Stopwatch;

@@ -6,6 +6,7 @@ use pyralog_seq::clock::BACK_MS_MAX;
 use pyralog_shard::data_dir::offline::restore::{
     RestoreCounter, RestoreLog, RestorePartition, RestorePlan, RestoreTree, restore,
 };
+use pyralog_text::exit::Failure;
 use pyralog_wire::message::CounterConfig;
 use pyralog_wire::name::is_internal;
 use serde_json::json;
@@ -14,7 +15,6 @@ use crate::args::RestoreArgs;
 use crate::backup::files::{backup_partition_dir, name};
 use crate::backup::manifest::{CounterBackup, LogBackup, Manifest};
 use crate::backup::{tree, verified};
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::session::Session;

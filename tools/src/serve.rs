@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use pyralog_formats::quantity::bytes_human;
 use pyralog_seq::pharaoh::Role;
 use pyralog_shard::{DataConfig, DataDirError, Server, ServerConfig, StartError};
+use pyralog_text::exit::{Failure, Status};
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -17,7 +18,6 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::args::ServeArgs;
-use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
 use crate::session::Session;
 use crate::settings::Settings;

@@ -3,8 +3,9 @@
 use std::io::Read;
 use std::path::Path;
 
+use pyralog_text::exit::Failure;
+
 use crate::args::GlobalArgs;
-use crate::exit::Failure;
 use crate::limits::CONFIG_FILE_BYTES_MAX;
 use crate::output::Output;
 use crate::settings::{Layers, Settings};

@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use pyralog_formats::quantity::{duration_exact, size_exact};
+use pyralog_text::exit::Failure;
 
 use crate::args::{ColorWhen, GlobalArgs, SqlArgs};
 use crate::credentials::Credentials;
-use crate::exit::Failure;
 use crate::session::Session;
 use crate::settings::Settings;
 

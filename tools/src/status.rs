@@ -2,11 +2,11 @@
 
 use pyralog_client::{ErrorCode, NodeHealth, NodeStats, ServerInfo, ShardStats};
 use pyralog_formats::quantity::{bytes_human, count_human, counted, duration_human};
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::StatusArgs;
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::output::{Output, Tone, plain};
 use crate::session::Session;
 

@@ -11,6 +11,7 @@ use pyralog_auth::tls::{
 };
 use pyralog_runtime::file::blocking;
 use pyralog_shard::ServerConfig;
+use pyralog_text::exit::Failure;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
@@ -18,7 +19,6 @@ use rcgen::{
 use serde_json::json;
 
 use crate::args::{TlsCommand, TlsInitArgs, TlsIssueArgs};
-use crate::exit::Failure;
 use crate::limits::AUTHORITY_DAYS;
 use crate::output::{Output, Tone, plain};
 use crate::session::Session;
@@ -81,7 +81,7 @@ fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), 
             "remove that directory to replace the authority; clients then need the new ca.pem",
         ));
     }
-    let mut params = CertificateParams::new(names)?;
+    let mut params = CertificateParams::new(names).map_err(not_created)?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let (pem, key) = authority.sign(params, "Pyralog server", args.days)?;
     blocking::create_dir_all(folder).map_err(|error| unwritable(folder, &error))?;
@@ -240,7 +240,7 @@ struct Authority {
 impl Authority {
     fn new() -> Result<Self, Failure> {
         let (key, expires) = (new_key()?, now() + AUTHORITY_DAYS * DAY_SECONDS);
-        let pem = Self::params(&key, expires).self_signed(&key)?.pem();
+        let pem = Self::params(&key, expires).self_signed(&key).map_err(not_created)?.pem();
         Ok(Self { pem, key, expires })
     }
 
@@ -295,14 +295,14 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         let key = new_key()?;
         let issuer = Issuer::new(Self::params(&self.key, self.expires), &self.key);
-        Ok((params.signed_by(&key, &issuer)?.pem(), key))
+        Ok((params.signed_by(&key, &issuer).map_err(not_created)?.pem(), key))
     }
 }
 
 /// Generates a P-256 key. Every client supports this curve, and handshake signatures are many times faster than with
 /// P-384.
 fn new_key() -> Result<KeyPair, Failure> {
-    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(not_created)
 }
 
 /// Sets the common name and the validity period in `params`.
@@ -340,8 +340,7 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
     Failure::failed(format!("cannot write {}: {error}", path.display()))
 }
 
-impl From<rcgen::Error> for Failure {
-    fn from(error: rcgen::Error) -> Self {
-        Self::failed(format!("cannot create a certificate: {error}"))
-    }
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn not_created(error: rcgen::Error) -> Failure {
+    Failure::failed(format!("cannot create a certificate: {error}"))
 }

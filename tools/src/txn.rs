@@ -6,11 +6,11 @@ use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, ErrorCode, ErrorReply, Timestamp};
 use pyralog_formats::moment::rfc3339;
 use pyralog_kafka::TransactionStatus;
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::{TxnAbortArgs, TxnCommand, TxnListArgs};
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::output::{Tone, plain};
 use crate::session::Session;
 

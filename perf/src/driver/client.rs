@@ -8,9 +8,9 @@ use pyralog_client::{
     Partitioner as Chooser, Producer, ProducerConfig, Record, Retention, Security,
 };
 use pyralog_formats::quantity::{duration_exact, size_exact};
+use pyralog_text::exit::{Failure, Status};
 
 use super::{AcceptedRecord, Counters, DeliveryOutcome, Outgoing, SendRejection, Target};
-use crate::failure::Failure;
 use crate::recorder::LatencyKind;
 use crate::scenario::{Keys, Partitioner, Scenario, Workload};
 
@@ -139,9 +139,9 @@ pub(crate) fn code_of(error: &ClientError) -> &'static str {
 /// Converts a client error into the benchmark's `Failure`.
 pub(crate) fn to_failure(error: &ClientError) -> Failure {
     if error.is_unavailable() {
-        Failure::Unavailable(error.to_string())
+        Failure::new(Status::Unavailable, error.to_string())
     } else {
-        Failure::Failed(anyhow::anyhow!("{error}"))
+        Failure::failed(error.to_string())
     }
 }
 

@@ -4,13 +4,13 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use anyhow::{Context as _, bail};
+use pyralog_text::exit::{Failure, Status};
 use pyralog_wire::frame::FrameLimits;
 use pyralog_wire::limits::{PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN};
 use pyralog_wire::message::{Hello, Metadata, Reply, Welcome};
 use pyralog_wire::{Correlation, Decoded, FrameDecoder, Request, Response, encode_request};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::failure::Failure;
 use crate::limits::DRAIN_MAX;
 use crate::usage::Snapshot;
 
@@ -157,7 +157,7 @@ impl IdleConnections {
         for number in 0..count {
             let (mut connection, _) = Connection::open(address)
                 .with_context(|| format!("idle connection {number} of {count}"))
-                .map_err(|error| Failure::Unavailable(format!("{error:#}")))?;
+                .map_err(|error| Failure::new(Status::Unavailable, format!("{error:#}")))?;
             // Free the buffer, because the connection receives nothing more.
             connection.received = Vec::new();
             connections.push(connection);
@@ -183,12 +183,11 @@ pub(crate) fn raise_file_limit(connections: u32) -> Result<(), Failure> {
     }
     if limit.maximum.is_some_and(|maximum| maximum < wanted) {
         let most = limit.maximum.unwrap_or(0);
-        return Err(Failure::Usage(format!(
+        return Err(Failure::usage(format!(
             "{connections} connections need {wanted} open files, and the limit is {most}: raise it (ulimit -Hn) or \
              lower idle_connections"
         )));
     }
-    setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit }).map_err(|error| {
-        Failure::Failed(anyhow::anyhow!("cannot raise the open file limit: {error}"))
-    })
+    setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit })
+        .map_err(|error| Failure::failed(format!("cannot raise the open file limit: {error}")))
 }

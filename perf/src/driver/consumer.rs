@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_client::{Client, Consumer, ConsumerConfig, FetchedBatch, StartFrom, Stop};
+use pyralog_text::exit::Failure;
 use tokio::time::timeout;
 
 use super::ThreadState;
 use super::client::{code_of, to_failure};
-use crate::failure::Failure;
 use crate::payload::stamp_of;
 use crate::recorder::{CompletedOperation, LatencyKind};
 use crate::scenario::{Keys, Scenario, Sizes};

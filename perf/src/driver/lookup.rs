@@ -8,11 +8,11 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use pyralog_client::{Client, KeyReader, Partitioner, ProducerConfig, Record};
+use pyralog_text::exit::Failure;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::client::{code_of, producer_config, to_failure};
 use super::{AcceptedRecord, Counters, DeliveryOutcome, Outgoing, SendRejection, Target};
-use crate::failure::Failure;
 use crate::payload::Records;
 use crate::recorder::LatencyKind;
 use crate::scenario::{Scenario, Workload};
@@ -113,7 +113,7 @@ pub(crate) async fn write_keys(
     for number in 0..scenario.keys.count() {
         if number.is_multiple_of(RECORDS_PER_INTERRUPT_CHECK) {
             if interrupted.load(Ordering::Relaxed) {
-                return Err(Failure::Interrupted);
+                return Err(Failure::interrupted());
             }
             tokio::task::yield_now().await;
         }

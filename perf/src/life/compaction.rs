@@ -13,10 +13,10 @@ use pyralog_log::partition::{PartitionConfig, Storage};
 use pyralog_log::partition_file::Partition;
 use pyralog_log::retention::SegmentLifecycle;
 use pyralog_runtime::{spawn_blocking, time};
+use pyralog_text::exit::Failure;
 
 use super::Bench;
 use super::bound_core::{fill, ignore, on_core, scratch};
-use crate::failure::Failure;
 
 /// The number of distinct keys. Each is written twice, the second time in a different order.
 const KEYS: u64 = 10_000_000;

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use pyralog_client::{LogChanges, LogConfig, ProducerConfig, Record};
 use pyralog_formats::quantity::to_f64;
+use pyralog_text::exit::Failure;
 
 use super::Bench;
 use crate::clock::pause;
 use crate::driver::client::{connect, remove, to_failure};
-use crate::failure::Failure;
 use crate::result::Run;
 use crate::run::{self, RunTarget, block_on_calls};
 use crate::scenario::{Arrivals, Scenario, built_in};

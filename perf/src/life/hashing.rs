@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use pyralog_client::PartitionId;
 use pyralog_formats::quantity::to_f64;
+use pyralog_text::exit::Failure;
 
 use super::Bench;
 use crate::clock::Clock;
 use crate::driver::client::{connect, to_failure};
-use crate::failure::Failure;
 use crate::result::Run;
 use crate::run::{self, RunTarget, block_on_calls};
 use crate::scenario::{Arrivals, Proofs, Scenario, built_in};

@@ -9,12 +9,12 @@ use std::time::Duration;
 use pyralog_client::{Client, LogConfig, PartitionId, ProducerConfig, Record};
 use pyralog_formats::quantity::to_f64;
 use pyralog_log::proof::notary::Committed;
+use pyralog_text::exit::Failure;
 use pyralog_wire::config::Integrity;
 
 use super::Bench;
 use crate::clock::Clock;
 use crate::driver::client::{connect, remove, to_failure};
-use crate::failure::Failure;
 use crate::run::block_on_calls;
 use crate::scenario::Scenario;
 

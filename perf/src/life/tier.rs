@@ -27,12 +27,12 @@ use pyralog_log::remote::RemoteStore;
 use pyralog_log::tier::Tier;
 use pyralog_runtime::{Core, spawn_blocking, time};
 use pyralog_store::{Store, StoreConfig, limits::THREADS};
+use pyralog_text::exit::Failure;
 use rustix::fs::{Advice, fadvise};
 
 use super::Bench;
 use super::bound_core::{batch, fill, ignore, on_core, scratch};
 use crate::clock::Clock;
-use crate::failure::Failure;
 use crate::server::pin;
 
 /// The total bytes of values in the store.

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use pyralog_formats::quantity::{nanoseconds, to_f64};
+use pyralog_text::exit::Failure;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -16,7 +17,6 @@ use super::{RunTarget, frames_load, worker};
 use crate::clock::Clock;
 use crate::driver::Progress;
 use crate::driver::connection::IdleConnections;
-use crate::failure::Failure;
 use crate::limits::RAMP_STEPS;
 use crate::live::ProgressDisplay;
 use crate::recorder::{LatencyKind, Recorded, Recorder, SecondSlice, merged};
@@ -73,8 +73,8 @@ impl Load {
     pub(super) async fn start(&self) -> Result<Clock, Failure> {
         let mut started = self.started.clone();
         match started.wait_for(Option::is_some).await {
-            Ok(clock) => clock.ok_or(Failure::Interrupted),
-            Err(_closed) => Err(Failure::Interrupted),
+            Ok(clock) => clock.ok_or_else(Failure::interrupted),
+            Err(_closed) => Err(Failure::interrupted()),
         }
     }
 

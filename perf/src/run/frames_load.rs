@@ -9,12 +9,12 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::{Builder, JoinHandle, scope};
 
 use pyralog_formats::quantity::nanoseconds;
+use pyralog_text::exit::{Failure, Status};
 
 use super::block_on_calls;
 use super::drive::{Event, Load};
 use crate::clock::Clock;
 use crate::driver::frames::{Frames, FramesThreadContext, RequestTimes};
-use crate::failure::Failure;
 use crate::recorder::{Recorded, SecondSlice};
 use crate::scenario::Arrivals;
 use crate::schedule::{Part, Schedule};
@@ -43,7 +43,7 @@ pub(super) fn spawn(load: &Load) -> Result<Vec<JoinHandle<()>>, Failure> {
 fn work(load: &Load, index: u32) -> Result<Recorded, Failure> {
     let scenario = &load.job.scenario;
     let frames = Frames::open(&load.job.setting.address, &load.job.log, scenario, index)
-        .map_err(|error| Failure::Unavailable(format!("{error:#}")))?;
+        .map_err(|error| Failure::new(Status::Unavailable, format!("{error:#}")))?;
     load.send_event(Event::Ready);
     let clock = block_on_calls(load.start())?;
     let mut tell = |slices: Vec<SecondSlice>| load.send_event(Event::Slices(slices));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use pyralog_client::{Client, Consumer};
 use pyralog_formats::quantity::nanoseconds;
+use pyralog_text::exit::Failure;
 use tokio::task::{JoinHandle, LocalSet};
 
 use super::drive::{Event, Load};
@@ -17,7 +18,6 @@ use crate::driver::consumer::{at_tail, catch_up, tail};
 use crate::driver::lookup::LookupTarget;
 use crate::driver::producer::{Plan, Producer, Route};
 use crate::driver::{Target, ThreadState, spawn as start};
-use crate::failure::Failure;
 use crate::limits::DRAIN_MAX;
 use crate::payload::Records;
 use crate::recorder::{Recorded, Recorder};

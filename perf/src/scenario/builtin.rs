@@ -1,7 +1,8 @@
 //! The built-in scenarios, one for each figure on the performance page.
 
+use pyralog_text::exit::Failure;
+
 use super::Scenario;
-use crate::failure::Failure;
 
 /// A built-in scenario.
 #[derive(Clone, Copy, Debug)]

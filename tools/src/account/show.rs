@@ -3,11 +3,11 @@
 use pyralog_client::{Account, AccountKind, Grant, Quota, Timestamp};
 use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::size_exact;
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use crate::args::ClientArgs;
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::output::{Output, Tone, plain};
 use crate::session::Session;
 

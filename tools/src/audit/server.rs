@@ -7,11 +7,11 @@ use pyralog_client::{ClientError, Offset, PartitionId, Stored};
 use pyralog_log::limits::MERKLE_NODES_READ_MAX;
 use pyralog_log::merkle::{ConsistencyProof, Node, NodeId, nodes_before};
 use pyralog_log::proof::SignedCheckpoint;
+use pyralog_text::exit::Failure;
 
 use pyralog_log::proof::auditor::{Read, Source};
 
 use crate::connect::explain;
-use crate::exit::Failure;
 
 /// Reads batches, checkpoints and proofs of one partition from a server.
 #[derive(Debug)]

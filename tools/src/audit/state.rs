@@ -22,9 +22,9 @@ use pyralog_log::proof::auditor::Alarm;
 use pyralog_log::proof::{CHECKPOINT_BYTES, SignedCheckpoint, Subject};
 use pyralog_runtime::file::FileLock;
 use pyralog_runtime::file::blocking::{self, Locking};
+use pyralog_text::exit::Failure;
 use serde::{Deserialize, Serialize};
 
-use crate::exit::Failure;
 use crate::limits::LOCK_BYTES_MAX;
 
 /// Maximum size of a partition's state file, in bytes. The file holds a hex-encoded checkpoint and a log name.

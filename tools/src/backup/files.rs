@@ -14,9 +14,9 @@ use pyralog_log::batch::{Batch, BatchHeader, HEADER_BYTES};
 use pyralog_log::ids::Offset;
 use pyralog_log::limits::BATCH_BYTES_MAX;
 use pyralog_runtime::file::blocking;
+use pyralog_text::exit::Failure;
 
 use super::manifest::BatchFile;
-use crate::exit::Failure;
 use crate::limits::READ_BYTES;
 
 /// Returns the directory of a partition in a backup.

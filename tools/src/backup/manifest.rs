@@ -21,11 +21,11 @@ use pyralog_log::proof::checkpoint::CHECKPOINT_BYTES;
 use pyralog_log::proof::{Checkpoint, SignedCheckpoint};
 use pyralog_runtime::file::blocking;
 use pyralog_shard::catalog::{self, LogEntry};
+use pyralog_text::exit::{Failure, Status};
 use pyralog_wire::LogStorage;
 use pyralog_wire::message::{ChangeAccount, CounterMode, SpaceConfig, WrappedKey};
 use serde::{Deserialize, Serialize};
 
-use crate::exit::{Failure, Status};
 use crate::limits::BACKUP_MANIFEST_BYTES_MAX;
 
 /// The file name of the manifest in a backup directory.

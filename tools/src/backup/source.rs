@@ -12,6 +12,7 @@ use pyralog_client::{
 };
 use pyralog_formats::hex::to_hex;
 use pyralog_shard::catalog::{self, Accounts, Command};
+use pyralog_text::exit::Failure;
 use pyralog_wire::message::{
     CatalogExport, CatalogSection, CounterConfig, ExportedLog, SpaceConfig,
 };
@@ -21,7 +22,6 @@ use pyralog_wire::rights::{Grant, Permission, Rights, Scope};
 use super::manifest::{CounterBackup, Replication};
 use crate::args::BackupArgs;
 use crate::connect::{Connected, explain};
-use crate::exit::Failure;
 use crate::log_command::describe_available;
 use crate::stopwatch::{Stopwatch, pause};
 

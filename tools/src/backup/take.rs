@@ -11,6 +11,7 @@ use pyralog_formats::hex::from_hex;
 use pyralog_log::batch::{Batch, BatchHeader, HEADER_BYTES, Item, Items};
 use pyralog_runtime::file::blocking;
 use pyralog_seq::scarab::ScarabId;
+use pyralog_text::exit::Failure;
 
 use super::files::{
     PartialBatchFile, backup_partition_dir, continues, failed, name, offset, parse_name, part_name,
@@ -18,7 +19,6 @@ use super::files::{
 };
 use super::manifest::{BatchFile, PartitionBackup};
 use crate::connect::explain;
-use crate::exit::Failure;
 use crate::limits::BACKUP_FILE_BYTES;
 use crate::progress::Progress;
 

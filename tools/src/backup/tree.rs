@@ -19,12 +19,12 @@ use pyralog_log::merkle::{
 };
 use pyralog_log::proof::Checkpoint;
 use pyralog_runtime::file::blocking;
+use pyralog_text::exit::Failure;
 
 use super::files::{failed, parse_range};
 use super::manifest::{NodeFile, TreeBackup};
 use super::take::BackupTarget;
 use crate::connect::explain;
-use crate::exit::Failure;
 use crate::limits::READ_BYTES;
 
 /// Name of the node file that is being written. A file left by a crash is overwritten.

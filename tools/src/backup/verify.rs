@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::{bytes_human, counted};
+use pyralog_text::exit::{Failure, Status};
 use serde_json::json;
 
 use super::files::{BatchFileScan, backup_partition_dir, name, walk_each};
 use super::manifest::{BatchFile, Manifest, PartitionBackup};
 use super::tree::{BackupFileError, BackupTreeVerifier};
-use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
 
 /// A corrupt file: its log, partition, path and a description of the problem.

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use pyralog_client::blocking::GroupMember;
 use pyralog_client::{ClientError, Offset, PartitionId};
+use pyralog_text::exit::{Failure, Status};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
 use crate::connect::explain;
-use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
 use crate::stopwatch::Stopwatch;
 

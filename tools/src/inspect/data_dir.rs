@@ -9,12 +9,12 @@ use pyralog_log::segment::segment_name;
 use pyralog_shard::catalog::{Catalog, LogEntry};
 use pyralog_shard::data_dir::offline::{CatalogReader, partition_folder};
 use pyralog_shard::data_dir::{Identity, identity_of};
+use pyralog_text::exit::Failure;
 use pyralog_wire::LogStorage;
 
 use super::files::{ReadAheadFile, list};
 use super::partition::{InspectDepth, PartitionReport, inspect_partition};
 use super::{fail_on_corruption, show};
-use crate::exit::Failure;
 use crate::output::Output;
 
 /// A log in the data directory. `entry` is `None` if the log has a directory but is not in the catalog.

@@ -6,8 +6,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use pyralog_runtime::file::blocking;
+use pyralog_text::exit::Failure;
 
-use crate::exit::Failure;
 use crate::limits::{INSPECT_READ_BYTES, SMALL_FILE_BYTES_MAX};
 
 /// A file reader with a read-ahead buffer.

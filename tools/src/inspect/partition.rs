@@ -19,10 +19,10 @@ use pyralog_log::segment::{
     FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader, index_name, keys_name, parse_segment_name,
     segment_name,
 };
+use pyralog_text::exit::Failure;
 
 use super::files::{ReadAheadFile, list, read_small_file};
 use super::root::{Rehash, RootReport};
-use crate::exit::Failure;
 
 /// The amount of data that an inspection reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use pyralog_log::segment::keys_name;
 use pyralog_runtime::file::blocking;
 use pyralog_shard::catalog::LogEntry;
 use pyralog_shard::data_dir::offline::{Repaired, partition_folder, repair};
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use super::InspectTarget;
@@ -16,7 +17,6 @@ use super::data_dir::{logs_of, read_catalog};
 use super::partition::{
     IndexState, InspectDepth, MetadataFileState, PartitionReport, inspect_partition,
 };
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 
 /// A partition to repair, with its inspection report.

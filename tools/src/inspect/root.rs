@@ -13,9 +13,9 @@ use pyralog_log::merkle::{
 };
 use pyralog_log::recovery::CorruptRange;
 use pyralog_log::segment::{FilePosition, SegmentHeader, root_name};
+use pyralog_text::exit::Failure;
 
 use super::files::read_small_file;
-use crate::exit::Failure;
 
 /// The state of a segment's Merkle root file.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,6 +12,7 @@ use pyralog_log::merkle::SegmentRoot;
 use pyralog_log::partition::PublishedCheckpoint;
 use pyralog_log::recovery::{CorruptRange, SegmentFileAction};
 use pyralog_log::segment::FilePosition;
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use super::data_dir::DataReport;
@@ -19,7 +20,6 @@ use super::partition::{
     IndexState, InspectDepth, MetadataFileState, PartitionReport, SegmentReport, header_word,
 };
 use super::root::RootReport;
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 
 /// Returns a visitor that prints one line per batch if `wanted` is set, and nothing otherwise.

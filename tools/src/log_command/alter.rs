@@ -3,6 +3,7 @@
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, LogChanges, LogDescription};
 use pyralog_formats::quantity::counted;
+use pyralog_text::exit::Failure;
 
 use super::{
     check_replicas, describe_available, is_unknown_to_server, log_json, refuse_internal,
@@ -10,7 +11,6 @@ use super::{
 };
 use crate::args::{AlterArgs, Switch};
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::session::Session;
 

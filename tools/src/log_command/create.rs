@@ -1,6 +1,7 @@
 //! `pyralog log create`.
 
 use pyralog_client::{ClientError, ErrorCode, LogChanges, LogOptions, LogStorage};
+use pyralog_text::exit::Failure;
 
 use super::{
     check_replicas, describe_available, is_unknown_to_server, log_json, refuse_internal,
@@ -8,7 +9,6 @@ use super::{
 };
 use crate::args::CreateArgs;
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::output::Tone;
 use crate::session::Session;
 

@@ -1,11 +1,11 @@
 //! `pyralog log get`: prints the newest record with a given key.
 
 use pyralog_client::{ClientError, ErrorCode, PartitionId};
+use pyralog_text::exit::{Failure, Status};
 
 use crate::args::{GetArgs, OutputFormat};
 use crate::connect::{connect, explain};
 use crate::consume::format_record;
-use crate::exit::{Failure, Status};
 use crate::session::Session;
 
 /// Prints the record's value, or the whole record as JSON.

@@ -3,9 +3,9 @@
 use pyralog_client::{Integrity, LogDescription, PartitionInfo};
 use pyralog_formats::moment::rfc3339;
 use pyralog_formats::quantity::{bytes_human, count_human};
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
-use crate::exit::Failure;
 use crate::output::Output;
 
 /// Prints a table for each of compaction, tiering and the Merkle tree that the log uses.

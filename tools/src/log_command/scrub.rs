@@ -3,11 +3,11 @@
 use pyralog_client::PartitionId;
 use pyralog_client::Scrubbed;
 use pyralog_formats::quantity::{bytes_human, counted};
+use pyralog_text::exit::{Failure, Status};
 use serde_json::{Value, json};
 
 use crate::args::ScrubArgs;
 use crate::connect::{connect, explain};
-use crate::exit::{Failure, Status};
 use crate::output::Tone;
 use crate::progress::interrupt::exit_with_hint_on_interrupt;
 use crate::session::Session;

@@ -3,12 +3,12 @@
 use std::io::IsTerminal;
 
 use pyralog_client::{LogDescription, Offset, PartitionId};
+use pyralog_text::exit::Failure;
 use serde_json::json;
 
 use super::{confirmed, refuse_internal};
 use crate::args::TruncateArgs;
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::output::Tone;
 use crate::session::Session;
 

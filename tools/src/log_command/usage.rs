@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use pyralog_client::blocking::Client;
 use pyralog_client::{LogDescription, LogId, PartitionInfo, PartitionUsage};
 use pyralog_formats::quantity::{bytes_human, count_human, counted};
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use super::is_unknown_to_server;
 use crate::connect::explain;
-use crate::exit::Failure;
 
 /// The combined usage of one or more partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

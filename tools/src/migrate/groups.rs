@@ -7,13 +7,13 @@ use std::time::Duration;
 use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, LogConfig, Offset};
 use pyralog_kafka::source::{Group, Topology};
+use pyralog_text::exit::Failure;
 use pyralog_wire::name::POSITIONS_LOG;
 
 use super::copy::open;
 use super::topic::TopicMigration;
 use super::unreachable;
 use crate::connect::explain;
-use crate::exit::Failure;
 
 /// The result of copying a consumer group.
 pub(super) struct GroupCopyResult {

@@ -6,9 +6,9 @@ use pyralog_client::blocking::{Client, StoredReader};
 use pyralog_client::{ClientError, ErrorCode, Offset, PartitionId, StartFrom, Stored};
 use pyralog_kafka::source::{Fetched, SourceError, SourceRecord};
 use pyralog_log::batch::{BatchError, Decoder, Flags, Items, Placer, Record};
+use pyralog_text::exit::{Failure, Status};
 
 use crate::connect::explain;
-use crate::exit::{Failure, Status};
 
 /// Bytes of batches that are appended and verified together.
 const CHUNK_BYTES: usize = 4 << 20;

@@ -4,11 +4,11 @@ use pyralog_client::blocking::Client;
 use pyralog_client::{ClientError, LogOptions};
 use pyralog_formats::quantity::{count_human, counted};
 use pyralog_kafka::source::{Setting, import_topic_configs};
+use pyralog_text::exit::Failure;
 use pyralog_wire::name;
 use serde_json::{Value, json};
 
 use crate::connect::explain;
-use crate::exit::Failure;
 use crate::output::plain;
 
 /// The migration state of a topic.

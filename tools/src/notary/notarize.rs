@@ -14,13 +14,13 @@ use pyralog_log::merkle::ConsistencyProof;
 use pyralog_log::proof::{Committed, Receipt, RecordProof, SignedCheckpoint};
 use pyralog_runtime::file::blocking;
 use pyralog_runtime::rng;
+use pyralog_text::exit::Failure;
 use pyralog_wire::Integrity;
 use serde_json::json;
 
 use super::{hash_file, receipt};
 use crate::args::NotarizeArgs;
 use crate::connect::{connect, explain};
-use crate::exit::Failure;
 use crate::limits::RECEIPT_TEXT_BYTES_MAX;
 use crate::session::Session;
 use crate::stopwatch::{Stopwatch, pause};

@@ -6,9 +6,9 @@ use std::path::Path;
 use pyralog_formats::hex::{from_hex, to_hex};
 use pyralog_log::merkle::{ConsistencyProof, Hash};
 use pyralog_log::proof::{Committed, Receipt, RecordProof, SignedCheckpoint};
+use pyralog_text::exit::Failure;
 use serde::{Deserialize, Serialize};
 
-use crate::exit::Failure;
 use crate::limits::{RECEIPT_BYTES_MAX, RECEIPT_TEXT_BYTES_MAX};
 
 /// The value of the `format` field.

@@ -11,13 +11,13 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pyralog_formats::quantity::{count_human, parse_duration};
+use pyralog_text::exit::{Failure, Status};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::args::CounterStatArgs;
 use crate::connect::servers;
 use crate::credentials::Credentials;
-use crate::exit::{Failure, Status};
 use crate::id_command::unix_ms;
 use crate::limits::STATUS_BYTES_MAX;
 use crate::marks::{self, IdHighWaterMark};

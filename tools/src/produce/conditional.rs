@@ -7,11 +7,11 @@ use pyralog_client::{
 };
 use pyralog_formats::quantity::{bytes_human, counted};
 use pyralog_log::limits::BATCH_BYTES_MAX;
+use pyralog_text::exit::{Failure, Status};
 use serde_json::json;
 
 use crate::args::ProduceArgs;
 use crate::connect::explain;
-use crate::exit::{Failure, Status};
 use crate::output::{Output, Tone};
 
 /// The least space that a record occupies in a batch, in bytes. Counting it bounds an input of empty lines.

@@ -5,7 +5,8 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use crate::exit::Failure;
+use pyralog_text::exit::Failure;
+
 use crate::output::plain;
 
 /// One input of `produce`.

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use pyralog_client::ProducerStats;
 use pyralog_formats::quantity::{bytes_human, counted, rate_human, seconds_human};
+use pyralog_text::exit::Failure;
 use serde_json::json;
 
 use crate::args::ProduceArgs;
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::progress::rates;
 

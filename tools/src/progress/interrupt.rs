@@ -2,10 +2,10 @@
 
 use std::io::Write;
 
+use pyralog_text::exit::{Failure, Status};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::exit::{Failure, Status};
 use crate::output::Output;
 
 /// Installs a handler that exits with code 130 on Ctrl-C or SIGTERM. The handler prints `next`, one sentence about the

@@ -11,6 +11,7 @@ use hdrhistogram::Histogram;
 use pyralog_client::blocking::Client;
 use pyralog_client::{LogConfig, LogReplicas};
 use pyralog_formats::quantity::{counted, duration_human, seconds_human};
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use super::nodes::{NODES, Nodes};
@@ -19,7 +20,6 @@ use super::stream::{PassStats, SINGLE_RECORDS_MIN, Stream};
 use super::{LOG, SEGMENT_BYTES, SINGLE, TourProgress};
 use crate::args::QuickstartArgs;
 use crate::connect::explain;
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::stopwatch::{Stopwatch, pause};
 

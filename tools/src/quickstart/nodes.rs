@@ -7,10 +7,10 @@ use std::process::{Child, Command, Stdio};
 
 use pyralog_client::ClientConfig;
 use pyralog_client::blocking::Client;
+use pyralog_text::exit::Failure;
 use serde_json::Value;
 
 use crate::connect::explain;
-use crate::exit::Failure;
 
 /// The cluster size: the smallest that tolerates the loss of one node.
 pub(super) const NODES: u8 = 3;

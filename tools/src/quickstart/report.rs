@@ -8,12 +8,12 @@ use pyralog_client::Durability;
 use pyralog_formats::quantity::{
     bytes_human, count_human, counted, duration_human, rate_human, seconds_human,
 };
+use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
 
 use super::digest::Digest;
 use super::stream::PassStats;
 use crate::args::QuickstartArgs;
-use crate::exit::Failure;
 use crate::output::{Output, Tone};
 use crate::stopwatch::new_latency_histogram;
 

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use pyralog_formats::quantity::bytes_human;
 use pyralog_perf::environment::file_system;
+use pyralog_text::exit::Failure;
 use tempfile::TempDir;
 
 use super::SEGMENT_BYTES;
 use super::nodes::NODES;
 use crate::args::QuickstartArgs;
-use crate::exit::Failure;
 use crate::machine::free_bytes;
 
 /// Bytes on disk per record, rounded up: 180 for the line, 13 for the key and 13 of overhead.

@@ -6,13 +6,13 @@ use hdrhistogram::Histogram;
 use pyralog_client::blocking::{Client, Producer};
 use pyralog_client::{ConsumerConfig, ProducerConfig, Record, Stop, partition_of_key};
 use pyralog_formats::quantity::{bytes_human, counted, seconds_human};
+use pyralog_text::exit::{Failure, Status};
 
 use super::access_log::AccessLog;
 use super::digest::Digest;
 use super::{LOG, SINGLE, TourProgress};
 use crate::args::QuickstartArgs;
 use crate::connect::explain;
-use crate::exit::{Failure, Status};
 use crate::progress::{Progress, rates};
 use crate::stopwatch::{Stopwatch, new_latency_histogram};
 

@@ -1,8 +1,10 @@
-//! Text input and output: decompression, legacy encodings, byte order marks, and escaping of control characters for
-//! terminals.
+//! Input and output of the command-line programs: decompression, legacy encodings, escaping for terminals, tables, and
+//! failures with their exit codes.
 #![forbid(unsafe_code)]
 
 pub mod charset;
+pub mod exit;
+pub mod table;
 pub mod terminal;
 pub mod unpack;
 

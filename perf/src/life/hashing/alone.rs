@@ -22,9 +22,9 @@ use pyralog_log::partition_file::Partition;
 use pyralog_log::proof::NodeKey;
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time;
+use pyralog_text::exit::Failure;
 
 use crate::clock::Clock;
-use crate::failure::Failure;
 use crate::life::Bench;
 use crate::life::bound_core::{batch, on_core_spinning, scratch};
 use crate::usage::Snapshot;

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 /// The documented exit codes. Their numbers are part of the interface and never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Status {
+pub enum Status {
     /// The command succeeded.
     Ok = 0,
     /// The command failed, for example on a file, a record or an error response from the server.
@@ -30,7 +30,8 @@ pub(crate) enum Status {
 
 impl Status {
     /// Returns the stable name of this status for the `--json` form of an error.
-    pub(crate) fn word(self) -> &'static str {
+    #[must_use]
+    pub fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Failure => "failure",
@@ -52,7 +53,7 @@ impl From<Status> for ExitCode {
 
 /// The error of a failed command.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub struct Failure {
     status: Status,
     message: String,
     hint: Option<String>,
@@ -60,56 +61,68 @@ pub(crate) struct Failure {
 
 impl Failure {
     /// Creates a failure with `status` and a one-line message without a final period.
-    pub(crate) fn new(status: Status, message: impl Into<String>) -> Self {
+    pub fn new(status: Status, message: impl Into<String>) -> Self {
         Self { status, message: message.into(), hint: None }
     }
 
     /// Creates a general failure (exit code 1).
-    pub(crate) fn failed(message: impl Into<String>) -> Self {
+    pub fn failed(message: impl Into<String>) -> Self {
         Self::new(Status::Failure, message)
     }
 
     /// Creates a usage error (exit code 2).
-    pub(crate) fn usage(message: impl Into<String>) -> Self {
+    pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Status::Usage, message)
     }
 
+    /// Creates the failure of a command that a signal has stopped, after the command has cleaned up.
+    #[must_use]
+    pub fn interrupted() -> Self {
+        Self::new(Status::Interrupted, "interrupted; everything is cleaned up")
+    }
+
     /// Ends the command silently and successfully, because the reader of its output has exited, as `head` does.
-    pub(crate) fn output_closed() -> Self {
+    #[must_use]
+    pub fn output_closed() -> Self {
         Self::new(Status::Ok, "")
     }
 
     /// Adds a hint that suggests a remedy.
     #[must_use]
-    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
     /// Prefixes the message with `what`, the object that it refers to.
-    pub(crate) fn with_context(mut self, what: &str) -> Self {
+    #[must_use]
+    pub fn with_context(mut self, what: &str) -> Self {
         self.message = format!("{what}: {}", self.message);
         self
     }
 
     /// Returns the exit status.
-    pub(crate) fn status(&self) -> Status {
+    #[must_use]
+    pub fn status(&self) -> Status {
         self.status
     }
 
     /// Returns the one-line error message.
-    pub(crate) fn message(&self) -> &str {
+    #[must_use]
+    pub fn message(&self) -> &str {
         &self.message
     }
 
     /// Returns the hint, if there is one.
-    pub(crate) fn advice(&self) -> Option<&str> {
+    #[must_use]
+    pub fn advice(&self) -> Option<&str> {
         self.hint.as_deref()
     }
 
     /// Converts a failed write to standard output into a failure. A closed pipe ends the command silently and is not an
     /// error.
-    pub(crate) fn output(error: &io::Error) -> Self {
+    #[must_use]
+    pub fn output(error: &io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             Self::output_closed()
         } else {
@@ -125,6 +138,18 @@ impl fmt::Display for Failure {
 }
 
 impl std::error::Error for Failure {}
+
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        Self::failed(format!("{error:#}"))
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::failed(error.to_string())
+    }
+}
 
 #[cfg(test)]
 mod tests {
