@@ -48,7 +48,8 @@ impl MemberEndpoints {
     }
 }
 
-/// Returns whether a majority of the members does not respond to this node.
+/// Returns whether a majority of the members does not respond to this node. All members count, not only voters,
+/// because clients can move to any of them.
 pub(crate) fn is_isolated(endpoints: &Endpoints) -> bool {
     let is_lost = |it: &&MemberEndpoints| matches!(it.health, Health::Silent | Health::Gone);
     endpoints.values().filter(is_lost).count() * 2 > endpoints.len()

@@ -41,7 +41,7 @@ pub(super) struct Assessment {
     led: Option<Monotonic>,
 }
 
-fn is_majority(voters: &BTreeSet<NodeId>, has: impl Fn(NodeId) -> bool) -> bool {
+pub(super) fn is_majority(voters: &BTreeSet<NodeId>, has: impl Fn(NodeId) -> bool) -> bool {
     2 * voters.iter().filter(|node| has(**node)).count() > voters.len()
 }
 

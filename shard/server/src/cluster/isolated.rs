@@ -5,6 +5,7 @@ use pyralog_log::ids::{LogId, PartitionId};
 use pyralog_replication::counters::CounterReservation;
 use pyralog_replication::ids::{NodeId, PartitionKey};
 
+use super::health::is_majority;
 use super::{Cluster, ServingNode};
 use crate::catalog::LogEntry;
 use crate::shard::Shard;
@@ -14,10 +15,12 @@ impl Cluster {
         matches!(self.health(node), Health::Alive { .. })
     }
 
-    /// Returns whether at most half of the global Raft group's voters respond to this node.
-    pub(crate) fn is_isolated(&self) -> bool {
-        let voters = self.global.status().voters;
-        2 * voters.iter().filter(|node| self.responds(**node)).count() <= voters.len()
+    /// Returns whether a majority of the global Raft group's voters is known to respond to this node.
+    ///
+    /// This is stricter than [`HealthView::has_quorum`](super::HealthView::has_quorum), which holds until a majority is
+    /// known to be unreachable. A backup must not wait for a leader that may never be elected.
+    pub(crate) fn has_live_quorum(&self) -> bool {
+        is_majority(&self.global.status().voters, |node| self.responds(node))
     }
 
     /// Returns the partitions of a log whose replicas are all on unresponsive nodes.

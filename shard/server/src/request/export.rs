@@ -25,7 +25,7 @@ pub(super) async fn page(
     let pending = restored::pending(shard).await;
     let pending = pending.map_err(|problem| ErrorReply::new(ErrorCode::StorageFailed, problem))?;
     let (cluster, catalog, after) = (shard.cluster(), shard.catalog.borrow(), &export.after);
-    let is_isolated = cluster.as_ref().is_some_and(|cluster| cluster.is_isolated());
+    let is_isolated = cluster.as_ref().is_some_and(|cluster| !cluster.has_live_quorum());
     let (mut page, entries) =
         (CatalogExport { is_isolated, ..Default::default() }, PAGE_ENTRIES as usize);
     let last = match export.section {

@@ -80,7 +80,7 @@ impl Shard {
             // The leader trusts a forwarded join as coming from a member, which needs no token. So a join from a
             // non-member without the token must be rejected here.
             Request::JoinCluster(join) => is_from_node || join.knows(directory.members().token()),
-            Request::ExportCatalog(_) => !self.cluster()?.is_isolated(),
+            Request::ExportCatalog(_) => self.cluster()?.has_live_quorum(),
             _ => is_change(request) || self.needs_current_catalog(request),
         };
         if is_agreed {
