@@ -314,7 +314,6 @@ impl Files {
         // A resumed TLS session would stay valid after the trusted CAs change.
         rustls.session_storage = Arc::new(NoServerSessionStorage {});
         rustls.send_tls13_tickets = 0;
-        rustls.enable_secret_extraction = true; // The cores' TLS record layer needs the secrets.
         Ok(Certificate {
             file: self.certificate.path.clone(),
             authority: self.authority.clone(),

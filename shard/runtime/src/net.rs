@@ -124,10 +124,22 @@ enum Socket {
     Plain(body::Stream),
     /// A plaintext socket whose first byte was already read. The next read returns that byte.
     Peeked(body::Stream, Cell<Option<u8>>),
+    /// An encrypted connection between nodes.
     Secure(Rc<secure::Socket>),
+    /// An encrypted client connection.
+    Rustls(Rc<secure::RustlsSocket>),
 }
 
 impl Socket {
+    /// Returns the underlying TCP stream.
+    fn tcp(&self) -> &body::Stream {
+        match self {
+            Self::Plain(stream) | Self::Peeked(stream, _) => stream,
+            Self::Secure(socket) => &socket.stream,
+            Self::Rustls(socket) => &socket.stream,
+        }
+    }
+
     fn poll_read(&self, context: &mut Context<'_>, bytes: &mut [u8]) -> Poll<io::Result<usize>> {
         match self {
             Self::Plain(socket) => socket.poll_read(context, bytes),
@@ -140,6 +152,7 @@ impl Socket {
                 _ => socket.poll_read(context, bytes),
             },
             Self::Secure(socket) => socket.poll_read(context, bytes),
+            Self::Rustls(socket) => socket.poll_read(context, bytes),
         }
     }
 
@@ -151,6 +164,7 @@ impl Socket {
         match self {
             Self::Plain(socket) | Self::Peeked(socket, _) => socket.poll_write(context, parts),
             Self::Secure(socket) => socket.poll_write(context, parts),
+            Self::Rustls(socket) => socket.poll_write(context, parts),
         }
     }
 
@@ -158,6 +172,7 @@ impl Socket {
         let done = match self {
             Self::Plain(socket) | Self::Peeked(socket, _) => socket.shutdown(how),
             Self::Secure(socket) => secure::shutdown(socket, how),
+            Self::Rustls(socket) => socket.shutdown(how),
         };
         done.map_err(|error| IoError::new("shut down a stream", None, error))
     }
@@ -240,11 +255,10 @@ impl Stream {
     /// # Errors
     /// Fails if the connection is closed.
     pub fn peer_addr(&self) -> Result<SocketAddr, IoError> {
-        let peer = match &self.socket {
-            Socket::Plain(socket) | Socket::Peeked(socket, _) => socket.peer_addr(),
-            Socket::Secure(socket) => socket.peer_addr(),
-        };
-        peer.map_err(|error| IoError::new("get the peer address", None, error))
+        self.socket
+            .tcp()
+            .peer_addr()
+            .map_err(|error| IoError::new("get the peer address", None, error))
     }
 
     /// Returns the local address.
@@ -252,11 +266,10 @@ impl Stream {
     /// # Errors
     /// Fails if the connection is closed.
     pub fn local_addr(&self) -> Result<SocketAddr, IoError> {
-        let local = match &self.socket {
-            Socket::Plain(socket) | Socket::Peeked(socket, _) => socket.local_addr(),
-            Socket::Secure(socket) => socket.local_addr(),
-        };
-        local.map_err(|error| IoError::new("get the local address", None, error))
+        self.socket
+            .tcp()
+            .local_addr()
+            .map_err(|error| IoError::new("get the local address", None, error))
     }
 }
 

@@ -10,6 +10,7 @@
 mod clients;
 mod handshake;
 mod records;
+mod standard;
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -32,6 +33,7 @@ use crate::limits::SECURE_TIME_MAX;
 use crate::{body, spawn, time};
 
 pub use self::handshake::Peers;
+pub(super) use self::standard::RustlsSocket;
 
 /// Bytes read from the socket at once if the caller's buffer is small. This holds a few records of maximum size.
 const RECEIVE_BYTES: usize = 64 << 10;
@@ -73,7 +75,7 @@ impl Stream {
         // Box the future, because rustls holds kilobytes of state during the handshake.
         let agreeing = Box::pin(async {
             let tls = Handshake::new(self.side, identity, accepted).map_err(io::Error::other)?;
-            let socket = perform_handshake(stream, tls, Vec::new()).await?;
+            let socket = perform_handshake(stream, tls).await?;
             socket.confirm(self.side).await?;
             Ok(socket)
         });
@@ -91,32 +93,29 @@ impl Stream {
         }
     }
 
-    /// Returns the key with which the peer authenticated, or `None` if the stream is not encrypted.
+    /// Returns the key with which the peer authenticated, or `None` unless [`Stream::secure`] encrypted the stream.
     #[must_use]
     pub fn peer_key(&self) -> Option<PeerKey> {
         match &self.socket {
-            super::Socket::Plain(_) | super::Socket::Peeked(..) => None,
+            super::Socket::Plain(_) | super::Socket::Peeked(..) | super::Socket::Rustls(_) => None,
             super::Socket::Secure(socket) => PeerKey::from_tls(socket.shown.as_ref()?),
         }
     }
 }
 
-/// An encrypted connection, shared by the tasks of both halves. No borrow is held across polls.
+/// An encrypted connection between nodes, with our own [record layer](records). The tasks of both halves share it. No
+/// borrow is held across polls.
 pub(super) struct Socket {
-    stream: body::Stream,
-    /// The key or certificate with which the peer authenticated.
+    pub(super) stream: body::Stream,
+    /// The key with which the peer authenticated.
     shown: Option<CertificateDer<'static>>,
     reading: RefCell<ReadState>,
     writing: RefCell<WriteState>,
 }
 
-/// Performs the TLS handshake with the peer. `received` holds the bytes already read from the stream.
-async fn perform_handshake(
-    stream: body::Stream,
-    mut tls: Handshake,
-    mut received: Vec<u8>,
-) -> io::Result<Socket> {
-    let (mut total, mut piece) = (received.len(), [0; 2048]);
+/// Performs the TLS handshake with the peer.
+async fn perform_handshake(stream: body::Stream, mut tls: Handshake) -> io::Result<Socket> {
+    let (mut received, mut total, mut piece) = (Vec::new(), 0, [0; 2048]);
     let mut out = Outgoing::default();
     loop {
         let advanced = tls.advance(&mut received, &mut out.bytes);
@@ -150,7 +149,6 @@ async fn perform_handshake(
             start: 0,
             end,
             is_over: false,
-            must_close: true,
         }),
         writing: RefCell::new(WriteState { sealer: Some(sealer), out, sealed: 0 }),
     })
@@ -167,8 +165,6 @@ struct ReadState {
     data: Range<usize>,
     /// Whether the peer has sent `close_notify` or this side has shut down reading.
     is_over: bool,
-    /// Whether it is an error if the stream ends without `close_notify`.
-    must_close: bool,
 }
 
 /// The state of the encrypting half.
@@ -244,22 +240,9 @@ impl Socket {
         ready!(out.poll_flush(&self.stream, context))?;
         Poll::Ready(Ok(std::mem::take(sealed)))
     }
-
-    fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writing.borrow_mut().out.poll_flush(&self.stream, context)
-    }
-
-    pub(super) fn peer_addr(&self) -> io::Result<SocketAddr> {
-        self.stream.peer_addr()
-    }
-
-    pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.stream.local_addr()
-    }
 }
 
-/// Shuts down a direction. No write may be in progress. Shutting down writing sends `close_notify`, from a separate
-/// task if the socket has no room for it.
+/// Shuts down a direction. No write may be in progress. Shutting down writing sends `close_notify`.
 pub(super) fn shutdown(socket: &Rc<Socket>, how: Shutdown) -> io::Result<()> {
     if how != Shutdown::Write {
         socket.reading.borrow_mut().is_over = true;
@@ -267,20 +250,31 @@ pub(super) fn shutdown(socket: &Rc<Socket>, how: Shutdown) -> io::Result<()> {
     if how == Shutdown::Read {
         return socket.stream.shutdown(how);
     }
-    let WriteState { sealer, out, .. } = &mut *socket.writing.borrow_mut();
-    if let Some(sealer) = sealer.take() {
-        sealer.close(&mut out.bytes).map_err(io::Error::other)?;
+    let sealer = socket.writing.borrow_mut().sealer.take();
+    if let Some(sealer) = sealer {
+        sealer.close(&mut socket.writing.borrow_mut().out.bytes).map_err(io::Error::other)?;
     }
-    let told = out.poll_flush(&socket.stream, &mut Context::from_waker(Waker::noop()));
-    if told.is_ready() || how == Shutdown::Both {
-        return socket.stream.shutdown(how);
+    let shared = Rc::clone(socket);
+    shutdown_after_flush(&socket.stream, how, move |context| {
+        shared.writing.borrow_mut().out.poll_flush(&shared.stream, context)
+    })
+}
+
+/// Shuts down `stream` once `flush` has sent the last records, from a separate task if the socket has no room for them.
+/// Shutting down both directions does not wait.
+fn shutdown_after_flush(
+    stream: &body::Stream,
+    how: Shutdown,
+    mut flush: impl FnMut(&mut Context<'_>) -> Poll<io::Result<()>> + 'static,
+) -> io::Result<()> {
+    if flush(&mut Context::from_waker(Waker::noop())).is_ready() || how == Shutdown::Both {
+        return stream.shutdown(how);
     }
-    let socket = Rc::clone(socket);
+    let stream = stream.clone();
     spawn(async move {
         // Wait until the peer makes room, the peer disconnects, or the timeout expires.
-        let told = poll_fn(|context| socket.poll_flush(context));
-        time::timeout(SECURE_TIME_MAX, told).await.ok();
-        socket.stream.shutdown(how).ok();
+        time::timeout(SECURE_TIME_MAX, poll_fn(flush)).await.ok();
+        stream.shutdown(how).ok();
     })
     .detach(); // the task ends within SECURE_TIME_MAX
     Ok(())
@@ -357,8 +351,7 @@ impl ReadState {
     }
 
     /// Handles the end of the underlying TCP stream.
-    fn handle_end_of_stream(&mut self) -> io::Result<()> {
-        self.is_over |= !self.must_close;
+    fn handle_end_of_stream(&self) -> io::Result<()> {
         if self.is_over {
             return Ok(());
         }

@@ -8,10 +8,14 @@ use pyralog_runtime::net::{
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::sim::Simulation;
 use pyralog_runtime::{IoError, IoErrorKind, MachineConfig, spawn, time, yield_now};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 use std::cell::Cell;
 use std::future::Future;
+use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Runs `scenario` on a real core and on a simulated one.
@@ -337,4 +341,93 @@ fn the_world_repeats_itself_although_keys_are_drawn_outside_of_it() {
         })
     };
     assert_eq!(run(), run());
+}
+
+/// An ordinary TLS client.
+struct TlsClient(ClientConnection, Stream);
+
+impl TlsClient {
+    /// Returns a connected client, and the server's end of the connection.
+    async fn connect(ip: IpAddr) -> (Self, Stream) {
+        let made = rcgen::generate_simple_self_signed(["server".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let config = ServerConfig::builder().with_no_client_auth();
+        let config = config.with_single_cert(vec![made.cert.der().clone()], key).unwrap();
+        let (client, server) = pair(ip).await;
+        let serving = spawn(server.accept_tls(Arc::new(config), Duration::from_mins(1)));
+        let mut roots = RootCertStore::empty();
+        roots.add(made.cert.der().clone()).unwrap();
+        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let mut tls =
+            ClientConnection::new(Arc::new(config), "server".try_into().unwrap()).unwrap();
+        tls.set_buffer_limit(None);
+        let mut client = Self(tls, client);
+        client.send(&[]).await;
+        while client.0.is_handshaking() {
+            client.receive(&mut Vec::new()).await;
+            client.send(&[]).await;
+        }
+        (client, serving.await.unwrap().unwrap())
+    }
+
+    fn encrypt(&mut self, data: &[u8]) -> Vec<u8> {
+        self.0.writer().write_all(data).unwrap();
+        let mut records = Vec::new();
+        while self.0.write_tls(&mut records).unwrap() > 0 {}
+        records
+    }
+
+    async fn send(&mut self, data: &[u8]) {
+        let records = self.encrypt(data);
+        self.1.write_all(&records).await.unwrap();
+    }
+
+    /// Reads from the socket once, and appends the decrypted data. Returns whether the server has sent `close_notify`.
+    async fn receive(&mut self, data: &mut Vec<u8>) -> bool {
+        let mut bytes = vec![0; 2000];
+        let count = self.1.read(&mut bytes).await.unwrap();
+        assert!(count > 0, "the server closed the connection without close_notify");
+        assert_eq!(self.0.read_tls(&mut &bytes[..count]).unwrap(), count);
+        self.0.process_new_packets().unwrap();
+        self.0.reader().read_to_end(data).is_ok()
+    }
+}
+
+#[test]
+fn a_tls_client_exchanges_large_data_across_a_key_update() {
+    const LEN: usize = 1 << 20;
+    in_both_worlds(|ip| async move {
+        let (mut client, mut server) = TlsClient::connect(ip).await;
+        assert!(server.is_encrypted());
+        let echoing = spawn(async move {
+            let (received, ended) = read_all(&mut server, 70_000).await;
+            assert!(ended);
+            let (small, large) = received.split_at(100);
+            server.write_all_parts(&[small, &[], large]).await.unwrap();
+            server.shutdown(Shutdown::Write).unwrap();
+            assert!(server.write_all(b"late").await.is_err());
+        });
+        let (sent, mut echoed) = (pattern(LEN, 1), Vec::new());
+        client.send(&sent[..LEN / 2]).await;
+        client.0.refresh_traffic_keys().unwrap();
+        client.send(&sent[LEN / 2..]).await;
+        client.1.shutdown(Shutdown::Write).unwrap(); // Many clients send no `close_notify`.
+        while !client.receive(&mut echoed).await {}
+        assert!(echoed == sent);
+        echoing.await.unwrap();
+    });
+}
+
+#[test]
+fn a_corrupt_record_from_a_tls_client_fails_every_later_read() {
+    in_both_worlds(|ip| async move {
+        let (mut client, mut server) = TlsClient::connect(ip).await;
+        let mut records = client.encrypt(b"a request");
+        records[8] ^= 1;
+        client.1.write_all(&records).await.unwrap();
+        client.1.shutdown(Shutdown::Write).unwrap();
+        for _ in 0..2 {
+            assert!(server.read(&mut [0; 100]).await.is_err());
+        }
+    });
 }

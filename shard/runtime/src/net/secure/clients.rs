@@ -8,10 +8,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::ServerConfig;
+use rustls::{ServerConfig, ServerConnection};
 
-use super::handshake::Handshake;
-use super::{HANDSHAKE_BYTES_MAX, OPERATION, perform_handshake};
+use super::{HANDSHAKE_BYTES_MAX, OPERATION, RustlsSocket};
 use crate::error::IoError;
 use crate::net::{Socket, Stream, on_address};
 use crate::{body, time};
@@ -23,8 +22,6 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 impl Stream {
     /// Waits for the client's first byte. If the byte starts a TLS handshake, completes the handshake. Otherwise
     /// returns the stream with that byte still unread. If the future is dropped midway, the connection is closed.
-    ///
-    /// `config` must allow only TLS 1.3, send no session tickets, and set `enable_secret_extraction`.
     ///
     /// # Errors
     /// Returns `TimedOut` if the handshake takes longer than `time_max`, or `Other` if the handshake fails. Also fails
@@ -51,15 +48,11 @@ impl Stream {
         let deadline = time::now() + time_max;
         // Box the future, because rustls holds kilobytes of state during the handshake.
         let agreeing = Box::pin(async {
-            let tls = Handshake::with_client(config).map_err(io::Error::other)?;
-            perform_handshake(stream.clone(), tls, vec![HANDSHAKE_RECORD]).await
+            let tls = ServerConnection::new(config).map_err(io::Error::other)?;
+            RustlsSocket::handshake(stream.clone(), tls.into(), &[HANDSHAKE_RECORD]).await
         });
         match time::timeout_at(deadline, agreeing).await {
-            Ok(Ok(mut socket)) => {
-                // Many clients close without `close_notify`. Their protocols detect a truncated request.
-                socket.reading.get_mut().must_close = false;
-                Ok(Self { socket: Socket::Secure(Rc::new(socket)), side: self.side })
-            }
+            Ok(Ok(socket)) => Ok(Self { socket: Socket::Rustls(Rc::new(socket)), side: self.side }),
             Ok(Err(error)) => {
                 // Wait until the client closes the connection or the deadline passes.
                 time::timeout_at(deadline, linger(&stream)).await.ok();
@@ -72,15 +65,15 @@ impl Stream {
     /// Returns whether the stream is encrypted.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
-        matches!(self.socket, Socket::Secure(_))
+        matches!(self.socket, Socket::Secure(_) | Socket::Rustls(_))
     }
 
     /// Returns the verified certificate, in DER, that the client presented to [`Stream::accept_tls`].
     #[must_use]
     pub fn peer_certificate(&self) -> Option<&[u8]> {
         match &self.socket {
-            Socket::Plain(_) | Socket::Peeked(..) => None,
-            Socket::Secure(socket) => socket.shown.as_deref(),
+            Socket::Plain(_) | Socket::Peeked(..) | Socket::Secure(_) => None,
+            Socket::Rustls(socket) => socket.certificate.as_deref(),
         }
     }
 }

@@ -73,11 +73,6 @@ impl Handshake {
         Ok(Self { end: end?, offered: 0 })
     }
 
-    /// Creates the server end of a handshake with an ordinary client.
-    pub(super) fn with_client(config: Arc<ServerConfig>) -> Result<Self, Error> {
-        Ok(Self { end: End::Server(UnbufferedServerConnection::new(config)?), offered: 0 })
-    }
-
     /// Consumes as much of `received` as possible and appends the bytes to send to `out`, even on failure. Returns
     /// whether the handshake needs more input.
     pub(super) fn advance(

@@ -1,8 +1,8 @@
-//! The TLS 1.3 record layer (RFC 8446, section 5), used after the handshake.
+//! The TLS 1.3 record layer (RFC 8446, section 5), used between nodes after the handshake.
 //!
-//! rustls has a record layer too, but it copies received bytes four times and allocates for each record. One megabyte
-//! costs both ends together 0.30 ms with this module and 0.52 ms with rustls, of which the cipher takes 0.25 ms. This
-//! module uses the interface that rustls provides for kernel TLS.
+//! rustls has a record layer too, but it copies received bytes four times and allocates for each record. Decision 16
+//! (`docs/internals/decisions`) has the measured difference. This module uses the interface that rustls provides for
+//! kernel TLS.
 //!
 //! ```text
 //! | 23, 3, 3, length: u16 | content, type: u8, zeros | tag |      what lies between the header and the tag is encrypted
@@ -11,9 +11,7 @@
 
 use std::io::IoSlice;
 
-use ring::aead::{
-    AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
-};
+use ring::aead::{AES_128_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rustls::crypto::cipher::{self, Iv, make_tls13_aad};
 use rustls::{
     AlertDescription, ConnectionTrafficSecrets, ContentType, Error, InvalidMessage, PeerMisbehaved,
@@ -78,13 +76,11 @@ impl Cipher {
 }
 
 fn extract_key_and_iv(secrets: &ConnectionTrafficSecrets) -> (LessSafeKey, Iv) {
-    let (cipher, key, iv) = match secrets {
-        ConnectionTrafficSecrets::Aes128Gcm { key, iv } => (&AES_128_GCM, key, iv),
-        ConnectionTrafficSecrets::Aes256Gcm { key, iv } => (&AES_256_GCM, key, iv),
-        ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv } => (&CHACHA20_POLY1305, key, iv),
-        _ => unreachable!("no other cipher is offered or accepted"),
+    let ConnectionTrafficSecrets::Aes128Gcm { key, iv } = secrets else {
+        unreachable!("no other cipher is offered or accepted")
     };
-    let key = UnboundKey::new(cipher, key.as_ref()).expect("the key is valid for this cipher");
+    let key =
+        UnboundKey::new(&AES_128_GCM, key.as_ref()).expect("the key is valid for this cipher");
     let iv = <[u8; NONCE_LEN]>::try_from(iv.as_ref()).expect("the IV has the length of a nonce");
     (LessSafeKey::new(key), Iv::from(iv))
 }
@@ -226,7 +222,6 @@ impl RecordDecryptor {
             (ContentType::ApplicationData, data) => RecordContent::Data(data.len()),
             (ContentType::Alert, [_, code]) => match AlertDescription::from(*code) {
                 AlertDescription::CloseNotify => RecordContent::Closed,
-                AlertDescription::UserCanceled => RecordContent::Data(0), // Java sends this before closing
                 alert => return Err(Error::AlertReceived(alert)),
             },
             (ContentType::Handshake, [update @ .., wants_ours @ 0..=1]) if update == KEY_UPDATE => {
