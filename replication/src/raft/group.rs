@@ -8,10 +8,12 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt;
+use std::marker::PhantomData;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResponse;
@@ -26,7 +28,7 @@ use pyralog_runtime::{spawn, time};
 
 use super::encoding::{Encoded, decode, encode};
 use super::error::{GroupError, ProposeError};
-use super::machine::{Applier, StateMachine};
+use super::machine::{AnyStateMachine, Applier, Boxing, StateMachine};
 use super::messages::{LeaderTransfer, Request, SnapshotChunk};
 use super::network::{Network, Transport};
 use super::store::RaftStore;
@@ -163,11 +165,11 @@ impl GroupStatus {
 
 /// This node's member of a Raft group. Clones refer to the same member. It runs until [`stop`](Self::stop) is called or
 /// the core shuts down.
-pub struct Group<S: StateMachine>(Rc<Member<S>>);
+pub struct Group<S: StateMachine>(Rc<Member>, PhantomData<S>);
 
-struct Member<S: StateMachine> {
+struct Member {
     node: NodeId,
-    raft: Raft<Types, Applier<S>>,
+    raft: Raft<Types, Applier>,
     others: Network,
     /// The proposal timeout.
     patience: Duration,
@@ -178,9 +180,56 @@ struct Member<S: StateMachine> {
     changed: Event,
 }
 
+// These functions are neither generic nor `async`, so openraft's tasks are compiled in this crate and not in the server.
+impl Member {
+    fn open(
+        id: GroupId,
+        host: &Host,
+        machine: AnyStateMachine,
+    ) -> LocalBoxFuture<'_, Result<Self, GroupError>> {
+        Box::pin(async move {
+            let config = host.timing.config(id);
+            let others = Network {
+                group: id,
+                transport: Rc::clone(&host.transport),
+                patience: host.timing.silence / 2,
+            };
+            let applier = Applier::new(id, host.store.clone(), machine);
+            let log = host.store.group(id);
+            let building = Raft::build(host.node, Arc::new(config), others.clone(), log, applier);
+            Ok(Self {
+                node: host.node,
+                raft: building.await.map_err(GroupError::Failed)?,
+                others,
+                patience: host.timing.silence * PROPOSAL_SILENCES,
+                lease: host.timing.silence / 2,
+                incoming: RefCell::default(),
+                changed: Event::new(),
+            })
+        })
+    }
+
+    fn run(&self) {
+        self.raft.run();
+        let (mut metrics, changed) = (self.raft.metrics(), self.changed.clone());
+        let watching = async move {
+            let mut seen = None;
+            while metrics.changed().await.is_ok() {
+                let status = Some(GroupStatus::new(&metrics.borrow_watched()));
+                if status != seen {
+                    seen = status;
+                    changed.notify_all();
+                }
+            }
+            changed.notify_all();
+        };
+        spawn(watching).detach(); // The task ends when the group stops.
+    }
+}
+
 impl<S: StateMachine> Clone for Group<S> {
     fn clone(&self) -> Self {
-        Self(Rc::clone(&self.0))
+        Self(Rc::clone(&self.0), PhantomData)
     }
 }
 
@@ -200,42 +249,13 @@ impl<S: StateMachine> Group<S> {
     /// # Panics
     /// Panics if `Timing::silence` is shorter than six heartbeats.
     pub async fn open(id: GroupId, host: &Host, machine: Rc<S>) -> Result<Self, GroupError> {
-        let config = host.timing.config(id);
-        let others = Network {
-            group: id,
-            transport: Rc::clone(&host.transport),
-            patience: host.timing.silence / 2,
-        };
-        let applier = Applier::new(id, host.store.clone(), machine);
-        let log = host.store.group(id);
-        let building = Raft::build(host.node, Arc::new(config), others.clone(), log, applier);
-        Ok(Self(Rc::new(Member {
-            node: host.node,
-            raft: Box::pin(building).await.map_err(GroupError::Failed)?,
-            others,
-            patience: host.timing.silence * PROPOSAL_SILENCES,
-            lease: host.timing.silence / 2,
-            incoming: RefCell::default(),
-            changed: Event::new(),
-        })))
+        let member = Member::open(id, host, Box::new(Boxing(machine))).await?;
+        Ok(Self(Rc::new(member), PhantomData))
     }
 
     /// Starts participating in the Raft group.
     pub fn run(&self) {
-        self.0.raft.run();
-        let (mut metrics, changed) = (self.0.raft.metrics(), self.0.changed.clone());
-        let watching = async move {
-            let mut seen = None;
-            while metrics.changed().await.is_ok() {
-                let status = Some(GroupStatus::new(&metrics.borrow_watched()));
-                if status != seen {
-                    seen = status;
-                    changed.notify_all();
-                }
-            }
-            changed.notify_all();
-        };
-        spawn(watching).detach(); // The task ends when the group stops.
+        self.0.run();
     }
 
     /// Initializes the Raft group with these voters. Each voter may call this with the same set. An existing group is

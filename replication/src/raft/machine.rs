@@ -5,7 +5,7 @@ use std::io;
 use std::rc::Rc;
 
 use futures_util::future::LocalBoxFuture;
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::{EntryPayload, RaftSnapshotBuilder, Snapshot};
@@ -41,9 +41,35 @@ pub trait StateMachine: 'static {
     fn restore(&self, state: &[u8]) -> LocalBoxFuture<'_, Result<(), String>>;
 }
 
+/// A state machine whose outcomes are boxed. It lets all Raft groups share one compiled copy of openraft.
+pub(super) struct Boxing<S>(pub(super) Rc<S>);
+
+impl<S: StateMachine> StateMachine for Boxing<S> {
+    type Outcome = Box<dyn Any>;
+
+    fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, Box<dyn Any>> {
+        Box::pin(self.0.apply(command).map(|outcome| Box::new(outcome) as Box<dyn Any>))
+    }
+
+    fn must_outlast_restart(&self, command: &[u8]) -> bool {
+        self.0.must_outlast_restart(command)
+    }
+
+    fn save(&self) -> Vec<u8> {
+        self.0.save()
+    }
+
+    fn restore(&self, state: &[u8]) -> LocalBoxFuture<'_, Result<(), String>> {
+        self.0.restore(state)
+    }
+}
+
+/// A state machine of any type.
+pub(super) type AnyStateMachine = Box<dyn StateMachine<Outcome = Box<dyn Any>>>;
+
 /// Applies committed entries to a state machine. An openraft task owns it.
-pub(super) struct Applier<S> {
-    machine: Rc<S>,
+pub(super) struct Applier {
+    machine: AnyStateMachine,
     /// The last entry that the state machine has applied.
     applied: Option<LogIdOf<Types>>,
     membership: StoredMembershipOf<Types>,
@@ -58,9 +84,9 @@ pub(super) struct Builder {
     snapshot: StoredSnapshot,
 }
 
-impl<S: StateMachine> Applier<S> {
+impl Applier {
     /// Creates an applier without any state. openraft restores the state from storage.
-    pub(super) fn new(group: GroupId, store: RaftStore, machine: Rc<S>) -> Self {
+    pub(super) fn new(group: GroupId, store: RaftStore, machine: AnyStateMachine) -> Self {
         Self {
             machine,
             applied: None,
@@ -71,7 +97,7 @@ impl<S: StateMachine> Applier<S> {
     }
 }
 
-impl<S: StateMachine> RaftStateMachine<Types> for Applier<S> {
+impl RaftStateMachine<Types> for Applier {
     type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Builder;
 
@@ -97,8 +123,7 @@ impl<S: StateMachine> RaftStateMachine<Types> for Applier<S> {
                         self.store.flushed().await?;
                         is_commit_durable = true;
                     }
-                    let outcome = self.machine.apply(&command).await;
-                    Some(Box::new(outcome) as Box<dyn Any>)
+                    Some(self.machine.apply(&command).await)
                 }
                 EntryPayload::Membership(membership) => {
                     self.membership =

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use pyralog_formats::batch::Buffer;
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{LogRoute, Reply, Response};
@@ -349,7 +350,18 @@ impl Client {
     ///
     /// In a cluster, a request that a node cannot serve now is sent to the other nodes in turn until the deadline. The
     /// error is then the last rejection, which names the cause and proves that the request had no effect.
-    pub(crate) async fn call_within(
+    pub(crate) fn call_within<'a>(
+        &'a self,
+        after: Duration,
+        log: Option<&'a RoutedLog>,
+        request: Request,
+        repeat: RetrySafety,
+    ) -> BoxFuture<'a, Result<CallResponse, ClientError>> {
+        // The box keeps the retry loop from being compiled again for every caller.
+        Box::pin(self.call_with_retries(after, log, request, repeat))
+    }
+
+    async fn call_with_retries(
         &self,
         after: Duration,
         log: Option<&RoutedLog>,

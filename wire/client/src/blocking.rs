@@ -6,6 +6,7 @@
 //! [`Producer::close`] or [`Producer::flush`] first.
 
 use std::ops::Range;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,8 +59,16 @@ impl BackgroundRuntime {
         &self,
         work: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
+        let mut result = Err(ClientError::Closed);
+        self.block_on(pin!(async { result = work.await }))?;
+        result
+    }
+
+    /// Runs `work` to completion. It is not generic, so that Tokio's `block_on` is compiled once and not per method.
+    fn block_on(&self, work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), ClientError> {
         check_outside_runtime()?;
-        self.runtime.as_ref().ok_or(ClientError::Closed)?.block_on(work)
+        self.runtime.as_ref().ok_or(ClientError::Closed)?.block_on(work);
+        Ok(())
     }
 
     /// Blocks the calling thread until `work` completes, for at most `after`.
