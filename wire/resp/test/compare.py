@@ -9,7 +9,8 @@ from pathlib import Path
 
 from served import pyralog, redis_server
 
-TYPES = [line.split("|") for line in (Path(__file__).parents[1] / "tests/commands.txt").read_text().splitlines()]
+COMMANDS = Path(__file__).parents[3] / "shard/kv/tests/commands.txt"
+TYPES = [line.split("|") for line in COMMANDS.read_text().splitlines()]
 UNORDERED = {"hgetall", "hkeys", "hvals", "smembers", "sinter", "sdiff"}
 
 
