@@ -8,10 +8,10 @@
 
 mod error;
 mod host;
-mod journal;
 pub mod limits;
 pub mod membership;
 pub mod offsets;
+mod offsets_log;
 pub mod producer_id;
 pub mod shares;
 pub mod transactions;

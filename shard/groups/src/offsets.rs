@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pyralog_formats::batch::{BuilderConfig, Decoder, Items, Record, RecordView, RowsBuilder};
 use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
-use pyralog_wire::message::{AskCoordinator, CreateLog, Fetch, FetchFrom, FetchKey, ReadLevel};
+use pyralog_wire::message::{CreateLog, FetchKey, ReadLevel};
 use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::positions::{METADATA, PositionKey, Subject, decode_position, encode_position};
 use pyralog_wire::{ErrorReply, LogConfig};
@@ -12,9 +12,6 @@ use pyralog_wire::{ErrorReply, LogConfig};
 use crate::limits::METADATA_BYTES_MAX;
 use crate::shares::queue::{self, Queue};
 use crate::{CoordinatorError, Host, PartitionKey, ask};
-
-/// The size of one read in a scan of the offsets log.
-const SCAN_BYTES: u32 = 8 << 20;
 
 /// A group's committed offset for one partition.
 #[derive(Clone, Debug, Default)]
@@ -120,8 +117,7 @@ impl dyn Host {
         wanted: impl Fn(&str) -> bool,
     ) -> Result<BTreeMap<PositionKey, Option<Committed>>, ErrorReply> {
         let mut found = BTreeMap::new();
-        let at = AskCoordinator { log, partition: PartitionId::ZERO };
-        let read = self.scan_offsets_log(at, FetchFrom::Earliest, None, |row| {
+        let read = self.scan_offsets_log(log, |row| {
             let key = row.key.and_then(PositionKey::decode);
             let Some(key) = key.filter(|key| wanted(&key.group)) else { return };
             if row.value.is_some() {
@@ -148,32 +144,6 @@ impl dyn Host {
         let rows = batch.as_ref().and_then(|batch| decoder.rows(batch).ok());
         let row = rows.filter(|_| fetched.found).and_then(|rows| rows.at(fetched.offset));
         Ok(row.and_then(|row| read(&row)))
-    }
-
-    /// Calls `visit` for each record of the offsets log, up to the offset `until` or the end of the log. Returns the
-    /// offset at which reading stopped.
-    pub(crate) async fn scan_offsets_log(
-        &self,
-        AskCoordinator { log, partition }: AskCoordinator,
-        mut from: FetchFrom,
-        until: Option<Offset>,
-        mut visit: impl FnMut(&RecordView<'_>),
-    ) -> Result<Offset, ErrorReply> {
-        loop {
-            let (bytes_min, bytes_max, level) = (0, SCAN_BYTES, ReadLevel::Linearizable);
-            let fetch = Fetch { log, partition, from, bytes_min, bytes_max, wait_ms: 0, level };
-            let (fetched, records) = ask!(self, Fetch, fetch)?;
-            let mut decoder = Decoder::new();
-            for batch in Items::new(&records).batches().flatten() {
-                if let Ok(rows) = decoder.rows(&batch) {
-                    rows.iter().for_each(|row| visit(&row));
-                }
-            }
-            from = FetchFrom::Offset(fetched.next_offset);
-            if fetched.next_offset >= until.unwrap_or(fetched.high) {
-                return Ok(fetched.next_offset);
-            }
-        }
     }
 }
 

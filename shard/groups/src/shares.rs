@@ -32,14 +32,15 @@ use std::time::Duration;
 
 use pyralog_formats::ids::{Offset, SessionId, Timestamp};
 use pyralog_formats::limits::BATCH_BYTES_DEFAULT;
+use pyralog_state::{JournalError, StateRecord};
 use pyralog_wire::message::{AskCoordinator, FetchFrom};
 use pyralog_wire::positions::encode_position;
 use pyralog_wire::{ErrorCode, ErrorReply};
 
-use crate::journal::{Journal, JournalRecord};
 use crate::limits::{SHARE_NAME_BYTES_MAX, SHARE_QUEUES_MAX, SHARE_WINDOW_MAX};
 use crate::membership::{Groups, ServerAssignedGroup};
 use crate::offsets::offset_key;
+use crate::offsets_log::{Journal, OffsetsLog};
 use crate::{CoordinatorError, Host, PartitionKey};
 pub use queue::{Acknowledgement, Disposition, Queue};
 use queue::{Holder, Lock, ResponseCapacity};
@@ -93,7 +94,7 @@ pub struct Shares {
     journal: Journal,
     groups: RefCell<BTreeMap<String, Group>>,
     /// The records for the next write, by key.
-    unwritten: RefCell<BTreeMap<Vec<u8>, JournalRecord>>,
+    unwritten: RefCell<BTreeMap<Vec<u8>, StateRecord>>,
     /// Whether a task holds the [`OffsetsLogGuard`].
     is_taken: Cell<bool>,
     waiting: RefCell<Vec<Waker>>,
@@ -131,7 +132,8 @@ impl Shares {
     /// Creates the coordinator without reading the log.
     #[must_use]
     pub fn new(host: Rc<dyn Host>, log: AskCoordinator) -> Self {
-        let journal = Journal::new(Rc::clone(&host), log, COORDINATOR, settings::key_of(""));
+        let journal =
+            Journal::new(OffsetsLog(Rc::clone(&host), log.log), COORDINATOR, settings::key_of(""));
         let (groups, unwritten, is_taken, waiting, dropped) = Default::default();
         Self { host, log, journal, groups, unwritten, is_taken, waiting, dropped }
     }
@@ -346,7 +348,7 @@ impl Shares {
     }
 
     /// Stages a record for the next write.
-    fn stage_record(&self, record: JournalRecord) {
+    fn stage_record(&self, record: StateRecord) {
         self.unwritten.borrow_mut().insert(record.key.clone(), record);
     }
 
@@ -376,7 +378,7 @@ impl Shares {
                 batch.push(record);
             }
             let append = async || self.journal.append(&batch).await;
-            let is_busy = |error: &_| *error == CoordinatorError::Unavailable;
+            let is_busy = |error: &_| *error == JournalError::Unavailable;
             if self.host.retry_while_busy(append, is_busy).await.is_err() {
                 // The in-memory state is now ahead of the log. The next coordinator starts from the state in the log.
                 self.journal.mark_replaced();
@@ -412,8 +414,8 @@ pub fn is_name(name: &str) -> bool {
 
 /// Builds the record that stores a queue, or deletes it if `queue` is `None`. Other readers see an ordinary committed
 /// offset.
-fn queue_record(group: &str, partition: PartitionKey, queue: Option<&Queue>) -> JournalRecord {
-    JournalRecord {
+fn queue_record(group: &str, partition: PartitionKey, queue: Option<&Queue>) -> StateRecord {
+    StateRecord {
         key: offset_key(group, partition).encode(),
         value: queue.map(|queue| encode_position(Offset::new(queue.start())).into()),
         header: queue.map(|queue| (queue::HEADER, queue.encode())),

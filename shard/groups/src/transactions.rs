@@ -28,11 +28,12 @@ use futures_util::future::join_all;
 use pyralog_formats::batch::{Outcome, marker};
 use pyralog_formats::durability::Durability;
 use pyralog_formats::ids::SessionId;
+use pyralog_state::StateRecord;
 use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{Acks, Append, AskCoordinator};
 
-use crate::journal::{Journal, JournalRecord};
 use crate::limits::{TRANSACTION_ID_UNUSED_MAX, TRANSACTION_IDS_MAX, TRANSACTION_MAX};
+use crate::offsets_log::{Journal, OffsetsLog};
 use crate::producer_id::{self, Owner};
 use crate::{CoordinatorError, Host, PartitionKey, ask};
 pub use connections::Connection;
@@ -87,7 +88,8 @@ impl Transactions {
     #[must_use]
     pub fn new(host: Rc<dyn Host>, log: AskCoordinator) -> Self {
         let (all, connections, busy, waiting) = Default::default();
-        let journal = Journal::new(Rc::clone(&host), log, COORDINATOR, state::key_of(""));
+        let journal =
+            Journal::new(OffsetsLog(Rc::clone(&host), log.log), COORDINATOR, state::key_of(""));
         Self { host, journal, all, connections, busy, waiting }
     }
 
@@ -427,7 +429,7 @@ impl Transactions {
                 Some(
                     ErrorCode::UnknownLog | ErrorCode::UnknownPartition | ErrorCode::InvalidRequest,
                 ) => return Ok(()),
-                Some(ErrorCode::SessionFenced) => return Err(self.journal.mark_replaced()),
+                Some(ErrorCode::SessionFenced) => return Err(self.journal.mark_replaced().into()),
                 Some(ErrorCode::DurabilityUnavailable) => {}
                 // The marker may still arrive, and then end the producer's next transaction. A new coordinator epoch fences it.
                 Some(ErrorCode::DeadlineExceeded) => {
@@ -452,7 +454,7 @@ impl Transactions {
     ) -> Result<(), CoordinatorError> {
         let mut records: Vec<_> = offsets.iter().map(PendingOffset::record).collect();
         let value = transaction.as_ref().map(state::encode);
-        records.push(JournalRecord { key: state::key_of(id), value, header: None });
+        records.push(StateRecord { key: state::key_of(id), value, header: None });
         self.journal.append(&records).await?;
         self.set_state(id, transaction);
         self.wake_waiters();
@@ -465,7 +467,7 @@ impl Transactions {
                 self.set_state(id, row.value.and_then(state::decode));
             }
         });
-        ready.await
+        Ok(ready.await?)
     }
 
     fn set_state(&self, id: &str, transaction: Option<Transaction>) {

@@ -22,7 +22,7 @@ const ARROWS: [(&str, &[&str]); 23] = [
         "pyralog-http",
         &["pyralog-state", "pyralog-auth", "pyralog-wire", "pyralog-formats", "pyralog-schemas"],
     ),
-    ("pyralog-groups", &["pyralog-wire", "pyralog-formats"]),
+    ("pyralog-groups", &["pyralog-state", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-kafka", &["pyralog-groups", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-resp", &["pyralog-kv", "pyralog-wire", "pyralog-formats"]),
     ("pyralog-kv", &["pyralog-wire", "pyralog-formats"]),

@@ -18,7 +18,7 @@ use pyralog_formats::ids::Timestamp;
 use pyralog_formats::limits::VALUE_BYTES_MAX;
 use pyralog_wire::ErrorReply;
 use pyralog_wire::fields::{Field, Reader, Writer};
-use pyralog_wire::message::{AskCoordinator, FetchFrom};
+use pyralog_wire::message::AskCoordinator;
 
 use super::classic::{ClassicGroup, Member, State};
 use super::server_assigned::stored::StoredConsumerGroup;
@@ -69,10 +69,7 @@ impl StoredGroups {
         log: AskCoordinator,
     ) -> Result<Self, ErrorReply> {
         let mut stored = Self::default();
-        host.scan_offsets_log(log, FetchFrom::Earliest, None, |row| {
-            stored.apply(row.key, row.value)
-        })
-        .await?;
+        host.scan_offsets_log(log.log, |row| stored.apply(row.key, row.value)).await?;
         Ok(stored)
     }
 

@@ -11,10 +11,10 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
+use pyralog_state::StateRecord;
 use pyralog_wire::ErrorReply;
 
 use crate::Host;
-use crate::journal::JournalRecord;
 use crate::limits::{SHARE_ATTEMPTS_MAX, SHARE_LOCK_MAX, SHARE_WINDOW_MAX};
 
 const RESET: &str = "share.auto.offset.reset";
@@ -111,9 +111,9 @@ pub(super) fn key_of(group: &str) -> Vec<u8> {
 }
 
 /// Builds the record that stores a group's settings.
-pub(super) fn record(group: &str, set: &SettingOverrides) -> JournalRecord {
+pub(super) fn record(group: &str, set: &SettingOverrides) -> StateRecord {
     let lines: Vec<_> = set.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    JournalRecord {
+    StateRecord {
         key: key_of(group),
         value: (!set.is_empty()).then(|| lines.join("\n").into()),
         header: None,

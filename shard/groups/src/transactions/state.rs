@@ -8,12 +8,12 @@
 use bytes::Bytes;
 use pyralog_formats::batch::Outcome;
 use pyralog_formats::ids::{LogId, Offset};
+use pyralog_state::StateRecord;
 use pyralog_wire::fields::{Field, Malformed, Reader, Writer};
 use pyralog_wire::positions::{METADATA, encode_position};
 
 use super::ProducerEpoch;
 use crate::PartitionKey;
-use crate::journal::JournalRecord;
 use crate::offsets::offset_key;
 
 const VERSION: u8 = 1;
@@ -126,12 +126,12 @@ impl Field for TransactionPartition {
 
 impl PendingOffset {
     /// Builds the record that commits this offset, in the same format as a non-transactional commit.
-    pub(super) fn record(&self) -> JournalRecord {
+    pub(super) fn record(&self) -> StateRecord {
         let key = offset_key(&self.group, self.partition.0);
         let next = Offset::new(self.next.unsigned_abs());
         let value = Some(encode_position(next).to_vec());
         let header = (!self.metadata.is_empty()).then(|| (METADATA, self.metadata.clone().into()));
-        JournalRecord { key: key.encode(), value, header }
+        StateRecord { key: key.encode(), value, header }
     }
 }
 
