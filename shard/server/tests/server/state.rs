@@ -6,6 +6,7 @@ use futures_util::FutureExt;
 use pyralog_log::ids::{LogId, SessionId, Timestamp};
 use pyralog_shard::Server;
 use pyralog_state::{Follower, Journal, JournalError, State, StateRecord, Transport};
+use pyralog_wire::message::Hello;
 use pyralog_wire::{ErrorCode, ErrorReply, LogConfig, Request, Response};
 
 use crate::support::*;
@@ -20,7 +21,10 @@ struct TestLog {
 
 impl TestLog {
     fn new(server: &Server, log: LogId, is_old: bool) -> Self {
-        Self { peer: Peer::connect(server).into(), log, is_old }
+        let mut peer = Peer::dial(server.addresses().listen);
+        // Read levels require version 2.
+        peer.ask(Hello { protocol_max: 2, ..hello() }, &[]).unwrap();
+        Self { peer: peer.into(), log, is_old }
     }
 }
 
