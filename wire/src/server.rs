@@ -19,6 +19,7 @@ mod config;
 use core::fmt;
 
 pub use config::ServerConfig;
+use config::negotiate_version;
 
 use crate::error::{ErrorCode, ErrorDetail, ErrorReply};
 use crate::flight::{Credit, RequestKey, RequestsInFlight};
@@ -565,12 +566,6 @@ impl ServerConnection {
     fn queued(&mut self, bytes: usize) {
         self.outbox_bytes += bytes as u64;
     }
-}
-
-/// Returns the newest protocol version that both sides support.
-fn negotiate_version(hello: &Hello) -> Option<u16> {
-    let version = hello.protocol_max.min(PROTOCOL_VERSION_MAX);
-    (version >= hello.protocol_min.max(PROTOCOL_VERSION_MIN)).then_some(version)
 }
 
 /// Returns the outbox bytes to reserve for the reply to a request, excluding the payload.

@@ -1,12 +1,12 @@
-//! The limits and credit that a server applies to each connection.
+//! The limits, credit and protocol version that a server applies to each connection.
 
 use crate::config::ConfigError;
 use crate::limits::{
     BATCH_BYTES_MAX, BODY_BYTES_MAX, CREDIT_BYTES, CREDIT_REQUESTS, CREDIT_REQUESTS_MAX,
     FETCH_BYTES_MAX, FRAME_BYTES_MAX, IDLE_TIMEOUT_MS, OUTBOX_BYTES_MAX, PAYLOAD_BYTES_MAX,
-    SMALL_REPLY_BYTES_MAX, WAIT_MS_MAX,
+    PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, SMALL_REPLY_BYTES_MAX, WAIT_MS_MAX,
 };
-use crate::message::ConnectionLimits;
+use crate::message::{ConnectionLimits, Hello};
 
 /// The limits and credit that a server applies to each connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,4 +61,10 @@ impl ServerConfig {
         }
         Ok(())
     }
+}
+
+/// Returns the newest protocol version that both sides support.
+pub(super) fn negotiate_version(hello: &Hello) -> Option<u16> {
+    let version = hello.protocol_max.min(PROTOCOL_VERSION_MAX);
+    (version >= hello.protocol_min.max(PROTOCOL_VERSION_MIN)).then_some(version)
 }
