@@ -80,7 +80,7 @@ impl Client {
     ) -> Result<ConditionalWriter, ClientError> {
         let ConditionalConfig { partition, codec, delivery_timeout } = config;
         let linger = Duration::ZERO;
-        ProducerConfig { codec, delivery_timeout, linger, ..ProducerConfig::default() }.check()?;
+        ProducerConfig { linger, codec, delivery_timeout, ..ProducerConfig::default() }.check()?;
         let log = self.route_to(log, partition).await?;
         Ok(ConditionalWriter { client: self.clone(), log, config, session: None })
     }

@@ -87,7 +87,7 @@ fn racing_writers_are_told_the_truth_while_leaders_fail() {
         for number in 0..3 {
             let (calls, stops) = (Rc::clone(&calls), Rc::clone(&stops));
             cluster.spawn_client(number.into(), async move |it| {
-                write(it, number, calls, &stops).await
+                write(it, number, calls, &stops).await;
             });
         }
         let advance = |cluster: &Cluster| {
@@ -103,15 +103,23 @@ fn racing_writers_are_told_the_truth_while_leaders_fail() {
             let host = cluster.machines[at];
             if round % 2 == 0 {
                 // The leader keeps accepting appends, which never commit and are later truncated.
-                others.iter().for_each(|other| cluster.sim.cut(host, *other));
+                for other in others {
+                    cluster.sim.cut(host, other);
+                }
                 advance(&cluster);
-                others.iter().for_each(|other| cluster.sim.heal(host, *other));
+                for other in others {
+                    cluster.sim.heal(host, other);
+                }
             } else {
                 // The followers receive records whose acknowledgement is lost.
-                others.iter().for_each(|other| cluster.sim.cut(*other, host));
+                for other in others {
+                    cluster.sim.cut(other, host);
+                }
                 cluster.sim.run_for(Duration::from_millis(100));
                 cluster.crash(at, Crash::Power);
-                others.iter().for_each(|other| cluster.sim.heal(*other, host));
+                for other in others {
+                    cluster.sim.heal(other, host);
+                }
                 advance(&cluster);
                 cluster.boot(at);
             }
