@@ -3,8 +3,6 @@
 //! Scenario flags have the same names and value syntax as the keys of a scenario file. They override the file and are
 //! parsed with it.
 
-#![expect(clippy::doc_markdown, reason = "doc comments here are help texts for a terminal")]
-
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};

@@ -1,6 +1,6 @@
 //! A core's connections to the other nodes of its cluster. They use the native client protocol.
 //!
-//! Each core opens its own links on demand: one per remote core that it talks to and per [`LinkPurpose`]. So replicated
+//! Each core opens its own links on demand: one per remote core that it talks to and per kind of traffic. So replicated
 //! bytes never cross cores, and a vote is never delayed by a hundred readers waiting for new records or by a disk that
 //! stalls replication.
 //!
@@ -237,7 +237,6 @@ impl Links {
     }
 
     /// Resolves when a node has connected that this node does not know as a member.
-    #[must_use]
     pub fn unknown_peer_connected(&self) -> Listener {
         self.0.strange.listen()
     }
@@ -399,14 +398,12 @@ impl Links {
     }
 
     /// Resolves when the health of a node has changed.
-    #[must_use]
     pub fn health_changed(&self) -> Listener {
         self.0.health_changed.listen()
     }
 
     /// Resolves when another member does not recognize this node. Either that member's state is outdated, or this node
     /// was removed.
-    #[must_use]
     pub fn membership_rejected(&self) -> Listener {
         self.0.doubted.listen()
     }

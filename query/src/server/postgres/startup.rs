@@ -80,7 +80,7 @@ async fn encrypt(
         match Fields(first.clone()).long() {
             Ok(SSL_REQUEST) if certificates.current().is_some() => {
                 send(&mut stream, |out| out.push(b'S')).await?;
-                let (mut stream, peer) = pyralog_http::tls::accept(&certificates, stream).await?;
+                let (mut stream, peer) = pyralog_http::tls::accept(certificates, stream).await?;
                 let first = body(&mut stream, STARTUP_BYTES_MAX).await?;
                 return Ok((stream, peer, Fields(first)));
             }
