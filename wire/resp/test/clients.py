@@ -111,6 +111,22 @@ def failover(program: str) -> None:
             assert command_line(served, "redis-cli", "-c", "get", "key:7") == "7\n"
 
 
+def moved_slots(program: str) -> None:
+    """A cluster client still counts every key after its only master has handed over to a replica."""
+    with three_nodes(program, "--set", "redis.core_ports=true") as nodes:
+        first = next(iter(nodes.values()))[0]
+        eventually(lambda: first.run("cluster", "status", "--json").replace(" ", "").count('"voter":true') == 3)
+        first.run("kv", "create", "s", "--durability", "synced", "--partitions", "1", "--database", "0")
+        plain: Any = redis.Redis(port=first.port)
+        eventually(lambda: len(plain.execute_command("cluster", "slots")[0]) == 5)
+        client: Any = redis.RedisCluster(host="127.0.0.1", port=first.port)
+        eventually(lambda: client.set("key", "value") and client.dbsize(target_nodes=client.PRIMARIES) == 1)
+        before = plain.execute_command("cluster", "slots")[0][2]
+        first.run("partition", "transfer", "s", "0")
+        eventually(lambda: plain.execute_command("cluster", "slots")[0][2] != before)
+        eventually(lambda: client.dbsize(target_nodes=client.PRIMARIES) == 1)
+
+
 def accounts(served: Served) -> None:
     password = json.loads(served.run("user", "add", "ann", "--json"))["password"]
     token, authority = served.run("token", "add", "web").strip(), f"{served.data}/data/tls/ca.pem"
@@ -130,4 +146,5 @@ with pyralog(sys.argv[1], has_tls=True) as one:
 with pyralog(sys.argv[1], "--set", "redis.core_ports=true") as one:
     cluster(one)
 failover(sys.argv[1])
+moved_slots(sys.argv[1])
 print("redis-py, redis-cli and redis-benchmark work")

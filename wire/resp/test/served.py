@@ -45,7 +45,7 @@ def pyralog(program: str, *flags: str, has_tls: bool = False) -> Iterator[Served
 
 
 @contextmanager
-def three_nodes(program: str) -> Iterator[dict[int, tuple[Served, subprocess.Popen[bytes]]]]:
+def three_nodes(program: str, *flags: str) -> Iterator[dict[int, tuple[Served, subprocess.Popen[bytes]]]]:
     """Gives the members of a cluster with their processes, by Redis port."""
     with tempfile.TemporaryDirectory() as home, ExitStack() as stack:
         nodes: list[tuple[Served, subprocess.Popen[bytes]]] = []
@@ -55,7 +55,8 @@ def three_nodes(program: str) -> Iterator[dict[int, tuple[Served, subprocess.Pop
             own = ["--data-dir", f"{home}/{number}", "--set", f"server.node_name=n{number}"]
             if nodes:
                 nodes[0][0].run("cluster", "join", "--token", token, *own)
-            nodes.append(stack.enter_context(process(program, home, *own, "--set", "cluster.listen=127.0.0.1:0")))
+            own += ["--set", "cluster.listen=127.0.0.1:0", *flags]
+            nodes.append(stack.enter_context(process(program, home, *own)))
         yield {node[0].port: node for node in nodes}
 
 

@@ -3,6 +3,7 @@
 //! A Redis Cluster client sends these commands to every master and combines the replies. On the port of one core they therefore cover
 //! only the slots of that core. On the shared port they cover the whole space.
 
+use pyralog_formats::ids::LogId;
 use pyralog_kv::HASH_BITS;
 use pyralog_kv::commands::CommandResult;
 use pyralog_kv::commands::keys::Scan;
@@ -15,21 +16,40 @@ use super::RedisConnection;
 
 impl RedisConnection {
     /// Returns the partitions that the commands of this connection cover, in ascending order.
-    pub(super) fn covered_partitions(&self) -> Vec<u32> {
-        let mut covered: Vec<u32> = (0..self.partitions()).collect();
-        if let Some((space, _)) = self.space.as_ref().filter(|_| self.core.is_on_core_port()) {
-            let topology = self.core.topology(space);
-            covered.retain(|it| topology.partitions[*it as usize][0] == topology.myself);
+    ///
+    /// Fails once after they have changed. There are no `MOVED` redirections, so the client would otherwise keep its old list of
+    /// masters, and miss a partition that has moved to a new one.
+    pub(super) fn covered_partitions(&mut self) -> Result<Vec<u32>, CommandError> {
+        let Some(led) = self.led_partitions() else { return Ok((0..self.partitions()).collect()) };
+        match self.led.replace(led.clone()) {
+            Some(before) if before.0 == led.0 && before != led => {
+                Err(CommandError::of("CLUSTERDOWN slots have moved: reload them and try again"))
+            }
+            _ => Ok(led.1),
         }
-        covered
+    }
+
+    /// Returns the selected space and the partitions of it that this core is the master of, or `None` on the shared port.
+    pub(super) fn led_partitions(&self) -> Option<(LogId, Vec<u32>)> {
+        let (space, _) = self.space.as_ref().filter(|_| self.core.is_on_core_port())?;
+        let topology = self.core.topology(space);
+        let is_led = |it: &u32| topology.partitions[*it as usize][0] == topology.myself;
+        Some((space.log, (0..space.partitions).filter(is_led).collect()))
     }
 
     pub(super) fn scan(&mut self, bytes: &[u8], words: Words<'_>) -> CommandResult {
-        let partition = partition_of_cursor(Scan::read(&words[1..], b"type")?.cursor);
+        let cursor = Scan::read(&words[1..], b"type")?.cursor;
+        let partition = partition_of_cursor(cursor);
         if partition >= self.partitions() {
             return Err(CommandError::of("ERR invalid cursor"));
         }
-        match self.covered_partitions().into_iter().find(|it| *it >= partition) {
+        // A partition whose scan has started is finished here, even if it has moved since.
+        let next = if cursor == first_cursor(partition) {
+            self.covered_partitions()?.into_iter().find(|it| *it >= partition)
+        } else {
+            Some(partition)
+        };
+        match next {
             Some(next) if next == partition => {
                 self.round.push_command(self.partition_request(partition), bytes)
             }
@@ -45,7 +65,7 @@ impl RedisConnection {
     /// Executes `KEYS` as a scan in steps, so that it does not block a core.
     pub(super) async fn keys(&mut self, pattern: &[u8]) -> CommandResult {
         let (mut found, mut count, step) = (ReplyWriter::default(), 0, STEP_KEYS_MAX.to_string());
-        for partition in self.covered_partitions() {
+        for partition in self.covered_partitions()? {
             let mut cursor = first_cursor(partition);
             loop {
                 let at = cursor.to_string();
