@@ -6,8 +6,8 @@ use futures_util::{StreamExt, stream};
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::limits::LIST_PAGE_LOGS_MAX;
 use pyralog_wire::message::{
-    AddPartitions, CreateLogWith, DeleteLog, FetchFrom, FindOffset, ListLogs, ReadLevel,
-    SetReplicas, TruncateLog,
+    AddPartitions, CreateLogWith, DeleteLog, FetchFrom, FindOffset, ListLogs, ListReplicas,
+    ReadLevel, SetReplicas, TruncateLog,
 };
 use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorReply, LogConfig, LogOptions, name};
@@ -228,11 +228,19 @@ impl Broker {
             self.replicate(&name, topic.replication_factor).await?;
             (log.config, self.topic_id(log.id))
         };
+        // A factor of 1 or less keeps the cluster's default, which only the catalog knows.
+        let mut replication_factor = topic.replication_factor.max(1);
+        if replication_factor == 1
+            && let Ok((log, _)) = ask!(self, ListReplicas, ListReplicas { name: name.clone() })
+        {
+            let replicas = log.partitions.first().map_or(1, |it| it.replicas.len());
+            replication_factor = i16::try_from(replicas).unwrap_or(i16::MAX).max(1);
+        }
         Ok(CreatableTopicResult {
             name,
             topic_id,
             num_partitions: config.partitions.cast_signed(),
-            replication_factor: topic.replication_factor.max(1),
+            replication_factor,
             configs: Some(configs::new_topic_config_entries(&config, defaults)),
             ..Default::default()
         })

@@ -186,3 +186,16 @@ fn a_group_keeps_its_generation_and_offsets_and_a_lone_node_reports_neither() {
     assert_eq!(fetch_at(&servers[0]), None, "librdkafka would not retry after an error code");
     assert_eq!(until(|| beat_at(&servers[0])), COORDINATOR_NOT_AVAILABLE);
 }
+
+#[test]
+fn a_new_topic_reports_the_replicas_that_it_has() {
+    use kafka_protocol::messages::CreateTopicsRequest;
+    use kafka_protocol::messages::create_topics_request::CreatableTopic;
+    let folder = tempfile::tempdir().unwrap();
+    let servers = brokers(folder.path());
+    let topic = CreatableTopic::default().with_name(name("new")).with_num_partitions(1);
+    let request =
+        CreateTopicsRequest::default().with_topics(vec![topic.with_replication_factor(1)]);
+    let created = &Client::connect(&servers[1]).ask(&request, 5).topics[0];
+    assert_eq!((created.error_code, created.replication_factor), (0, 3));
+}
