@@ -301,6 +301,14 @@ impl Partition {
         self.shell.machine.borrow().transactions().open_since(time)
     }
 
+    /// Returns whether a committed transaction may have records that readers cannot see yet, usually because they follow
+    /// the first record of an open transaction.
+    #[must_use]
+    pub fn hides_commit(&self) -> bool {
+        let machine = self.shell.machine.borrow();
+        machine.transactions().may_have_commit_from(machine.watermarks().high)
+    }
+
     /// Returns the partition's statistics.
     #[must_use]
     pub fn stats(&self) -> PartitionStats {

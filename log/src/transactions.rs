@@ -57,6 +57,8 @@ pub(crate) struct Transactions {
     end: Offset,
     /// The first offset that an undecided transaction hides from readers.
     stop: Option<Offset>,
+    /// An upper bound on the offset after the last commit marker. Recovery checkpoints omit it, and restore it as `end`.
+    commit_end: Offset,
     /// The highest coordinator epoch seen in a marker.
     coordinator: u32,
     /// The producer sessions whose open transaction accepts no more records. Only the leader has this set, and recovery
@@ -82,6 +84,9 @@ impl Transactions {
         if outcome.is_some() {
             self.coordinator = self.coordinator.max(header.schema_id);
             self.contested.remove(&session);
+        }
+        if outcome == Some(Outcome::Committed) {
+            self.commit_end = offsets.end;
         }
         self.end = offsets.end;
         self.stop.get_or_insert(offsets.start);
@@ -139,7 +144,7 @@ impl Transactions {
         if let Some(last) = self.recent.back_mut() {
             last.offsets.end = last.offsets.end.min(end);
         }
-        self.end = self.end.min(end);
+        (self.end, self.commit_end) = (self.end.min(end), self.commit_end.min(end));
         self.find_stop();
     }
 
@@ -182,6 +187,11 @@ impl Transactions {
     #[inline]
     pub(crate) const fn stop(&self) -> Option<Offset> {
         self.stop
+    }
+
+    /// Returns whether a commit marker may be at or after `offset`.
+    pub(crate) fn may_have_commit_from(&self, offset: Offset) -> bool {
+        self.commit_end > offset
     }
 
     /// Returns the first aborted range that ends after `offset`.
@@ -253,7 +263,7 @@ impl Transactions {
     /// Decodes the state that [`Self::encode`] wrote.
     pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Self, FormatError> {
         let (end, coordinator) = (Offset::new(fields.u64()?), fields.u32()?);
-        let mut found = Self { end, coordinator, ..Self::default() };
+        let mut found = Self { end, commit_end: end, coordinator, ..Self::default() };
         for _ in 0..fields.count(OPEN_BYTES)? {
             let (session, since) = (SessionId::new(fields.u64()?), Timestamp::new(fields.i64()?));
             found.open.insert(session, OpenTransaction { since, pieces: decode_pieces(fields)? });

@@ -178,6 +178,8 @@ fn open(
             None,
         ));
     }
+    let remedy = "add --split to share the partitions with them, or use another group";
+    crate::group::require_no_members(client, group, remedy)?;
     let mut member = client.join_group(group, &args.log).map_err(|error| explain(&error))?;
     if member.positions().is_empty() {
         newest().and_then(|starts| member.commit(starts)).map_err(|error| explain(&error))?;

@@ -252,6 +252,9 @@ codes! {
     /// The consumer group cannot accept the member.
     GroupRefused = 331, Never,
         "the group is full, or its members use Kafka's classic protocol";
+    /// The transaction cannot be committed, for example because it has timed out. None of its records are readable.
+    TransactionAborted = 332, Never,
+        "the transaction cannot be committed: abort it, then repeat it in a new transaction";
 
     /// The sequence number is higher than expected, so an earlier batch is missing.
     SequenceGap = 400, Same,

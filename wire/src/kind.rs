@@ -61,6 +61,16 @@ kinds! {
     FetchEncrypted = 22,
     /// Reads one committed batch, even if its transaction is open or was aborted.
     FetchBatch = 23,
+    /// Returns the number of active members of a group.
+    CountMembers = 24,
+    /// Begins, extends, commits or aborts a transaction.
+    Transact = 25,
+    /// Appends the batches of the payload to a partition as part of a transaction.
+    AppendInTransaction = 26,
+    /// Returns end offsets of several logs that do not split a transaction.
+    SnapshotOffsets = 27,
+    /// Returns the high watermark of a partition, and whether it hides a committed transaction.
+    FindStableOffset = 28,
     /// Appends the batches of the payload only if the partition ends at a given offset.
     AppendIf = 29,
     /// Returns the owners of the partitions of the given logs.
@@ -185,6 +195,7 @@ impl Kind {
             self,
             Self::Append
                 | Self::AppendIf
+                | Self::AppendInTransaction
                 | Self::AskCoordinator
                 | Self::AskSpace
                 | Self::Consensus

@@ -23,6 +23,7 @@ pub mod node;
 pub mod proofs;
 pub mod scrub;
 pub mod spaces;
+pub mod transactions;
 pub mod usage;
 
 pub use accounts::{
@@ -50,7 +51,9 @@ pub use encryption::{
     CreateEncryptedLog, DescribeKey, FetchEncrypted, KeyDescription, RewrapKey, WrappedKey,
 };
 pub use export::{CatalogExport, CatalogSection, ExportCatalog, ExportedCounter, ExportedLog};
-pub use groups::{GroupAssignment, GroupHeartbeat, GroupPosition, MemberIntent};
+pub use groups::{
+    CountMembers, GroupAssignment, GroupHeartbeat, GroupPosition, MemberCount, MemberIntent,
+};
 pub use handshake::{ConnectionLimits, Hello, ShardAddress, Welcome};
 pub use health::{ClusterHealth, DescribeHealth, MemberCondition, Relay, Relaying};
 pub use ids::{DealIds, IdsDealt};
@@ -72,6 +75,10 @@ pub use scrub::{DamagedRange, Scrub, Scrubbed};
 pub use spaces::{
     AlterSpace, AskSpace, CreateSpace, Eviction, ListSpaces, SpaceAnswered, SpaceConfig, SpaceInfo,
     SpaceList, SpaceStats,
+};
+pub use transactions::{
+    AppendInTransaction, FindStableOffset, LogPartition, OffsetSnapshot, PartitionOffset,
+    SnapshotOffsets, StableOffset, Transact, TransactionEpoch, TransactionStep,
 };
 pub use usage::{LogsMeasured, MeasureLogs, PartitionUsage};
 
@@ -185,6 +192,11 @@ messages! {
     GroupHeartbeat => GroupHeartbeat, GroupAssignment;
     FetchEncrypted => FetchEncrypted, Fetched;
     FetchBatch => FetchBatch, Fetched;
+    CountMembers => CountMembers, MemberCount;
+    Transact => Transact, TransactionEpoch;
+    AppendInTransaction => AppendInTransaction, Appended;
+    SnapshotOffsets => SnapshotOffsets, OffsetSnapshot;
+    FindStableOffset => FindStableOffset, StableOffset;
     AppendIf => AppendIf, Appended;
     Metadata => Metadata, Routes;
     CreateLog => CreateLog, LogDescription;

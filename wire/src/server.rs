@@ -577,6 +577,7 @@ const fn reply_bytes_max(kind: u16) -> u64 {
             Kind::Ping
                 | Kind::Append
                 | Kind::AppendIf
+                | Kind::AppendInTransaction
                 | Kind::Fetch
                 | Kind::FetchEncrypted
                 | Kind::FetchBatch

@@ -56,7 +56,8 @@ fn comes_back(transactions: &Transactions) {
     transactions.encode(&mut builder);
     let bytes = builder.finish();
     let mut fields = Fields::open(&bytes, *b"PYTEST01", 1).unwrap();
-    assert_eq!(Transactions::decode(&mut fields).as_ref(), Ok(transactions));
+    let restored = Transactions { commit_end: transactions.end, ..transactions.clone() };
+    assert_eq!(Transactions::decode(&mut fields), Ok(restored));
 }
 
 #[test]

@@ -65,6 +65,8 @@ pub enum CoordinatorError {
     ConcurrentTransaction,
     /// The transaction has already ended with another outcome.
     InvalidTransactionState,
+    /// The transaction of this epoch was aborted, and its producer may begin another.
+    TransactionAborted,
 }
 
 /// An error with a human-readable message.

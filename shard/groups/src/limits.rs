@@ -45,6 +45,16 @@ declare_limits! {
     /// transaction.
     pub const TRANSACTION_MAX: Duration = Duration::from_mins(15), "ms";
 
+    /// Maximum number of partitions in a native transaction or in a snapshot. Each needs 20 bytes in a message.
+    pub const TRANSACTION_PARTITIONS_MAX: usize = 10_000, "partitions";
+
+    /// Maximum number of offsets that a native transaction commits. With the longest group names, their records need
+    /// 600 KB of the one batch that commits them.
+    pub const TRANSACTION_OFFSETS_MAX: usize = 2048, "offsets";
+
+    /// Maximum time for which a snapshot delays new transactions on its logs. Most transactions are much shorter.
+    pub const SNAPSHOT_HOLD_MAX: Duration = Duration::from_secs(1), "ms";
+
     /// Time without a transaction after which a transactional id expires, as in Kafka.
     pub const TRANSACTION_ID_UNUSED_MAX: Duration = Duration::from_hours(7 * 24), "ms";
 

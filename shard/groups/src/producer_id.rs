@@ -72,6 +72,14 @@ pub(crate) fn generate(random: u64, binds: bool) -> i64 {
     if binds { bound(random) } else { unbound(random) }
 }
 
+/// Returns the id that replaces `producer_id` once its epochs are used up. It is deterministic, so that the coordinator
+/// recognizes a producer that has not received it.
+pub(crate) fn successor(producer_id: i64) -> i64 {
+    let mut hash = [0; 8];
+    blake3::Hasher::new().update(&producer_id.to_le_bytes()).finalize_xof().fill(&mut hash);
+    generate(u64::from_le_bytes(hash), is_bound(producer_id))
+}
+
 fn bound(random: u64) -> i64 {
     BOUND_PREFIX << RANDOM_BITS | (random >> (64 - RANDOM_BITS)).cast_signed()
 }

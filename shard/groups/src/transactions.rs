@@ -13,14 +13,16 @@
 //! log in its own producer session. Its successor uses a higher epoch, which fences the old coordinator.
 
 mod connections;
+mod epochs;
 mod hanging;
+mod snapshot;
 mod state;
 
 use std::cell::{Ref, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::poll_fn;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -38,6 +40,7 @@ use crate::producer_id::{self, Owner};
 use crate::{CoordinatorError, Host, PartitionKey, ask};
 pub use connections::Connection;
 use connections::ProducerConnections;
+use snapshot::SnapshotWatch;
 pub use state::{PendingOffset, Stage, Transaction, TransactionPartition};
 
 /// The producer session in which the transaction coordinator writes to the offsets log.
@@ -65,6 +68,8 @@ pub struct Transactions {
     /// The transactional ids that a task has currently locked.
     busy: RefCell<BTreeSet<String>>,
     waiting: RefCell<Vec<Waker>>,
+    /// The snapshots that are being taken.
+    snapshots: RefCell<Vec<Weak<SnapshotWatch>>>,
 }
 
 impl fmt::Debug for Transactions {
@@ -87,10 +92,10 @@ impl Transactions {
     /// Creates the coordinator without reading the log.
     #[must_use]
     pub fn new(host: Rc<dyn Host>, log: AskCoordinator) -> Self {
-        let (all, connections, busy, waiting) = Default::default();
+        let (all, connections, busy, waiting, snapshots) = Default::default();
         let journal =
             Journal::new(OffsetsLog(Rc::clone(&host), log.log), COORDINATOR, state::key_of(""));
-        Self { host, journal, all, connections, busy, waiting }
+        Self { host, journal, all, connections, busy, waiting, snapshots }
     }
 
     /// Returns whether another coordinator has replaced this one.
@@ -135,19 +140,25 @@ impl Transactions {
     }
 
     async fn overdue(&self, id: &str, now: i64) -> Result<(), CoordinatorError> {
-        let (_turn, mut found) = self.take(id).await?;
+        let (_turn, found) = self.take(id).await?;
         match found.stage {
             Stage::Ending(outcome) => self.finish(id, found, outcome).await.map(drop),
             // Another transaction may have begun while this task waited for the lock.
             _ if found.due_ms() > now => Ok(()),
-            Stage::Ongoing => {
-                // The producer may have died or may only be slow. Its next request fails, and it may then reinitialize.
-                found.epoch = found.epoch.saturating_add(1);
-                found.is_expired = true;
-                self.finish(id, found, Outcome::Aborted).await.map(drop)
-            }
+            // The producer may have died or may only be slow.
+            Stage::Ongoing => self.abort_and_fence(id, found).await,
             Stage::Empty | Stage::Ended(_) => self.persist_state(id, None, Vec::new()).await,
         }
+    }
+
+    /// Aborts an open transaction with markers that fence its epoch. The producer may then obtain the next epoch.
+    async fn abort_and_fence(
+        &self,
+        id: &str,
+        mut found: Transaction,
+    ) -> Result<(), CoordinatorError> {
+        (found.epoch, found.is_expired) = (found.epoch.saturating_add(1), true);
+        self.finish(id, found, Outcome::Aborted).await.map(drop)
     }
 
     /// Locks a known transactional id, and returns the guard with the id's state.
@@ -263,7 +274,7 @@ impl Transactions {
         }
         // A producer with the previous epoch has timed out, or is retrying after a lost response. It gets the current
         // epoch.
-        if previous.is_none_or(|previous| previous.epoch == found.epoch) {
+        if previous.is_none_or(|previous| previous == found.producer()) {
             found.epoch = found.epoch.saturating_add(1);
         }
         found.is_expired = !is_restart;
@@ -272,8 +283,11 @@ impl Transactions {
         }
         let should_be_bound =
             self.host.binds_producer_ids() && !producer_id::is_bound(found.producer_id);
-        if found.epoch >= i16::MAX - 1 || (is_restart && should_be_bound) {
+        let is_exhausted = found.epoch >= i16::MAX - 1;
+        if is_restart && (is_exhausted || should_be_bound) {
             (found.producer_id, found.epoch) = (self.host.new_producer_id(), 0);
+        } else if is_exhausted {
+            (found.producer_id, found.epoch) = (producer_id::successor(found.producer_id), 0);
         }
         Ok(found)
     }
@@ -289,6 +303,7 @@ impl Transactions {
         partitions: &[PartitionKey],
         from: &Connection,
     ) -> Result<(), CoordinatorError> {
+        self.wait_for_snapshots(id, partitions).await;
         self.begin_or_extend(id, producer, |next| {
             next.add_partitions(partitions);
             self.connections(id).add_partitions(from);
@@ -397,6 +412,7 @@ impl Transactions {
             transaction.stage = Stage::Ending(outcome);
             self.persist_state(id, Some(transaction.clone()), Vec::new()).await?;
         }
+        self.disturb_snapshots(&transaction);
         let session = Owner::Transaction(id).session(transaction.producer_id, transaction.epoch);
         let marker =
             marker(session.id, session.epoch, outcome, (self.journal.epoch(), self.host.now()));

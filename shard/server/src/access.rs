@@ -152,7 +152,7 @@ async fn authorize_request(
         (Request::AskSpace(asked), _) => {
             Ok(AccessDecision::CarryOut(CompletionAction::Deliver(asked.log)))
         }
-        (Request::Append(_) | Request::AppendIf(_), _) => {
+        (Request::Append(_) | Request::AppendIf(_) | Request::AppendInTransaction(_), _) => {
             Ok(AccessDecision::CarryOut(CompletionAction::Nothing))
         }
         _ => {

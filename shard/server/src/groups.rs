@@ -2,6 +2,7 @@
 
 mod heartbeat;
 pub(crate) mod host;
+mod native;
 mod shares;
 mod term;
 pub(crate) mod transactions;
@@ -24,7 +25,7 @@ use pyralog_log::ids::{LogId, Timestamp};
 use pyralog_runtime::channel::{Event, OnceSender, Turns, oneshot};
 use pyralog_runtime::time::Monotonic;
 use pyralog_runtime::{rng, spawn, time};
-use pyralog_wire::message::{AskCoordinator, CoordinatorAnswered};
+use pyralog_wire::message::{AskCoordinator, CoordinatorAnswered, MemberCount};
 use pyralog_wire::name::POSITIONS_LOG;
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
@@ -36,10 +37,10 @@ use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::partitions::OwnedPartition;
 use crate::protocols::kafka::complaints::ClientErrorLogLimiter;
 use crate::service::asking::submit_request;
-use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
+use crate::service::{CoreReply, Outcome, Payload, PendingRequest, RequestTarget, busy};
 use crate::shard::{Phase, Shard};
 
-/// The first [`FEATURE_LEVEL`] that supports bound producer ids and stored group membership.
+/// The first [`FEATURE_LEVEL`] that supports bound producer ids, stored group membership and native transactions.
 const LEVEL_OF_STORED_GROUPS: u32 = 6;
 
 /// The consumer groups of a core, and their members' requests that await a response.
@@ -159,6 +160,12 @@ pub(crate) async fn create_offsets_log_and_resubmit(
     Ok(submit_request(shard, request, Vec::new()).await.await?.response)
 }
 
+/// Returns whether [`handle_request`] handles a request.
+pub(crate) fn is_for_coordinator(request: &Request) -> bool {
+    matches!(request, Request::AskCoordinator(_))
+        || RequestTarget::of(request) == RequestTarget::Coordinator
+}
+
 /// Handles a request for the coordinator. `owned` is the partition that the request was routed to.
 pub(crate) fn handle_request(
     pending: PendingRequest,
@@ -184,6 +191,16 @@ async fn execute(shard: Rc<Shard>, term: Term, request: Request, payload: Vec<u8
     let response = match request {
         Request::GroupHeartbeat(it) => {
             Response::GroupHeartbeat(Box::pin(active.heartbeat(it)).await?)
+        }
+        Request::CountMembers(it) => {
+            let group = active.with_groups(|groups, _| groups.describe(&it.group))?;
+            let members = u32::try_from(group.map_or(0, |it| it.members.len())).unwrap_or(u32::MAX);
+            active.settle().await?;
+            Response::CountMembers(MemberCount { members })
+        }
+        Request::Transact(it) => Response::Transact(Box::pin(active.transact(it)).await?),
+        Request::SnapshotOffsets(it) => {
+            Response::SnapshotOffsets(Box::pin(active.snapshot(it.names)).await?)
         }
         _ => {
             let frame = match Destination::of(&payload) {
@@ -269,7 +286,7 @@ fn feature_level(shard: &Shard) -> u32 {
     shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level())
 }
 
-/// Returns whether all nodes support bound producer ids and stored group membership.
+/// Returns whether all nodes have the [`LEVEL_OF_STORED_GROUPS`].
 fn is_upgraded(shard: &Shard) -> bool {
     feature_level(shard) >= LEVEL_OF_STORED_GROUPS
 }

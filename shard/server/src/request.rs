@@ -15,6 +15,7 @@ use crate::shard::Shard;
 
 pub(crate) mod append;
 pub(crate) mod append_if;
+pub(crate) mod append_in_transaction;
 pub(crate) mod errors;
 mod export;
 mod fetch;
@@ -57,6 +58,7 @@ pub(crate) async fn execute_partition_request(
         Request::ReadTree(read) => return proofs::read_tree(pending, owned, read).await,
         Request::CopyTree(copy) => return proofs::copy_tree(pending, owned, copy).await,
         Request::FindOffset(find) => fetch::find_offset(pending, owned, find).await,
+        Request::FindStableOffset(_) => fetch::find_stable_offset(pending, owned).await,
         Request::FindFile(find) => fetch::find_file(owned, find).await,
         Request::TruncateLog(truncate) => {
             truncate::truncate(pending.shard(), owned, truncate.before).await

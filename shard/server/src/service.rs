@@ -32,10 +32,10 @@ use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::{Class, spawn, spawn_into, time};
 use pyralog_seq::pharaoh::Role;
 use pyralog_wire::message::{
-    Append, AppendIf, AskCoordinator, AskSpace, CommitRecords, CopyTree, CreateCounter,
-    DescribeCounter, Fetch, FetchBatch, FetchEncrypted, FetchKey, FindFile, FindOffset,
-    FollowLeader, GetCheckpoint, KeepCheckpoint, ProveConsistency, ProveRecord, RaiseCounter,
-    ReadReplica, ReadTree, Replicate, Scrub, TakeNumbers, TruncateLog,
+    Append, AppendIf, AppendInTransaction, AskCoordinator, AskSpace, CommitRecords, CopyTree,
+    CreateCounter, DescribeCounter, Fetch, FetchBatch, FetchEncrypted, FetchKey, FindFile,
+    FindOffset, FindStableOffset, FollowLeader, GetCheckpoint, KeepCheckpoint, ProveConsistency,
+    ProveRecord, RaiseCounter, ReadReplica, ReadTree, Replicate, Scrub, TakeNumbers, TruncateLog,
 };
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Kind, Request, Response};
 
@@ -98,6 +98,8 @@ impl<'r> RequestTarget<'r> {
         match request {
             Request::Append(Append { log, partition, .. })
             | Request::AppendIf(AppendIf { log, partition, .. })
+            | Request::AppendInTransaction(AppendInTransaction { log, partition, .. })
+            | Request::FindStableOffset(FindStableOffset { log, partition })
             | Request::Fetch(Fetch { log, partition, .. })
             | Request::FindOffset(FindOffset { log, partition, .. })
             | Request::FindFile(FindFile { log, partition, .. })
@@ -118,7 +120,10 @@ impl<'r> RequestTarget<'r> {
             | Request::CopyTree(CopyTree { log, partition, .. })
             | Request::ReadReplica(ReadReplica { log, partition, .. })
             | Request::Scrub(Scrub { log, partition }) => Self::Partition(*log, *partition),
-            Request::GroupHeartbeat(_) => Self::Coordinator,
+            Request::GroupHeartbeat(_)
+            | Request::CountMembers(_)
+            | Request::Transact(_)
+            | Request::SnapshotOffsets(_) => Self::Coordinator,
             Request::CreateCounter(CreateCounter { name, .. })
             | Request::TakeNumbers(TakeNumbers { name, .. })
             | Request::DescribeCounter(DescribeCounter { name })
@@ -340,7 +345,9 @@ fn dispatch_append(
 
 /// Starts any request other than a plain append. The response is sent asynchronously.
 fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
-    if matches!(request, Request::AppendIf(_)) && !pending.hold(payload.len()) {
+    if matches!(request, Request::AppendIf(_) | Request::AppendInTransaction(_))
+        && !pending.hold(payload.len())
+    {
         return pending.refuse(busy(IN_FLIGHT_FULL));
     }
     let shard = Rc::clone(pending.shard());
@@ -358,14 +365,15 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
             if let Request::Replicate(replicate) = request {
                 return request::replicas::replicate(pending, &owned, replicate, payload);
             }
-            if request.kind() == Kind::AskCoordinator
-                || RequestTarget::of(&request) == RequestTarget::Coordinator
-            {
+            if groups::is_for_coordinator(&request) {
                 return groups::handle_request(pending, &owned, request, payload.to_vec());
             }
             match request {
                 Request::AppendIf(append) => {
                     return request::append_if::handle(pending, owned, append, payload);
+                }
+                Request::AppendInTransaction(it) => {
+                    return request::append_in_transaction::handle(pending, &owned, &it, payload);
                 }
                 Request::AskSpace(asked) => {
                     return spaces::handle_space_request(pending, &owned, asked, payload);

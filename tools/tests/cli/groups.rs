@@ -135,6 +135,50 @@ fn records_that_retention_took_are_reported() {
     assert_eq!(served.run(&READ).text(), "");
 }
 
+fn connect(served: &RunningTestServer) -> pyralog_client::blocking::Client {
+    pyralog_client::blocking::Client::connect(
+        [served.address()],
+        pyralog_client::ClientConfig::default(),
+    )
+    .unwrap()
+}
+
+#[test]
+fn a_group_with_active_members_is_not_taken_over_or_reset() {
+    let served = served(3);
+    let member = connect(&served)
+        .group_consumer("g", "x", pyralog_client::ConsumerConfig::default())
+        .unwrap();
+    for command in [&READ[..], &["group", "reset", "g", "x", "--to", "latest"]] {
+        let message = served.run(command).failed(1);
+        assert!(message.contains("the group g has 1 active member"), "{message}");
+    }
+    member.leave().unwrap();
+    assert_eq!(served.run(&READ).text(), numbers(0..3));
+}
+
+#[test]
+fn native_transactions_are_listed_and_aborted() {
+    let served = served(1);
+    let mut producer = connect(&served)
+        .transactional_producer("t", pyralog_client::TransactionConfig::default())
+        .unwrap();
+    producer.begin().unwrap();
+    producer.send("x", pyralog_client::Record::new(b"open")).unwrap();
+    producer.flush().unwrap();
+    let listed = &served.run(&["txn", "list", "--json"]).json()[0];
+    assert_eq!(
+        [&listed["id"], &listed["state"], &listed["writes"][0]["log"]],
+        ["t", "Ongoing", "x"]
+    );
+    served.run(&["txn", "abort", "t"]).text();
+    assert_eq!(
+        producer.commit().unwrap_err().code(),
+        Some(pyralog_client::ErrorCode::SessionFenced)
+    );
+    assert_eq!(served.run(&READ).text(), numbers(0..1));
+}
+
 #[test]
 fn groups_are_shown_moved_and_deleted() {
     let served = served(10);

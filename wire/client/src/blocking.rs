@@ -97,8 +97,10 @@ macro_rules! tells {
 mod conditional;
 mod runtime;
 mod spaces;
+mod transactions;
 pub use conditional::ConditionalWriter;
 pub use spaces::{KeyWatcher, Space};
+pub use transactions::TransactionalProducer;
 
 types! {
     #[derive(Clone)]

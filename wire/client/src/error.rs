@@ -223,6 +223,11 @@ pub enum ClientError {
         /// An uppercase error code, such as `WRONGTYPE` or `OOM`, followed by a message.
         text: String,
     },
+    /// The call is not allowed in the current state of the transaction.
+    Transaction {
+        /// A description of the state, and what to do.
+        problem: &'static str,
+    },
 }
 
 impl ClientError {
@@ -454,6 +459,7 @@ impl ClientError {
                 write!(f, "unexpected response from the server: expected {expected}")
             }
             Self::Command { text } => f.write_str(text),
+            Self::Transaction { problem } => f.write_str(problem),
             other => other.fmt_proofs(f),
         }
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use pyralog_formats::durability::Durability;
 use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
-use pyralog_wire::message::{AskCoordinator, Reply};
+use pyralog_wire::message::{AskCoordinator, CountMembers, Reply};
 use pyralog_wire::name::{self, POSITIONS_LOG};
 use pyralog_wire::positions::{PositionKey, Reader, Subject, decode_position, encode_position};
 use pyralog_wire::{ErrorCode, LogConfig};
@@ -194,6 +194,19 @@ impl Client {
             });
         }
         Ok(())
+    }
+
+    /// Returns the number of active members of a group: consumers from [`Client::group_consumer`], HTTP clients and Kafka
+    /// clients. They would overwrite the offsets that a [`GroupMember`] commits. A member that has crashed counts until
+    /// its session times out.
+    ///
+    /// # Errors
+    /// Fails with [`ErrorCode::UnknownKind`] if the server is too old, or with a connection, timeout or server error.
+    pub async fn count_group_members(&self, group: &str) -> Result<u32, ClientError> {
+        name::check(group).map_err(|error| ClientError::config("group", error.to_string()))?;
+        let request = CountMembers { group: group.to_owned() };
+        let response = self.call_coordinator(request.into(), &mut false).await?;
+        Ok(answer!(CountMembers, response, "a number of members")?.members)
     }
 
     /// Sends a Kafka protocol request, without its length prefix, to the group coordinator. Returns the complete

@@ -77,6 +77,7 @@ mod spaces;
 mod state_log;
 mod stored;
 mod tls;
+mod transactions;
 mod tree;
 mod trust_file;
 mod verify;
@@ -109,6 +110,7 @@ pub use spaces::{KeyChange, KeyPage, KeyWatcher, Space, Versioned};
 pub use state_log::StateLog;
 pub use stored::{Stored, StoredBatches, StoredReader};
 pub use tls::Tls;
+pub use transactions::{LogSnapshot, TransactionConfig, TransactionalProducer};
 pub use tree::{TreeNodes, TreeState};
 pub use verifying::Unverified;
 

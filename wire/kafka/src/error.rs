@@ -114,7 +114,9 @@ pub(crate) fn code(error: CoordinatorError) -> i16 {
         CoordinatorError::UnknownProducer => INVALID_PRODUCER_ID_MAPPING,
         CoordinatorError::ProducerFenced => PRODUCER_FENCED,
         CoordinatorError::ConcurrentTransaction => CONCURRENT_TRANSACTIONS,
-        CoordinatorError::InvalidTransactionState => INVALID_TXN_STATE,
+        CoordinatorError::InvalidTransactionState | CoordinatorError::TransactionAborted => {
+            INVALID_TXN_STATE
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::limits::{
 };
 use crate::message::{
     ClusterNode, ConnectionLimits, CopyTree, EpochBegan, Fetch, FetchFrom, FollowLeader,
-    GroupHeartbeat, Hello, MemberIntent, ReadTree, Request, SetReplicas,
+    GroupHeartbeat, Hello, MemberIntent, ReadTree, Request, SetReplicas, Transact, TransactionStep,
 };
 use crate::name::{self, NameError};
 
@@ -71,6 +71,7 @@ impl Request {
             | Self::Append(_)
             | Self::AppendIf(_)
             | Self::FindOffset(_)
+            | Self::FindStableOffset(_)
             | Self::FindReplicas(_)
             | Self::FindFile(_)
             | Self::AskCoordinator(_)
@@ -103,6 +104,10 @@ impl Request {
             Self::ChangeAccount(change) => change.check(),
             Self::Fetch(fetch) => fetch.check(),
             Self::GroupHeartbeat(heartbeat) => heartbeat.check(),
+            Self::CountMembers(count) => check_group_name(&count.group),
+            Self::Transact(transact) => transact.check(),
+            Self::AppendInTransaction(append) => check_transactional_id(&append.id),
+            Self::SnapshotOffsets(snapshot) => check_log_names(&snapshot.names),
             Self::Metadata(metadata) => check_log_names(&metadata.names),
             Self::CreateLog(create) => {
                 name::check_new(&create.name)?;
@@ -176,8 +181,7 @@ impl Hello {
 
 impl GroupHeartbeat {
     fn check(&self) -> Result<(), ErrorReply> {
-        name::check(&self.group)
-            .map_err(|error| ErrorReply::new(ErrorCode::InvalidName, format!("group: {error}")))?;
+        check_group_name(&self.group)?;
         name::check_existing(&self.name)?;
         // The field holds the client's name and a part that distinguishes its processes.
         in_range("bytes of client", self.client.len() as u64, 0, 2 * CLIENT_TEXT_BYTES_MAX as u64)?;
@@ -192,6 +196,25 @@ impl GroupHeartbeat {
             return Ok(());
         }
         Err(ErrorReply::new(ErrorCode::InvalidRequest, "from must be earliest or latest"))
+    }
+}
+
+impl Transact {
+    fn check(&self) -> Result<(), ErrorReply> {
+        check_transactional_id(&self.id)?;
+        let most = if self.step == TransactionStep::Add { u64::MAX } else { 0 };
+        in_range(
+            "number of partitions and offsets",
+            (self.partitions.len() + self.offsets.len()) as u64,
+            0,
+            most,
+        )?;
+        if !self.offsets.is_empty() {
+            check_group_name(&self.group)?;
+        }
+        self.offsets
+            .iter()
+            .try_for_each(|it| in_range("offset", it.offset.get(), 0, i64::MAX as u64))
     }
 }
 
@@ -246,6 +269,18 @@ impl Fetch {
             ..self
         }
     }
+}
+
+fn check_group_name(group: &str) -> Result<(), ErrorReply> {
+    name::check(group)
+        .map_err(|error| ErrorReply::new(ErrorCode::InvalidName, format!("group: {error}")))
+}
+
+/// Validates a transactional id, which follows the rules for log names.
+fn check_transactional_id(id: &str) -> Result<(), ErrorReply> {
+    name::check(id).map_err(|error| {
+        ErrorReply::new(ErrorCode::InvalidName, format!("transactional id: {error}"))
+    })
 }
 
 /// Validates the list of log names in a request.

@@ -63,3 +63,17 @@ pub struct GroupAssignment {
     /// was to [read](MemberIntent::Read).
     pub positions: Vec<GroupPosition>,
 }
+
+/// Requests the number of active members of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct CountMembers {
+    /// The name of the group.
+    pub group: String,
+}
+
+/// The response to [`CountMembers`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct MemberCount {
+    /// The number of native, HTTP and Kafka members that the coordinator has not removed.
+    pub members: u32,
+}

@@ -15,6 +15,7 @@ use pyralog_wire::positions::{METADATA, encode_position};
 use super::ProducerEpoch;
 use crate::PartitionKey;
 use crate::offsets::offset_key;
+use crate::producer_id::successor;
 
 const VERSION: u8 = 1;
 const KEY: [u8; 2] = [VERSION, 3];
@@ -160,7 +161,9 @@ impl Transaction {
     /// Returns whether a producer with this id and epoch may continue to use the transactional id.
     pub(super) fn is_of(&self, ProducerEpoch { id, epoch }: ProducerEpoch) -> bool {
         let is_former = self.is_expired && epoch.checked_add(1) == Some(self.epoch);
-        self.producer_id == id && (self.epoch == epoch || is_former)
+        let is_replaced =
+            || self.is_expired && self.epoch == 0 && self.producer_id == successor(id);
+        self.producer_id == id && (self.epoch == epoch || is_former) || is_replaced()
     }
 
     /// Returns the current producer id and epoch.

@@ -10,8 +10,8 @@ use pyralog_wire::message::{
     AccountKind, AddPartitions, AlterLog, AlterSpace, Append, AppendIf, CatalogSection,
     ChangeAccount, CreateEncryptedLog, CreateLog, CreateLogWith, CreateSpace, DeleteLog,
     DescribeKey, DescribeLog, DescribePartition, FetchBatch, FetchEncrypted, FindFile, FindOffset,
-    FindReplicas, GetCheckpoint, ListReplicas, MeasureLogs, Metadata, ProveConsistency,
-    ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
+    FindReplicas, FindStableOffset, GetCheckpoint, ListReplicas, MeasureLogs, Metadata,
+    ProveConsistency, ProveRecord, ReadTree, Scrub, SetReplicas, TruncateLog,
 };
 use pyralog_wire::name::{AUDIT_LOG, POSITIONS_LOG, user_of};
 use pyralog_wire::positions::PositionKey;
@@ -121,6 +121,7 @@ impl PermissionChecker<'_> {
                 self.check_log_visible(name)
             }
             Request::FindOffset(FindOffset { log, .. })
+            | Request::FindStableOffset(FindStableOffset { log, .. })
             | Request::FindReplicas(FindReplicas { log, .. })
             | Request::GetCheckpoint(GetCheckpoint { log, .. })
             | Request::ProveRecord(ProveRecord { log, .. })
@@ -150,6 +151,20 @@ impl PermissionChecker<'_> {
                 on_log(Read)(name)?;
                 if asked.may_write { on_log(Write)(name) } else { Ok(()) }
             }),
+            Request::CountMembers(count) => rights.require(Read, Scope::Group, &count.group),
+            Request::Transact(it) => {
+                rights.require(Write, Scope::Transaction, &it.id)?;
+                it.partitions.iter().try_for_each(|it| self.by_id(it.log, on_log(Write)))?;
+                it.offsets.iter().try_for_each(|offset| {
+                    rights.require(Read, Scope::Group, &it.group)?;
+                    self.by_id(offset.log, on_log(Read))
+                })
+            }
+            Request::AppendInTransaction(append) => {
+                rights.require(Write, Scope::Transaction, &append.id)?;
+                self.by_id(append.log, on_log(Write))
+            }
+            Request::SnapshotOffsets(it) => it.names.iter().try_for_each(|it| on_log(Read)(it)),
             Request::GroupHeartbeat(heartbeat) => {
                 rights.require(Read, Scope::Group, &heartbeat.group)?;
                 on_log(Read)(&heartbeat.name)

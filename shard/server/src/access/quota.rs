@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pyralog_runtime::time::{self, Monotonic};
-use pyralog_wire::message::{Append, AppendIf, Quota};
+use pyralog_wire::message::{Append, AppendIf, AppendInTransaction, Quota};
 use pyralog_wire::name::{is_internal, user_of};
 use pyralog_wire::rights::{Permission, Scope};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Request};
@@ -94,8 +94,9 @@ impl Meter {
         request: &Request,
         bytes: usize,
     ) -> Result<(), ErrorReply> {
-        if let Request::Append(Append { log, .. }) | Request::AppendIf(AppendIf { log, .. }) =
-            request
+        if let Request::Append(Append { log, .. })
+        | Request::AppendIf(AppendIf { log, .. })
+        | Request::AppendInTransaction(AppendInTransaction { log, .. }) = request
         {
             let (most, stored) = (self.quota.get().stored_bytes, self.sum(|it| it.stored_bytes));
             let counts =

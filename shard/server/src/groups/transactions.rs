@@ -41,7 +41,8 @@ impl ActiveCoordinator {
         if !coordinator.has_watched_transactions.replace(true) {
             spawn(watch(Rc::clone(shard))).detach(); // Ends when no transaction is left or the core is quiesced.
         }
-        // The outcome may come from the cache alone, which is stale if another node has taken over.
+        // The outcome may come from the cache alone, which is stale if another coordinator has taken over.
+        self.check_loaded()?;
         self.term.confirm(shard).await.map(|()| outcome)
     }
 

@@ -14,7 +14,7 @@ use pyralog_log::partition_file::Partition;
 use pyralog_runtime::time;
 use pyralog_wire::message::{
     Fetch, FetchEncrypted, FetchFrom, Fetched, FileFound, FindFile, FindOffset, OffsetFound,
-    ReadLevel,
+    ReadLevel, StableOffset,
 };
 use pyralog_wire::{ErrorReply, Response};
 
@@ -138,6 +138,18 @@ pub(super) async fn find_offset(
         return Err(read_error(&ReadError::OutOfRange { low, high }));
     }
     Ok(Response::FindOffset(OffsetFound { offset, low, high }))
+}
+
+/// Returns the high watermark, and whether a committed transaction may have records after it.
+pub(super) async fn find_stable_offset(
+    pending: &PendingRequest,
+    owned: &OwnedPartition,
+) -> Result<Response, ErrorReply> {
+    newness::confirm(pending, owned).await?;
+    newness::check(pending, owned, ReadLevel::Linearizable)?;
+    let partition = owned.partition()?;
+    let (high, hides_commit) = (partition.watermarks().high, partition.hides_commit());
+    Ok(Response::FindStableOffset(StableOffset { high, hides_commit }))
 }
 
 /// Locates the segment file that contains a record, for a client on the same host.

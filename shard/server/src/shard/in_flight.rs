@@ -117,6 +117,7 @@ impl Shard {
                     };
                     let response = match pending.kind() {
                         Kind::AppendIf => Response::AppendIf(message),
+                        Kind::AppendInTransaction => Response::AppendInTransaction(message),
                         _ => Response::Append(message),
                     };
                     pending.answer(Ok(response.into()));

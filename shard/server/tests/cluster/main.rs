@@ -13,6 +13,7 @@ mod releases;
 mod repair;
 mod rollback;
 mod tiered;
+mod transactions;
 
 use std::path::Path;
 use std::time::Duration;

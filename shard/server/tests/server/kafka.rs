@@ -110,6 +110,24 @@ fn fetch_bytes(client: &mut Client, from: i64) -> (i64, Bytes) {
 }
 
 #[test]
+fn kafka_clients_read_only_committed_native_transactions() {
+    use pyralog_client::{ClientConfig, Record, TransactionConfig, blocking};
+    let server = serve(2);
+    Peer::connect(&server).create("orders", log_config(1));
+    let native =
+        blocking::Client::connect([server.addresses().listen.to_string()], ClientConfig::default());
+    let mut producer =
+        native.unwrap().transactional_producer("t", TransactionConfig::default()).unwrap();
+    let mut client = Client::connect(&server);
+    for value in ["committed", "open"] {
+        producer.begin().unwrap();
+        producer.send("orders", Record::new(value.as_bytes())).unwrap();
+        if value == "open" { producer.flush() } else { producer.commit() }.unwrap();
+        assert_eq!(fetch(&mut client, 0), (2, vec![(0, Bytes::from("committed"))]));
+    }
+}
+
+#[test]
 fn both_protocols_read_what_the_other_has_written() {
     let server = serve(2);
     let mut peer = Peer::connect(&server);

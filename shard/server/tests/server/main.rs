@@ -21,4 +21,5 @@ mod spaces;
 mod state;
 mod support;
 mod tiered;
+mod transactions;
 mod verified;

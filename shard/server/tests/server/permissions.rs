@@ -24,7 +24,7 @@ use crate::support::{Peer, append, assert_refused, batch, fetch, memory_config, 
 const BOB: &str = "Ym9iOmEgcGFzc3dvcmQgZm9yIHRlc3Rz";
 
 /// The grants that Bob receives in turn, weakest first. `*` stands for the resource name.
-const TRIED: [&str; 17] = [
+const TRIED: [&str; 19] = [
     "",
     "read:log:*",
     "write:log:*",
@@ -32,6 +32,8 @@ const TRIED: [&str; 17] = [
     "admin:log:*",
     "read:group:*",
     "read:group:* read:log:*",
+    "write:transaction:*",
+    "write:transaction:* write:log:*",
     "read:counter:*",
     "write:counter:*",
     "manage:counter:*",
@@ -40,7 +42,7 @@ const TRIED: [&str; 17] = [
     "manage:schema:*",
     "read:server",
     "manage:server",
-    "admin:query admin:transaction:*",
+    "admin:query",
     "admin:server",
 ];
 
@@ -103,6 +105,21 @@ fn requests(log: LogId, name: &str) -> Vec<Request> {
         .into(),
         FetchEncrypted { log, partition, from: offset, bytes_max: 1 }.into(),
         FetchBatch { log, partition, offset }.into(),
+        CountMembers { group: name() }.into(),
+        Transact {
+            id: name(),
+            step: TransactionStep::Abort,
+            producer: 1,
+            epoch: 0,
+            timeout_ms: 0,
+            partitions: Vec::new(),
+            group: name(),
+            offsets: Vec::new(),
+        }
+        .into(),
+        AppendInTransaction { id: name(), producer: 1, log, partition }.into(),
+        SnapshotOffsets { names: names() }.into(),
+        FindStableOffset { log, partition }.into(),
         AppendIf { log, partition, expected_end: offset, waits_for_all: false }.into(),
         Metadata { names: names() }.into(),
         CreateLog { name: name(), config }.into(),

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod conditional;
+mod transactions;
 
 use std::time::Duration;
 

@@ -8,6 +8,9 @@ use pyralog_wire::{LogOptions, Request, Response};
 
 use super::{LOG, PARTITION, TIME, description, orders};
 
+const END: PartitionOffset =
+    PartitionOffset { log: LOG, partition: PARTITION, offset: Offset::new(9) };
+
 fn bob() -> Account {
     Account {
         grants: vec!["write:log:orders*".parse().unwrap(), "read:server".parse().unwrap()],
@@ -49,6 +52,35 @@ pub(super) fn requests() -> Vec<(&'static str, Request, u32)> {
             .into(),
             192,
         ),
+        ("count-members", CountMembers { group: "g".to_owned() }.into(), 0),
+        (
+            "transact",
+            Transact {
+                id: "mover".to_owned(),
+                step: TransactionStep::Add,
+                producer: 7,
+                epoch: 2,
+                timeout_ms: 9,
+                partitions: vec![LogPartition { log: LOG, partition: PARTITION }],
+                group: "g".to_owned(),
+                offsets: vec![END],
+            }
+            .into(),
+            0,
+        ),
+        (
+            "append-in-transaction",
+            AppendInTransaction {
+                id: "mover".to_owned(),
+                producer: 7,
+                log: LOG,
+                partition: PARTITION,
+            }
+            .into(),
+            192,
+        ),
+        ("snapshot-offsets", SnapshotOffsets { names: vec!["orders".to_owned()] }.into(), 0),
+        ("find-stable-offset", FindStableOffset { log: LOG, partition: PARTITION }.into(), 0),
         ("login", Login::plain("bob", "pencil").into(), 0),
         ("who-am-i", WhoAmI {}.into(), 0),
         ("list-accounts", ListAccounts { after: "ann".to_owned() }.into(), 0),
@@ -110,6 +142,33 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
             }),
             0,
         ),
+        ("member-count", Response::CountMembers(MemberCount { members: 3 }), 0),
+        (
+            "transaction-epoch",
+            Response::Transact(TransactionEpoch {
+                producer: 7,
+                epoch: 2,
+                session: 8,
+                session_epoch: 2,
+            }),
+            0,
+        ),
+        (
+            "appended-in-transaction",
+            Response::AppendInTransaction(Appended {
+                base_offset: first_offset,
+                next_offset,
+                append_time: TIME,
+                duplicate: false,
+            }),
+            0,
+        ),
+        (
+            "offset-snapshot",
+            Response::SnapshotOffsets(OffsetSnapshot { logs: vec![LOG], ends: vec![END] }),
+            0,
+        ),
+        ("stable-offset", Response::FindStableOffset(StableOffset { high, hides_commit: true }), 0),
         ("encrypted-log-created", Response::CreateEncryptedLog(description(Vec::new())), 0),
         ("key-rewrapped", Response::RewrapKey(description(Vec::new())), 0),
         ("key-description", Response::DescribeKey(KeyDescription { log: LOG, key }), 0),
