@@ -170,7 +170,7 @@ impl TransactionalProducer {
     ///
     /// # Errors
     /// Fails with [`ErrorCode::SessionFenced`] if a newer producer has the transactional id, with
-    /// [`ClientError::Transaction`] if a transaction is open, or with a connection, timeout or server error.
+    /// [`ClientError::Transaction`] if a transaction is open or its commit is in doubt, or with a connection, timeout or server error.
     pub async fn begin(&mut self) -> Result<(), ClientError> {
         match self.state {
             State::Fresh => {}
@@ -179,8 +179,12 @@ impl TransactionalProducer {
                     problem: "a transaction is already open: commit or abort it first",
                 });
             }
-            State::Failed | State::Committing | State::Ended => {
-                self.state = State::Ended;
+            State::Committing => {
+                return Err(ClientError::Transaction {
+                    problem: "the outcome of the commit is unknown: call `commit` or `abort` first",
+                });
+            }
+            State::Failed | State::Ended => {
                 self.epoch = self.call(self.request(TransactionStep::Begin)).await?;
             }
         }

@@ -109,6 +109,7 @@ mod tests {
         let mut state =
             Transaction { producer_id: successor(7), is_expired: true, ..Default::default() };
         assert!(state.is_of(last));
+        assert!(!state.is_of(ProducerEpoch { epoch: 5, ..last }), "a fenced producer");
         state.begin(0);
         assert_eq!(state.check_epoch(last), Err(CoordinatorError::ProducerFenced));
     }

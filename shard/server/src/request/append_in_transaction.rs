@@ -53,6 +53,10 @@ pub(crate) fn check_log(shard: &Shard, log: LogId) -> Result<(), ErrorReply> {
 
 /// Checks that the batches are transactional records in the producer session of the request's transactional id.
 fn check_batches(request: &AppendInTransaction, payload: &[u8]) -> Result<(), ErrorReply> {
+    // A negative id is not bound to a transactional id, and could name the session of any other producer.
+    if request.producer < 0 {
+        return Err(ErrorReply::new(ErrorCode::InvalidRequest, "the producer id is negative"));
+    }
     let own = Owner::Transaction(&request.id).session(request.producer, 0).id;
     for batch in Items::new(payload).batches() {
         let batch = batch.map_err(|it| ErrorReply::new(ErrorCode::InvalidBatch, it.to_string()))?;
