@@ -57,7 +57,7 @@ pub(crate) struct Transactions {
     end: Offset,
     /// The first offset that an undecided transaction hides from readers.
     stop: Option<Offset>,
-    /// An upper bound on the offset after the last commit marker. Recovery checkpoints omit it, and restore it as `end`.
+    /// An upper bound on the offset after the last record of a committed transaction. Recovery checkpoints omit it, and restore it as `end`.
     commit_end: Offset,
     /// The highest coordinator epoch seen in a marker.
     coordinator: u32,
@@ -86,7 +86,9 @@ impl Transactions {
             self.contested.remove(&session);
         }
         if outcome == Some(Outcome::Committed) {
-            self.commit_end = offsets.end;
+            let recent = self.recent.iter().rfind(|it| it.session == session).map(|it| &it.offsets);
+            let last = recent.or_else(|| self.open.get(&session)?.pieces.last());
+            self.commit_end = last.map_or(self.commit_end, |it| it.end.max(self.commit_end));
         }
         self.end = offsets.end;
         self.stop.get_or_insert(offsets.start);
@@ -189,7 +191,7 @@ impl Transactions {
         self.stop
     }
 
-    /// Returns whether a commit marker may be at or after `offset`.
+    /// Returns whether a record of a committed transaction may be at or after `offset`.
     pub(crate) fn may_have_commit_from(&self, offset: Offset) -> bool {
         self.commit_end > offset
     }

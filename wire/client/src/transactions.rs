@@ -121,13 +121,17 @@ impl Client {
     /// Returns the end offsets of the logs, in their order, such that every transaction is either wholly below them or
     /// not at all. All transactions that were committed before the call are below them.
     ///
-    /// An open transaction delays the call only if records of a committed transaction follow its own. The server may
+    /// An open transaction delays the call only if records of a committed transaction follow its own, or if
+    /// the partition's leader has restarted since it began. The server may
     /// then delay new transactions on these logs by up to a second.
     ///
     /// # Errors
     /// Fails with [`ErrorCode::Busy`] if an open transaction prevents a snapshot until the request timeout, with
     /// [`ErrorCode::UnknownLog`] if a log does not exist, or with a connection, timeout or server error.
     pub async fn snapshot_offsets(&self, logs: &[&str]) -> Result<Vec<LogSnapshot>, ClientError> {
+        for name in logs {
+            self.route(name).await?;
+        }
         let names = logs.iter().map(|name| (*name).to_owned()).collect();
         let response = self.call_coordinator(SnapshotOffsets { names }.into(), &mut false).await?;
         let snapshot = answer!(SnapshotOffsets, response, "end offsets")?;
@@ -156,7 +160,10 @@ impl Client {
             *is_in_doubt |= error.is_outcome_unknown();
             failures += 1;
             let delay = backoff.delay(failures, &mut rng);
-            let is_final = !is_transient(&error) || error.code() == Some(ErrorCode::UnknownLog);
+            // The logs of a snapshot are known to exist, but the coordinator's node may not have learned of them yet.
+            let is_gone = error.code() == Some(ErrorCode::UnknownLog)
+                && !matches!(request, Request::SnapshotOffsets(_));
+            let is_final = !is_transient(&error) || is_gone;
             if is_final || self.host().now() + delay >= until {
                 return Err(error);
             }

@@ -36,6 +36,9 @@ impl ActiveCoordinator {
         &self,
         mut request: GroupHeartbeat,
     ) -> Result<GroupAssignment, ErrorReply> {
+        if !self.shard.catalog.borrow().has_allocated_id(request.log) {
+            return Err(crate::service::busy("the node does not know this log yet"));
+        }
         let logs = self.host().logs(vec![request.name.clone()]).await?;
         let log = logs.iter().find(|log| log.id == request.log).ok_or(ErrorCode::UnknownLog)?;
         if request.positions.iter().any(|it| it.partition.get() >= log.config.partitions) {
