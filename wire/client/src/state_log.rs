@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use pyralog_formats::batch::{Batch, Session, restamp};
 use pyralog_formats::ids::{LogId, PartitionId, Timestamp};
 use pyralog_state::{Transport, TransportError};
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
 use crate::ask::RoutedLog;
+use crate::window::session_id;
 use crate::{Client, ClientError};
 
 /// A log that stores state. Requests are retried across failovers for twice the client's `request_timeout`.
@@ -37,14 +39,27 @@ impl Transport for StateLog {
     async fn call(
         &self,
         request: Request,
-        payload: Vec<u8>,
+        mut payload: Vec<u8>,
     ) -> Result<(Response, Vec<u8>), ClientError> {
         let (client, mut log) = (&self.0, self.1.clone());
+        // An unconditional append needs a producer session, or a delayed first attempt could be applied after its retry.
+        let needs_session = matches!(request, Request::Append(_))
+            && Batch::parse(&payload).is_ok_and(|it| it.header().session.is_none());
+        if needs_session {
+            let session =
+                Session { id: session_id(&mut client.rng()), epoch: 0, first_sequence: 0 };
+            restamp(&mut payload, session).expect("the batch was just parsed");
+        }
         let payload = (!payload.is_empty()).then(|| Arc::new(payload));
         // An attempt that reaches an unresponsive leader takes one whole timeout.
         let after = 2 * client.config().request_timeout;
         let sent = client.call_owner((&mut log, PartitionId::ZERO), request, payload, after).await;
-        sent.result.map(|(response, payload)| (response, payload.to_vec()))
+        let (mut response, payload) = sent.result?;
+        if let Response::Append(appended) = &mut response {
+            // The caller takes a duplicate for another writer's batch.
+            appended.duplicate &= !needs_session;
+        }
+        Ok((response, payload.to_vec()))
     }
 }
 
