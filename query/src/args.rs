@@ -313,7 +313,9 @@ fn number(setting: &(String, String)) -> Result<u64, Failure> {
 }
 
 fn size(setting: &(String, String)) -> Result<usize, Failure> {
-    let bytes = parse_size(&setting.1).ok().and_then(|bytes| usize::try_from(bytes).ok());
+    let bytes = parse_size(setting.1.trim().trim_start_matches('+'))
+        .ok()
+        .and_then(|bytes| usize::try_from(bytes).ok());
     bytes.ok_or_else(|| wrong(setting, "size, such as 512MiB or 4GiB"))
 }
 
