@@ -1,7 +1,8 @@
 //! Memory budgets, which track the bytes that each user holds and decide when a request must wait or receive `Busy`.
 //!
-//! Each core's budget is a counter that only that core accesses. Reserved bytes are owned by a [`BudgetReservation`], which releases
-//! them when it is dropped, so errors, panics and closed connections cannot leak them.
+//! Each core's budget is a counter that no other core accesses. Reserved bytes are owned by a
+//! [`BudgetReservation`], which releases them when it is dropped, so errors, panics and closed connections cannot leak
+//! them.
 //!
 //! Without a limit, each partition would reserve all that it could. Partitions therefore share a budget through
 //! [`BudgetReservation::try_share`]: each may hold at most [`SHARE`] times the remaining free bytes. A single partition gets 8/9 of
@@ -53,8 +54,8 @@ impl Budget {
         Self { inner: Rc::new(Inner { held: Cell::new(0), most }) }
     }
 
-    /// Reserves `bytes`, or returns `None` if not enough are free. A budget with no reservations grants any amount, so
-    /// a request that exceeds the whole budget waits and then runs alone, instead of never succeeding.
+    /// Reserves `bytes`, or returns `None` if not enough are free. If nothing is reserved, any amount is granted. A
+    /// request that exceeds the whole budget therefore waits and then runs alone, instead of never succeeding.
     #[must_use]
     pub fn try_take(&self, bytes: u64) -> Option<BudgetReservation> {
         let held = self.inner.held.get();
@@ -116,9 +117,9 @@ impl BudgetReservation {
 }
 
 impl BudgetReservation {
-    /// Reserves `bytes` more if the other users keep their share, and returns whether it did. An empty reservation is
-    /// granted any amount, so a request that exceeds a share is delayed instead of never succeeding. Every reservation
-    /// may grow to at least `least` bytes.
+    /// Reserves `bytes` more if enough stays free for the budget's other users, and returns whether it did. Every
+    /// reservation may grow to at least `least` bytes. An empty reservation is granted any amount, so a request that
+    /// exceeds a user's share is delayed instead of never succeeding.
     #[must_use]
     pub fn try_share(&mut self, bytes: u64, least: u64) -> bool {
         let shares = self.may_share(bytes, least);

@@ -3,8 +3,8 @@
 //! A recovery checkpoint is advisory, with one guarantee: everything that it reports as synced *was* synced, because it
 //! is written after the sync. It stores the closed segments with their ends, the position in the newest segment
 //! at which a scan must start, the producer sessions, and the position at which the last recovery began its
-//! incarnation. If it is missing or invalid, recovery scans everything. The list of corrupt ranges is a separate file,
-//! because it must survive when a checkpoint is discarded.
+//! incarnation. If the checkpoint is missing or invalid, recovery scans everything. The list of corrupt ranges is a
+//! separate file, because the list must survive when a checkpoint is discarded.
 
 use crate::ids::{LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
@@ -73,9 +73,9 @@ impl Checkpoint {
         closed.iter().filter(is_here).copied().collect()
     }
 
-    /// Returns the producer sessions as they were at the start of the scan. The scan finds their later batches in the
-    /// log, unless those were rolled back for lack of disk space, in which case other batches may now have their
-    /// offsets.
+    /// Returns the producer sessions as they were at the offset where the recovery scan starts. Later batches are
+    /// excluded, because they may have been rolled back for lack of disk space, and other batches may now have their
+    /// offsets. The scan finds the batches that are really in the log.
     pub(crate) fn sessions_at_start(&self) -> Sessions {
         let mut sessions = self.sessions.clone();
         sessions.roll_back(self.start.offset);
@@ -100,8 +100,9 @@ impl Checkpoint {
         self.closed.iter().find(|closed| closed.base == base)
     }
 
-    /// Returns whether `base` is inside a closed segment that starts earlier. Compaction has then merged the segment at
-    /// `base` into that segment and deleted its file, so an operator must have restored any such file.
+    /// Returns whether `base` is inside a closed segment that starts earlier. If so, compaction has merged the segment
+    /// at `base` into the earlier segment and deleted its file. If that file exists anyway, an operator must have
+    /// restored it.
     pub(crate) fn covers(&self, base: Offset) -> bool {
         let after = self.closed.partition_point(|closed| closed.base < base);
         self.closed[..after].last().is_some_and(|closed| base < closed.end)

@@ -4,12 +4,13 @@
 //! the dirty part, and [`sift`] decides which records of a batch to keep. `partition_file::compaction` reads, writes
 //! and swaps the segments.
 //!
-//! A run processes the closed segments, starting with the first. The part that no run has processed yet is *dirty*. The
-//! map is filled with as many keys of the dirty part as fit in its memory. Then all segments up to that point are
-//! scanned, and every record for which the map has a newer offset is removed. If the map filled up early, the next pass
-//! continues from there. Memory use is therefore independent of the number of keys, and each extra pass costs one more
-//! read of the segments. Kafka's log cleaner works the same way. Sorting all keys on disk was rejected because, for any
-//! key count that fits in a core's memory, it reads and writes more than a second pass.
+//! A run processes the closed segments, starting with the first. The part that no run has processed yet is *dirty*.
+//! Each pass fills the map with as many keys of the dirty part as fit in memory. It then scans all segments up to the
+//! last offset that it mapped, and removes every record for which the map has a newer offset. If the map filled up
+//! before the end of the dirty part, the next pass continues from there. Memory use is therefore independent of the
+//! number of keys, and each extra pass costs one more read of the segments. Kafka's log cleaner works the same way.
+//! Sorting all keys on disk was rejected because, for any key count that fits in a core's memory, sorting needs more
+//! I/O than a second pass.
 
 pub(crate) mod map;
 pub(crate) mod plan;
@@ -36,8 +37,8 @@ const VERSION_WITHOUT_COUNT: u32 = 1;
 pub struct CompactionPolicy {
     /// The minimum time after its append before a record can be compacted.
     pub lag: Duration,
-    /// The minimum time after its append that a tombstone is retained. The next run after that removes it, at the
-    /// latest when the same time has passed again.
+    /// The minimum time for which a tombstone is retained after it is appended. The next compaction run after this time
+    /// removes the tombstone, at the latest after twice this time.
     pub tombstones: Duration,
     /// The minimum percentage of bytes that must be dirty for a run to start.
     pub dirty_percent: u32,

@@ -1,10 +1,10 @@
 //! The sparse index of a segment, which locates batches by offset and by time.
 //!
 //! The index has one entry per [`INDEX_INTERVAL_BYTES`] of the stream, so a read scans batch headers over at most that
-//! many bytes. Producers set create times, which need not increase, so each entry stores the largest create time
-//! *before* it. These maxima never decrease, so the first batch that reaches a given time is between the last entry
-//! below that time and the next entry. Both appends and recovery update the index. Its file is advisory, and is rebuilt
-//! from the segment if it is missing or invalid.
+//! many bytes. Producers set create times, so these need not increase. Each entry therefore stores the largest create
+//! time of all batches *before* the entry. These maxima never decrease, so the first batch that reaches a given
+//! timestamp lies between the last entry below that timestamp and the next entry. Both appends and recovery update the
+//! index. The index file is advisory, and is rebuilt from the segment if it is missing or invalid.
 
 pub(crate) mod key_table;
 pub mod pphm;
@@ -135,8 +135,8 @@ impl Index {
         after.checked_sub(1).map_or(beginning, |at| self.entries[at].start())
     }
 
-    /// Returns the entry from which to scan for the first batch with a record created at or after `time`, or `None` if
-    /// the segment has no such record.
+    /// Returns the index entry at which to start scanning for the first record created at or after `time`. Returns
+    /// `None` if the segment has no such record.
     #[must_use]
     pub fn entry_of_time(&self, time: Timestamp) -> Option<SparseIndexEntry> {
         if self.time_max < time || self.entries.is_empty() {
@@ -162,8 +162,8 @@ impl Index {
 
     /// Truncates the index by removing every batch at or after `offset`. The segment now ends at `position`.
     ///
-    /// The largest create time is not lowered. A value that is too large only causes one unnecessary scan in a search
-    /// by time.
+    /// The largest create time is not lowered. If it is too large, the only cost is one unnecessary scan in a search by
+    /// timestamp.
     pub fn truncate_at(&mut self, offset: Offset, position: FilePosition) {
         let kept = self.entries.partition_point(|entry| entry.offset < offset);
         self.entries.truncate(kept);

@@ -2,10 +2,10 @@
 //!
 //! Recovery needs a core, the lock on the data directory, and write access. `pyralog inspect` has none of these,
 //! because it runs next to a server, on a copy, or on a read-only disk. This module therefore runs the scan of
-//! [`recovery`](crate::recovery) without its I/O layer. [`PartitionMetadataFiles`] holds the contents of the small files.
-//! [`SegmentScan`] requests the next bytes of a segment, and the caller supplies them from any source. The decision
-//! table is the same as in recovery, so the reported corruption and truncation are exactly what a full recovery would
-//! quarantine and truncate.
+//! [`recovery`](crate::recovery) without its I/O layer. [`PartitionMetadataFiles`] holds the contents of the small
+//! files. [`SegmentScan`] requests the next bytes of a segment, and the caller supplies them from any source. The
+//! decision table is the same as in recovery, so the report shows exactly what a full recovery would quarantine and
+//! truncate.
 //!
 //! A separate scan over marks and batches was rejected. It would be shorter, but it could disagree with recovery
 //! about what a valid segment is.
@@ -98,7 +98,8 @@ impl PartitionMetadataFiles {
     /// first existing segment.
     #[must_use]
     pub fn missing_front(&self, first: Offset) -> Option<CorruptRange> {
-        // Without a checkpoint, the segment was copied here by hand, so nothing counts as missing.
+        // If there is no recovery checkpoint, assume that the segment was copied here by hand, and report nothing as
+        // missing.
         self.usable()?;
         let manifest = self.manifest().ok()?;
         let low = manifest.map_or(Offset::ZERO, |manifest| manifest.low);
@@ -167,8 +168,8 @@ impl PartitionMetadataFiles {
             && swap.is_none_or(|swap| swap.generation != header.generation)
     }
 
-    /// Returns whether compaction has merged the segment at `base` into another segment. A file for it is then a
-    /// leftover or was restored by hand.
+    /// Returns whether compaction has merged the segment at `base` into another segment. If its file still exists, the
+    /// file is a leftover or was restored by hand.
     #[must_use]
     pub fn is_merged(&self, base: Offset) -> bool {
         let swap = self.manifest().ok().flatten().and_then(|manifest| manifest.swap);

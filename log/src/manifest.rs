@@ -1,28 +1,29 @@
-//! The manifest of a partition. It records the log's start offset, any segment swap in progress, and the segments in
-//! the object store.
+//! The manifest of a partition. It stores the log's start offset, any segment swap in progress, and the list of
+//! segments in the object store.
 //!
 //! The manifest is the only small file that is not advisory: it is authoritative regardless of the other files in the
-//! directory. A partition without a manifest has never had records removed from its start. The file is replaced as a
-//! whole. It holds two copies of its contents in separate blocks, so that one bad sector loses nothing. If neither copy
-//! is intact, the partition does not open.
+//! directory. If a partition has no manifest, no records have ever been removed from its start. The file is replaced as
+//! a whole. It holds two copies of its contents in separate blocks, so that one bad sector loses nothing. If neither
+//! copy is intact, the partition does not open.
 //!
 //! ```text
 //!   | copy, zeros to a multiple of 4096 | the same again |
 //! ```
 //!
-//! Changes always happen in the same order. First the manifest records that data is deleted or is in the object store.
-//! The files are deleted only after that is durable. Recovery deletes any files that the manifest marks as deleted, so
-//! a crash at any point is safe.
+//! Changes always happen in the same order. First the manifest marks the data as deleted, or as stored in the object
+//! store. The files are deleted only after the manifest is durable. Recovery deletes any files that the manifest marks
+//! as deleted, so a crash at any point is safe.
 //!
-//! A replicated partition writes version 2, which adds the state that the replicas agreed on: the epochs, and the
-//! truncation of records that only this replica had. The file then holds two states, and the newer state applies:
+//! A replicated partition writes format version 2, which adds the state that the replicas agreed on: the epochs, and
+//! the truncation of records that only this replica had. A version 2 file holds two states of the manifest, and the
+//! newer one applies:
 //!
 //! ```text
 //!   | copy | the same again | older copy | the same again |
 //! ```
 //!
-//! After a failover, many replicas change their manifests at once, so each overwrites its older state in place. That
-//! takes one synchronous write instead of two syncs and a rename.
+//! A replica updates its manifest by overwriting the older state in place, because many replicas change their manifests
+//! at once after a failover. This takes one synchronous write instead of two syncs and a rename.
 
 use crate::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
@@ -78,12 +79,12 @@ pub struct ReplicaState {
     /// Every record below this offset is committed. The replica may have known a higher commit point before it
     /// restarted.
     pub committed: Offset,
-    /// The epochs of the log that the replica leads or follows, each with its start offset. Both are in ascending
-    /// order.
+    /// The epochs of the log that the replica leads or follows, each with its start offset. Epochs and start offsets
+    /// are both in ascending order.
     pub epochs: Vec<EpochStart>,
     /// The truncation in progress, if any.
     pub cut: Option<PendingTruncation>,
-    /// Whether, when the partition was closed, it was missing records that it had previously acknowledged.
+    /// Whether the partition was missing previously acknowledged records when it was closed.
     pub lacks_records: bool,
     /// Segment files that end at or before this offset have been deleted, because the object store has their records.
     pub local: Offset,
@@ -94,7 +95,8 @@ pub struct ReplicaState {
 pub struct EpochStart {
     /// The epoch.
     pub epoch: Epoch,
-    /// The offset of the epoch's first record, or of the next record after the epoch if it had none.
+    /// The offset of the epoch's first record. If the epoch had no records, this is the offset of the next record after
+    /// it.
     pub start: Offset,
 }
 
@@ -104,13 +106,14 @@ pub struct EpochStart {
 pub struct PendingTruncation {
     /// The new end offset of the log.
     pub at: Offset,
-    /// The incarnation that truncated the log. It ensures that the next incarnation is higher than that of every mark
-    /// after the truncation point, even without a checkpoint.
+    /// The incarnation that truncated the log. It is stored so that, even without a recovery checkpoint, the next
+    /// incarnation gets a higher number than every stale commit mark after the truncation point.
     pub incarnation: Incarnation,
 }
 
-/// A segment swap. The segment with `generation`, which is named [`SWAP_NAME`] until the swap, replaces all segments
-/// that start in `first..end`. The swap takes effect as soon as the manifest contains it.
+/// A segment swap, in which one new segment replaces all segments that start in `first..end`. The new segment has
+/// `generation`, and its file is named [`SWAP_NAME`] until it is swapped in. The swap takes effect as soon as the
+/// manifest contains it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentSwap {
     /// The base offset of the first replaced segment, which is also the base offset of the new segment.
@@ -168,9 +171,9 @@ impl Manifest {
         file
     }
 
-    /// Returns the position and bytes that overwrite the older state in a replica's file, whose current manifest is
-    /// `before`. Returns `None` if the file must be replaced because it does not exist, has version 1, or has a
-    /// different length.
+    /// Encodes an in-place update of a replica's manifest file, which currently holds `before`. Returns the file
+    /// position of the older state, and the bytes to write there. Returns `None` if the whole file must be replaced
+    /// because it does not exist, has version 1, or has a different length.
     pub(crate) fn encode_over(&self, before: &Self) -> Option<(u64, Vec<u8>)> {
         let changes = self.replica.as_ref()?.changes;
         let is_there = before.replica.as_ref()?.changes > 0;
@@ -205,8 +208,8 @@ impl Manifest {
         state
     }
 
-    /// Removes and returns the remote segments that `swap` replaces. An upload may have completed while the new segment
-    /// was being written.
+    /// Removes and returns the remote segments that `swap` replaces. Such segments can exist because an upload may have
+    /// completed while the new segment was being written.
     pub(crate) fn forget_replaced(&mut self, swap: &SegmentSwap) -> Vec<RemoteSegment> {
         let is_replaced = |remote: &mut RemoteSegment| {
             remote.base < swap.end
@@ -325,8 +328,8 @@ impl Manifest {
         self.replica.as_ref()?.cut
     }
 
-    /// Advances the stored commit point past records whose changes cannot be undone, because they were deleted or
-    /// replaced by compaction.
+    /// Advances the stored commit point past all records that were deleted, or replaced by compaction, because those
+    /// changes cannot be undone.
     pub(crate) fn advance_committed_past_removed(&mut self) {
         let swapped = self.swap.map_or(Offset::ZERO, |swap| swap.end);
         if let Some(replica) = &mut self.replica {

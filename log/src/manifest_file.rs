@@ -33,8 +33,8 @@ pub(crate) async fn read(dir: &Path, config: &PartitionConfig) -> Result<Manifes
         tracing::warn!(path = %path.display(), "one copy of the manifest is corrupt; rewriting it");
         file::write_small_atomic(&path, manifest.encode()).await?;
     } else if manifest.replica.is_some() {
-        // The process may have exited while it was overwriting the older state. Write the state again, so that a power
-        // failure cannot undo it after other replicas rely on it.
+        // The previous process may have exited before its in-place update was durable. Write the state again, so that a
+        // power failure cannot undo the update after other replicas rely on it.
         let before = manifest.clone();
         change(&path, &before, &mut manifest).await?;
     }

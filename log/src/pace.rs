@@ -1,8 +1,8 @@
 //! The rate limit for background work: the bytes per second that it may read and write on a core.
 //!
-//! The limiter is a token bucket, stored as the time at which it will be full again. Taking bytes advances that time,
-//! and the caller waits if it is too far in the future. A request of any size can therefore be made at any time, and
-//! later requests wait for it. At most 1.1 times the rate is consumed in any one second.
+//! The limiter is a token bucket, stored as the time at which the bucket will be full again. Taking bytes advances that
+//! time, and the caller waits if the time is too far in the future. Requests of any size are therefore accepted, and a
+//! large request delays later ones. At most 1.1 times the rate is consumed in any one second.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use pyralog_runtime::time::{self, Monotonic};
 /// The burst allowed after an idle period, expressed as time at the full rate.
 const BURST: Duration = Duration::from_millis(100);
 
-/// A token bucket. Invariant: all bytes taken so far are paid for at the time `paid_at`.
+/// A token bucket. Invariant: at the time `paid_at`, the bucket has refilled all bytes that were taken so far.
 #[derive(Clone, Copy, Debug)]
 struct TokenBucket {
     bytes_per_second: u64,

@@ -5,19 +5,19 @@
 //! flight, the next one fills. When the write completes, everything that has accumulated is submitted as one write. One
 //! sync therefore serves all appends that arrived during the previous sync, and no timer is needed.
 //!
-//! An append costs one CRC pass over the incoming bytes and one copy into the group's buffer. For each batch, sealing
-//! hashes 120 bytes, and chaining it into the commit mark hashes 128. Nothing is allocated per batch, except when the
-//! queues or the index grow.
+//! An append costs one CRC pass over the incoming bytes and one copy into the write group's buffer. For each batch,
+//! sealing checksums 120 bytes, and adding the header to the commit mark's checksum takes 128 more. Nothing is
+//! allocated per batch, except when the queues or the index grow.
 //!
-//! Three offsets advance in order: `synced <= written <= end`. The commit point is the offset that corresponds to the
-//! log's durability level, unless other replicas lag behind it. An acknowledgement waits for the offset that
-//! corresponds to the request's level, and also for the commit point if there are other replicas.
+//! Three offsets advance in order: `synced <= written <= end`. The log's durability level selects one of them as the
+//! commit point, but lagging replicas can hold the commit point lower. An acknowledgement waits for the offset that
+//! corresponds to the request's durability level. If there are other replicas, it also waits for the commit point.
 //!
-//! A failed write poisons the partition: pending appends fail, and nothing more is acknowledged. Running out of disk
-//! space is the only failure that leaves the file in a known state, because the group is incomplete and has not been
-//! acknowledged. Its appends are rejected, offsets and producer sessions are rolled back, and the next append tries
-//! again. If part of the group was already acknowledged at `memory` durability, the group is instead kept and written
-//! again.
+//! A failed write poisons the partition: pending appends fail, and nothing more is acknowledged. The exception is a
+//! full disk, the only failure that leaves the file in a known state: the write group is incomplete and has not been
+//! acknowledged. The group's appends are then rejected, offsets and producer sessions are rolled back, and the next
+//! append tries again. If part of the group was already acknowledged at `memory` durability, the group is instead kept
+//! and written again.
 //!
 //! An in-memory log uses the same state machine without a file. A full write group moves to the tail, which evicts its
 //! oldest records.
@@ -222,14 +222,15 @@ pub(crate) struct PartitionStateMachine {
     /// this is the only replica.
     everywhere_until: Offset,
     low: Offset,
-    /// The offset that was visible to readers when the durability level was last changed.
+    /// The commit point when the settings were last changed. It keeps visible records visible if the durability level
+    /// is raised.
     seen: Offset,
     end: Offset,
     written: Offset,
     synced: Offset,
     /// The file position at which the synced part of the active segment ends.
     synced_position: FilePosition,
-    /// The newest commit mark on disk records that everything below this offset is synced.
+    /// The synced offset stored in the newest commit mark on disk.
     marked: Offset,
     append_time: Timestamp,
     incarnation: Incarnation,
@@ -276,7 +277,7 @@ impl PartitionStateMachine {
         assert_eq!(
             carry.len(),
             head.position.in_block(),
-            "the carry must be the partial block before position {}",
+            "the carried-over bytes must be the partial block before position {}",
             head.position
         );
         Self {
@@ -357,8 +358,8 @@ impl PartitionStateMachine {
         Watermarks { low, high, end }
     }
 
-    /// Returns the offset below which readers see records. This is the commit point, or the first record of a
-    /// transaction with an uncertain outcome if that is lower.
+    /// Returns the offset below which readers see records. This is the commit point or, if lower, the first offset of a
+    /// transaction whose outcome is not yet certain.
     pub(crate) fn visible(&self) -> Offset {
         let committed = self.committed();
         match self.transactions.stop() {
@@ -392,8 +393,7 @@ impl PartitionStateMachine {
         &self.transactions
     }
 
-    /// Returns the end of the records that are committed, or that will be committed without waiting for another
-    /// replica.
+    /// Returns the offset below which records are committed, or will be committed without waiting for another replica.
     pub(crate) fn locally_committable_end(&self) -> Offset {
         self.end.min(self.final_until)
     }
@@ -451,8 +451,8 @@ impl PartitionStateMachine {
         &self.closed
     }
 
-    /// Replaces the closed segments whose offsets `closed` covers. The tail drops all records below the end of
-    /// `closed`, because it may hold records that the new segment no longer has.
+    /// Replaces the closed segments in the offset range of `closed` with that one segment. All records below the end of
+    /// `closed` are dropped from the tail, because the tail may hold records that the new segment no longer has.
     ///
     /// # Panics
     /// Panics if the replaced segments do not start and end at the same offsets as `closed`.

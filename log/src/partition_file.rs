@@ -2,9 +2,10 @@
 //!
 //! [`Partition`] is a handle, and its clones refer to the same partition. All state is in the state machine, which is
 //! borrowed for one call at a time and never across an `await`. The writer task polls the state machine, performs the
-//! I/O, reports the result and delivers append completions. When idle, it sleeps until an append arrives or the state
-//! machine's next deadline. Separate tasks in the background class sync written data, prepare the next segment,
-//! preallocate and initialise blocks, and write indexes and checkpoints. A gate makes closing wait for these tasks.
+//! I/O, reports the result and delivers append completions. When idle, the task sleeps until an append arrives or the
+//! state machine's next deadline is reached. Separate background-priority tasks sync written data, prepare the next
+//! segment, preallocate and initialise blocks, and write indexes and checkpoints. Closing the partition waits for these
+//! tasks through a gate.
 
 mod background;
 mod compaction;
@@ -125,8 +126,7 @@ struct PartitionShell {
     answers: RefCell<Vec<AppendOutcome>>,
     /// The Merkle tree, if the log has proofs.
     tree: Option<Rc<tree::Tree>>,
-    /// The end offset that this replica's log must reach before it is certain to have every record that it ever
-    /// acknowledged.
+    /// Once the log reaches this offset, the replica is certain to have every record that it ever acknowledged.
     complete_from: Cell<Offset>,
     /// The key index, if it is enabled.
     keys: RefCell<Option<Rc<keys::PartitionKeyIndex>>>,
@@ -139,7 +139,8 @@ impl PartitionShell {
         Decoder::with_key(self.config.key.clone())
     }
 
-    /// Returns the form of a record key that the key index stores. The keys of an encrypted log are blinded.
+    /// Returns a record key in the form that the key index stores. For an encrypted log, this is a keyed hash of the
+    /// key.
     fn key_for_index<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
         self.config.key.as_ref().map_or(key.into(), |secret| secret.blind(key).to_vec().into())
     }
@@ -328,9 +329,9 @@ impl Partition {
     /// expiry.
     ///
     /// # Errors
-    /// Fails if the partition is poisoned. Its settings then stay unchanged, because it accepts no more appends. Also
-    /// fails if the new level is not reached (see [`Self::flush`]). Earlier records then stay visible at their old
-    /// level, and later records use the new one.
+    /// Fails if the partition is poisoned. The settings then stay unchanged, because the partition accepts no more
+    /// appends. Also fails if the existing records cannot reach the new durability level (see [`Self::flush`]). Those
+    /// records then stay visible at their old level, and later records use the new level.
     pub async fn alter(&self, changes: PartitionConfigChanges) -> Result<(), AppendError> {
         let shell = &self.shell;
         {
@@ -389,16 +390,16 @@ impl Partition {
         self.wait_for_durability(end, level).await.map(drop)
     }
 
-    /// Lets the next append retry immediately after a disk-full error. Call this after freeing space for this
-    /// partition, because other partitions could use up the space during the backoff.
+    /// Ends the backoff after a disk-full error, so that the next append retries immediately. Call this after freeing
+    /// disk space for this partition. Otherwise other partitions could use up the space during the backoff.
     pub fn retry_after_space_freed(&self) {
         self.shell.machine.borrow_mut().retry_after_space_freed();
         self.shell.work.notify_all();
     }
 
-    /// Closes the partition: stops accepting appends, writes, syncs and completes the pending ones, marks the log as
-    /// cleanly closed, writes a recovery checkpoint and closes the files. Resolves when this is done. A second call
-    /// waits for the first. Waiting readers are woken.
+    /// Closes the partition. Stops accepting appends, then writes, syncs and completes the pending ones. Then marks the
+    /// log as cleanly closed, writes a recovery checkpoint and closes the files. Resolves when all of this is done. A
+    /// second call waits for the first. Waiting readers are woken.
     pub async fn close(&self) {
         let shell = &self.shell;
         self.remember_commit_point().await;
@@ -406,8 +407,8 @@ impl Partition {
         shell.finish().await;
     }
 
-    /// Stops the partition immediately and deletes its files. Segment files are moved to the recycle directory until
-    /// that is full. Pending appends fail with `Closed`.
+    /// Stops the partition immediately and deletes its files. Segment files are moved to the recycle directory while it
+    /// has room. Pending appends fail with `Closed`.
     ///
     /// # Errors
     /// Fails if files cannot be moved or deleted. Calling it again resumes the deletion.
@@ -417,7 +418,8 @@ impl Partition {
         shell.deliver();
         shell.finish().await;
         let Some(files) = &shell.files else { return Ok(()) };
-        // Delete these files first, so that recovery of a half-deleted directory accepts the remaining segments.
+        // Delete the metadata files before the segments, so that recovery of a half-deleted directory accepts the
+        // remaining segments.
         for name in [TREE_STATE_NAME, MANIFEST_NAME, CHECKPOINT_NAME, DAMAGED_NAME] {
             segment_file::remove_if_exists(&files.dir.join(name)).await?;
         }

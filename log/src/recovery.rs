@@ -5,13 +5,13 @@
 //! - The content at that position ([`ScanStop`]): no valid commit mark, a mark whose group is incomplete, or a group with
 //!   intact headers and corrupt bodies.
 //! - Whether a valid commit mark follows later in the file (`later`).
-//! - Whether a record at or after that position was *promised*, which means that a commit mark, a later segment or the
-//!   checkpoint records it as being on stable storage.
+//! - Whether a record at or after that position was *promised*: a commit mark, a later segment or the recovery
+//!   checkpoint shows that the record was on stable storage.
 //! - Whether the segment is the last one of its partition.
 //!
-//! The table follows one rule: **a missing record that was promised is corruption and is reported; one that was not
-//! promised is a torn tail and is truncated.** An incarnation promises only bytes that it wrote itself, only after a
-//! successful sync, and never after any sync has failed. Truncation therefore cannot lose a record that was
+//! The table follows one rule. **If a missing record was promised, that is corruption and is reported. If it was not
+//! promised, that is a torn tail and is truncated.** An incarnation promises only bytes that it wrote itself, only
+//! after a successful sync, and never after any sync has failed. Truncation therefore cannot lose a record that was
 //! acknowledged as `synced`, and a torn write never looks like corruption.
 //!
 //! | at the stop | later | promised | last | row |
@@ -25,7 +25,7 @@
 //! | nothing, torn | no | yes | any | [`RecoveryAction::LoseRest`] |
 //!
 //! The `scan` state machine walks through a segment. The `adoption` state machine rewrites the records that the scan
-//! found but no promise covers. `recovery_file` performs the I/O for both.
+//! found but that were never promised. `recovery_file` performs the I/O for both.
 
 use std::fmt;
 use std::ops::Range;
@@ -73,8 +73,8 @@ pub enum RecoveryAction {
     End,
     /// The last write was torn. Truncate the log here.
     CutTorn,
-    /// Unsynced writes are missing here, although later ones are present. Truncate the log here and report the dropped
-    /// records.
+    /// Some unsynced writes are missing, although later ones are present. Truncate the log at the first missing write,
+    /// and report the dropped records.
     CutHole,
     /// The bytes are left over from an earlier truncation, after which the partition continued in the next segment.
     /// Ignore them.
@@ -84,7 +84,7 @@ pub enum RecoveryAction {
     /// Synced write groups are corrupt. Quarantine everything up to the next valid commit mark and continue there.
     SkipGroups,
     /// Synced write groups are lost up to the end of the segment. Quarantine the rest of the file, and continue in a
-    /// new segment after the last promised record.
+    /// new segment after the last record that is known to have been synced.
     LoseRest,
 }
 
@@ -132,15 +132,15 @@ fn matches_facts(pattern: &Pattern, facts: ScanStopFacts) -> bool {
 pub enum SegmentHeaderState {
     /// The header is valid, and names this partition and the base offset in the file name.
     Ours,
-    /// The header is valid and names this partition, but has no base offset, like that of a prepared file. The write
-    /// that added the base offset was lost.
+    /// The header is valid and names this partition, but has no base offset, as in a prepared file. The write that
+    /// added the base offset was lost.
     Unnamed,
     /// The header is valid but names another log, partition or base offset. It was not written under this file name, so
     /// the writes of the real header were lost.
     Foreign,
     /// The header is valid and names this partition and base offset, but its generation differs from the one that the
-    /// checkpoint records for this closed segment. Either an operator restored an older file, or the write of the
-    /// header was lost.
+    /// recovery checkpoint lists for this closed segment. Either an operator restored an older file, or the write of
+    /// the header was lost.
     Replaced,
     /// Both copies of the header are corrupt.
     Damaged,
@@ -155,11 +155,11 @@ impl SegmentHeaderState {
 /// The action that recovery takes for a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SegmentFileAction {
-    /// Scan the file. Use the generation that the checkpoint records for a closed segment, or else the one in the
-    /// header.
+    /// Scan the file. Use the generation from the recovery checkpoint if it lists this closed segment, and otherwise
+    /// the one in the header.
     Scan,
-    /// Rewrite the header, then scan the file. Use the generation that the checkpoint records, or else the one in the
-    /// header.
+    /// Rewrite the header, then scan the file. Use the generation from the recovery checkpoint if it has one, and
+    /// otherwise the one in the header.
     Mend,
     /// The file's data cannot be distinguished from that of an earlier generation. Move the file to quarantine and
     /// report its offsets as corrupt.
@@ -168,8 +168,8 @@ pub enum SegmentFileAction {
 
 /// Returns the action for a segment file. `remembered` is set if the checkpoint records the file's generation.
 ///
-/// A file is a segment of its partition because of its name, which it gets only after its header is written. A header
-/// that contradicts the name is therefore corruption, and never means that the segment is empty.
+/// The file name alone makes a file a segment of its partition, and a file gets that name only after its header is
+/// written. A header that contradicts the name is therefore corrupt, and never means that the segment is empty.
 #[must_use]
 pub const fn decide_file(header: SegmentHeaderState, remembered: bool) -> SegmentFileAction {
     match (header, remembered) {
@@ -190,8 +190,9 @@ pub enum RecoveryExtent {
     /// Only the data that the recovery checkpoint does not cover.
     #[default]
     Unvouched,
-    /// Every segment from its start, including those that the checkpoint covers. This finds corruption that occurred
-    /// after the data was written. The checkpoint is still trusted for the promised offsets and the producer sessions.
+    /// Every segment from its start, including those that the recovery checkpoint covers. This finds corruption that
+    /// occurred after the data was written. The checkpoint is still trusted for the synced offsets and the producer
+    /// sessions.
     Everything,
 }
 
@@ -215,8 +216,8 @@ pub enum SwapRecoveryAction {
     Undo,
 }
 
-/// Returns the action for an interrupted swap. The manifest records a swap after the new segment is on stable storage
-/// and before the old segments are touched, so a swap is undone only if the disk lost the new segment.
+/// Returns the action for an interrupted swap. A swap is added to the manifest after the new segment is on stable
+/// storage, and before the old segments are touched. A swap is therefore undone only if the disk lost the new segment.
 #[must_use]
 pub const fn decide_swap(found: SwapFilesState) -> SwapRecoveryAction {
     match found {
@@ -260,8 +261,8 @@ pub struct TailTruncation {
     pub position: FilePosition,
     /// The next offset to be issued.
     pub offset: Offset,
-    /// The highest offset in any commit mark after the truncation point, or `offset` if there is none. Records up to it
-    /// were written, but were dropped because earlier records are missing.
+    /// The highest offset in any commit mark after the truncation point, or `offset` if there is no such mark. The
+    /// records from `offset` up to this offset were written, but were dropped because earlier records are missing.
     pub dropped_below: Offset,
 }
 

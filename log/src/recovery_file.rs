@@ -2,9 +2,9 @@
 //! incarnation.
 //!
 //! The order of the steps matters, because recovery itself may crash. Corrupt bytes are copied and listed before
-//! anything overwrites them. Scanned data that is not known to be durable is rewritten synchronously before the mark
-//! that opens the new incarnation. The checkpoint that records the incarnation is written last, and only then is the
-//! partition served. Every step is idempotent.
+//! anything overwrites them. Scanned data that is not known to be durable is rewritten synchronously. Only then is the
+//! commit mark that opens the new incarnation written. The recovery checkpoint for the new incarnation is written last,
+//! and only then is the partition served. Every step is idempotent.
 
 mod advisory;
 mod again;
@@ -83,8 +83,8 @@ struct Recovery<'a> {
     known_damages: usize,
     sessions: Sessions,
     transactions: Transactions,
-    /// The offset below which batches are not replayed into the producer sessions. Their sessions may have been evicted
-    /// in favour of newer ones.
+    /// Batches below this offset are not replayed into the producer sessions, because their sessions may have been
+    /// evicted in favour of newer ones.
     sessions_known: Offset,
     append_time: Timestamp,
     incarnation: Incarnation,
@@ -109,8 +109,8 @@ async fn try_open(
     file::create_dir_all(recycle).await?;
     let mut recovery = Recovery::begin(config, dir, recycle).await?;
     if was_there && recovery.checkpoint.is_none() {
-        // An earlier run created the directory, but may have ended or failed before its name was durable. A run that
-        // wrote a checkpoint had already synced the name.
+        // An earlier run created the directory, but may have ended or failed before the directory's name was durable.
+        // If that run wrote a checkpoint, it had already synced the name.
         again::sync_parent_directory(dir).await?;
     }
     recovery.account_for_missing_front();
@@ -180,8 +180,9 @@ impl<'a> Recovery<'a> {
         Ok(recovery)
     }
 
-    /// Determines where the log starts, and reports missing leading segments. The first segment is the start, unless
-    /// the checkpoint lists earlier segments that the manifest does not record as deleted.
+    /// Determines where the log starts, and reports missing leading segments. The log normally starts at the first
+    /// segment file. It starts earlier if the checkpoint lists earlier segments that the manifest does not mark as
+    /// deleted.
     fn account_for_missing_front(&mut self) {
         let known = self
             .checkpoint
@@ -199,8 +200,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Reports the records between the accounted end and `base` as lost with their file, unless they are in the object
-    /// store.
+    /// Reports the records between the end of the log recovered so far and `base` as lost, because their file is
+    /// missing. Records that are in the object store are not reported.
     fn missing_until(&mut self, base: Offset) {
         while self.end < base {
             if let Some(remote) = self.manifest.remote_at(self.end).copied() {
@@ -427,14 +428,15 @@ impl<'a> Recovery<'a> {
         Ok(ScannedSegment { end, index, append_max })
     }
 
-    /// Loads the segment's index up to the start of the scan. Returns `None` if the scan starts at the start of the
-    /// segment, or has to because there is no usable index file.
+    /// Loads the segment's index up to the position at which the scan starts. Returns `None` if the whole segment is
+    /// scanned, either by plan or because there is no usable index file.
     async fn index_until(&self, header: &SegmentHeader, subject: &ScanInput) -> Option<Index> {
         if subject.start == FilePosition::STREAM_START {
             return None;
         }
         if subject.start_offset == subject.segment {
-            // Only commit marks precede the start, and an empty index is never written to a file.
+            // Only commit marks precede the start of the scan, so the index is empty. An empty index is never written
+            // to a file.
             return Some(Index::new(subject.segment));
         }
         let mut index = read_index(self.dir, header.generation, subject.segment).await?;
@@ -533,8 +535,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Returns the end at which the checkpoint records a clean close, provided that the clean mark and the index exist
-    /// and nothing was written afterwards.
+    /// Returns the end of the log without a scan, if the checkpoint shows a clean close. This requires that the clean
+    /// mark and the index exist, and that nothing was written after the mark.
     async fn clean_end(
         &mut self,
         file: &DirectFile,
@@ -565,7 +567,7 @@ impl<'a> Recovery<'a> {
     }
 }
 
-/// Returns the highest end offset in any sealed batch header of the file. Without its generation the file's content
+/// Returns the highest end offset in any sealed batch header of a file whose generation is unknown. The file's content
 /// cannot be trusted, but offsets that may have been issued must not be issued again.
 async fn highest_offset(file: &DirectFile, found: ListedSegment) -> Result<Offset, OpenError> {
     let plausible = found.len / 64 * RECORDS_PER_BATCH_MAX as u64;

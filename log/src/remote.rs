@@ -2,8 +2,9 @@
 //!
 //! This module only defines a trait, so that the log depends on neither the network nor Tokio. The production backend
 //! is the crate `pyralog-store`, and tests use [`memory`]. Every future belongs to the core that created it and may be
-//! dropped at any time. The request may then take effect or not, as after a retryable error. An object is written once,
-//! as a whole, and never modified. It exists under its key only after [`Upload::finish`] has resolved.
+//! dropped at any time. A dropped request may or may not take effect, like one that failed with a retryable error. An
+//! object is written once, as a whole, and never modified. It exists under its key only after [`Upload::finish`] has
+//! resolved.
 
 use std::fmt;
 use std::future::Future;
@@ -23,7 +24,7 @@ pub trait RemoteStore {
     /// Returns the store's name for messages, which is its URL without secrets.
     fn name(&self) -> &str;
 
-    /// Starts an upload. Once it is finished, it replaces any existing object with the same key.
+    /// Starts an upload. Once the upload is finished, the new object replaces any existing object with the same key.
     fn put<'a>(&'a self, key: &'a str) -> RemoteFuture<'a, Box<dyn Upload>>;
 
     /// Reads exactly this byte range of an object. Fails with [`RemoteErrorKind::Short`] if the object ends earlier.
@@ -181,7 +182,7 @@ impl fmt::Display for RemoteError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { operation, key, kind, problem } = self;
         let advice = match kind {
-            RemoteErrorKind::Away => "it will be retried",
+            RemoteErrorKind::Away => "the request will be retried",
             RemoteErrorKind::Missing => {
                 "the object was deleted externally, or tier.url names another location"
             }

@@ -1,11 +1,11 @@
 //! A small reserve of disk space for opening partitions and for deletions.
 //!
-//! Opening a partition writes a commit mark, an index, and a new checkpoint next to the old one. Deleting also writes.
-//! On a full disk these writes would fail, and the operator could not read, truncate or delete anything to free space.
-//! A server therefore keeps a file of zeros, whose space neither appends nor new partitions may use. The file is
-//! deleted when opening an existing partition or a deletion finds the disk full, and is recreated as soon as space is
-//! available. The alternative, opening partitions that cannot write, would require that a running partition can perform
-//! every step of opening later.
+//! Opening a partition writes a commit mark, an index, and a new checkpoint next to the old one. Deleting data also
+//! requires writes. On a full disk these writes would fail, and the operator could not read, truncate or delete
+//! anything to free space. A server therefore keeps a reserve: a file of zeros, whose space neither appends nor new
+//! partitions may use. If opening an existing partition or deleting data finds the disk full, the reserve is deleted.
+//! It is recreated as soon as space is available. The alternative is to open partitions without writing, but a running
+//! partition would then have to be able to perform every step of opening later.
 
 use std::path::Path;
 
@@ -19,9 +19,8 @@ use crate::segment_file::{self, remove_if_exists};
 /// The name of the reserve file in a recycle directory.
 pub(crate) const RESERVE_NAME: &str = "reserve";
 
-/// Creates the reserve file in a recycle directory, or extends it if it is too small. On a nearly full disk, it leaves
-/// some space for other files, such as the one that signals that the server is ready. Only one core may call this at a
-/// time.
+/// Creates the reserve file in a recycle directory, or extends it if it is too small. On a nearly full disk, this
+/// leaves some space for other files, such as the server's readiness file. Only one core may call this at a time.
 pub async fn ensure_reserve(recycle: &Path) {
     // If the directory cannot be read, the reserve cannot be created either.
     let Ok(entries) = file::list_dir(recycle).await else { return };

@@ -1,9 +1,10 @@
 //! Restores a partition's directory from saved batches.
 //!
-//! Batches keep every byte, including their offsets, epochs, times and ids. They are written to new segments of the
-//! log's configured size. A gap in the offsets starts a new segment, and the first recovery reports the gap as corrupt,
-//! as it does for a missing file. No index or checkpoint is written. The caller opens the partition once, which scans
-//! everything, creates both, and restores the producer sessions. That scan also verifies every written byte.
+//! Batches keep every byte, including their offsets, epochs, timestamps and ids. They are written to new segments of
+//! the log's configured size. A gap in the offsets starts a new segment, and the first recovery reports the gap as
+//! corrupt, as it does for a missing file. No index or recovery checkpoint is written. The caller must then open the
+//! partition once. Opening scans everything, creates the indexes and the checkpoint, and restores the producer
+//! sessions. That scan also verifies every written byte.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -125,8 +126,8 @@ impl PartitionRestore {
         Ok(Self { what, writer: None, base: zero, first: None, next: zero })
     }
 
-    /// Appends the next batch, which must be sealed and intact. Any offsets after the previous batch that this batch
-    /// does not cover become a gap.
+    /// Appends the next batch, which must be sealed and intact. Any offsets between the end of the previous batch and
+    /// the range that this batch covers become a gap.
     ///
     /// # Errors
     /// Fails if the batch is invalid or out of order, or cannot be written.
@@ -154,8 +155,8 @@ impl PartitionRestore {
             if let Some((writer, _)) = &mut self.writer {
                 if overlaps || is_transactional_data(&header) {
                     let mut sealed = bytes.to_vec();
-                    // The batch was visible to readers, so its transaction committed. The commit marker may be after
-                    // the copied range.
+                    // Clear the transactional flag, because the commit marker may be after the copied range. The batch
+                    // was visible to readers, so its transaction committed.
                     release(&mut sealed, &header, BatchAudience::Clients)?;
                     let gap = if overlaps { base.since(self.next) } else { header.gap_before };
                     seal_behind_gap(&mut sealed, header.owner, gap);
@@ -177,7 +178,7 @@ impl PartitionRestore {
     ///
     /// # Panics
     /// Panics if `low` is above `high`. The caller must validate the data that it restores.
-    #[must_use = "it does nothing until it is awaited"]
+    #[must_use = "the future does nothing until it is awaited"]
     pub fn finish(
         mut self,
         low: Offset,

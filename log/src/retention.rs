@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use crate::ids::{Offset, Timestamp};
 
-/// The retention limits of a partition. `None` means no limit. If both are set, the one that is exceeded first applies.
+/// The retention limits of a partition. `None` means no limit. If both the age and the size limit are set, the one that
+/// is exceeded first applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetentionLimits {
     /// The maximum time since the newest record of a segment was appended.

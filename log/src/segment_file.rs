@@ -1,9 +1,9 @@
 //! Manages segment files: creation, preparation, recycling, preallocation, and initialising blocks ahead of the writer.
 //!
-//! A file is created, or taken from the recycle directory, under the name [`NEXT_NAME`], which recovery never scans. A
-//! header with a new generation is written and synced. The file gets its base offset and its name only afterwards, when
-//! the partition rolls to it. A file with a segment name therefore never has old content that is valid under its
-//! generation.
+//! A segment file starts out under the name [`NEXT_NAME`], which recovery never scans. It is either new or taken from
+//! the recycle directory. A header with a new generation is written and synced. The file gets its base offset and its
+//! segment name only afterwards, when the partition rolls to it. Old content in a recycled file can therefore never
+//! pass as data of the new segment.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -26,12 +26,12 @@ use crate::segment::{BLOCK_BYTES, FilePosition, SegmentHeader, segment_name};
 /// The name of a prepared file that is not yet a segment.
 pub(crate) const NEXT_NAME: &str = "next.tmp";
 
-/// The number of stream bytes after which blocks are initialised ahead, so that a partition with few records never pays
-/// that cost.
+/// Blocks are initialised ahead of the writer only once the segment has this many bytes, so that a partition with few
+/// records never pays that cost.
 const INITIALISE_AFTER: u64 = 64 << 10;
 
-/// The file length in bytes from which blocks are preallocated. A shorter file has only its written blocks, so that ten
-/// thousand small partitions use little disk space.
+/// Blocks are preallocated only once the file has this many bytes. A shorter file has only its written blocks, so that
+/// ten thousand small partitions use little disk space.
 const RESERVE_AFTER: u64 = 32 << 10;
 
 /// The number of bytes directly ahead of the writer that are not initialised. The gap keeps the writer from immediately
@@ -145,9 +145,9 @@ impl SegmentFile {
         }
     }
 
-    /// Returns the blocks to initialise now, if that would benefit a writer of small groups at `position`, which is
-    /// after all writes in flight. No write group is written to those blocks until [`Self::initialise`] completes, so
-    /// the caller must start it.
+    /// Returns the blocks to initialise now, if that would benefit a writer of small write groups at `position`.
+    /// `position` must be after all writes in flight. The caller must then call [`Self::initialise`], because no write
+    /// group can be written to those blocks until that call completes.
     pub(crate) fn begin_initialise(&self, position: FilePosition) -> Option<Range<u64>> {
         let used = position.since(FilePosition::STREAM_START);
         if self.initialising.get().is_some() || used < INITIALISE_AFTER {
@@ -169,8 +169,8 @@ impl SegmentFile {
     /// Writes zeros over the blocks that [`Self::begin_initialise`] returned.
     ///
     /// # Errors
-    /// Fails if a write fails. The file is then as unreliable as after a failed write group, because the sync in these
-    /// writes applies to the file.
+    /// Fails if a write fails. The file is then as unreliable as after a failed write group, because each of these
+    /// writes also syncs the file.
     pub(crate) async fn initialise(&self, blocks: Range<u64>) -> Result<(), IoError> {
         let piece = usize::try_from(blocks.end - blocks.start).unwrap_or(READ_BYTES_MAX);
         let piece = piece.min(READ_BYTES_MAX);
@@ -257,7 +257,7 @@ pub(crate) async fn activate_prepared_segment(
     base: Offset,
 ) -> Result<SegmentFile, IoError> {
     prepared.header.base_offset = Some(base);
-    // The file may have been prepared long ago, so its age counts from now.
+    // The file may have been prepared long ago, so reset its creation time to count the segment's age from now.
     prepared.header.created = Timestamp::new(time::unix_us());
     prepared.file.write(0, &header_block(&prepared.header), Sync::Data).await?;
     let named = rename_to_segment_name(dir, prepared).await?;

@@ -2,10 +2,10 @@
 //! backup or an object store.
 //!
 //! The file is created under a name that is not a segment name. It has a header with its own generation, write groups
-//! of about [`SEGMENT_WRITER_GROUP_BYTES`], and a clean mark at the end. Each group's mark records all earlier data as
-//! synced. The file and its name are on stable storage before [`SegmentWriter::finish`] resolves. Once the caller
-//! renames it to the [`segment_name`](crate::segment::segment_name) of its base offset, it is equivalent to a segment
-//! written by a partition.
+//! of about [`SEGMENT_WRITER_GROUP_BYTES`], and a clean mark at the end. Each group's commit mark declares all earlier
+//! data synced. The file and its name are on stable storage before [`SegmentWriter::finish`] resolves. Once the caller
+//! renames the file to the [`segment_name`](crate::segment::segment_name) of its base offset, it is equivalent to a
+//! segment written by a partition.
 //!
 //! Each batch is copied twice: into the pending data and into the write buffer. Only its header is verified, so the
 //! caller must ensure that its body is intact.

@@ -1,10 +1,11 @@
 //! Producer sessions: tracks each producer's batches in a partition, so that duplicates are detected.
 //!
-//! A producer numbers its records within a session. The partition accepts the batch that continues the sequence. It
-//! recognizes the last [`SESSION_WINDOW_BATCHES`] batches as duplicates and returns their original offsets. It rejects
-//! any other batch with the reason. The table is derived from the batch headers, so recovery can rebuild it from the
-//! log. [`Sessions::restore`] tolerates seeing a batch twice, and [`Sessions::roll_back`] removes batches that are no
-//! longer in the log, so recovery can start from a checkpoint taken at any time.
+//! A producer numbers its records within a session. The partition accepts the batch that continues the sequence. If a
+//! batch repeats one of the last [`SESSION_WINDOW_BATCHES`] batches, the partition treats it as a duplicate and returns
+//! the original offsets. Any other batch is rejected with a reason. The session table is derived from the batch
+//! headers, so recovery can rebuild it from the log. [`Sessions::restore`] tolerates seeing a batch twice, and
+//! [`Sessions::roll_back`] removes batches that are no longer in the log, so recovery can start from a checkpoint taken
+//! at any time.
 
 use std::fmt;
 
@@ -15,7 +16,7 @@ use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::{SESSION_WINDOW_BATCHES, SESSIONS_MAX};
 
-/// The number of sessions evicted at once, which amortizes the cost of an eviction over as many new sessions.
+/// The number of sessions evicted at once. This spreads the cost of one eviction over the same number of new sessions.
 const SESSIONS_EVICTED_AT_ONCE: usize = SESSIONS_MAX / 16;
 
 /// The encoded size of a session without its window, in bytes.
@@ -133,8 +134,8 @@ impl Sessions {
         self.table.is_empty()
     }
 
-    /// Returns the base offsets of the batches in all windows. Compaction keeps one record of each, so that recovery
-    /// can restore the windows.
+    /// Returns the base offsets of the batches in all deduplication windows. Compaction keeps one record of each
+    /// batch, so that recovery can restore the windows.
     #[must_use]
     pub fn batches(&self) -> HashSet<Offset> {
         let remembered = self.table.values().flat_map(SessionState::remembered);
@@ -146,7 +147,7 @@ impl Sessions {
         self.staged.clear();
     }
 
-    /// Checks the next batch of the append, assuming that its earlier batches were accepted.
+    /// Checks the next batch of an append, assuming that the append's earlier batches were accepted.
     ///
     /// # Errors
     /// Returns a `SessionError` if the batch neither continues its session nor duplicates a batch in the window.
@@ -226,8 +227,9 @@ impl Sessions {
 
     /// Stores a fingerprint of a transactional batch that was just [recorded](Self::record).
     ///
-    /// The first batch after an abort may be a delayed batch of the aborted transaction, so its retry must match the
-    /// [`checksum`]. For any other batch only the length must match, because `KafkaJS` sets new timestamps in a retry.
+    /// The first batch after an abort may be a delayed batch of the aborted transaction, so a retry of that batch must
+    /// have the same [`checksum`]. For any other batch only the length must match, because `KafkaJS` sets new
+    /// timestamps in a retry.
     pub(crate) fn note_content(&mut self, header: &BatchHeader) {
         if header.flags.contains(Flags::TRANSACTIONAL)
             && let Some(state) = header.session.and_then(|it| self.table.get_mut(&it.id))
@@ -251,8 +253,8 @@ impl Sessions {
         self.table.get(&id).map_or(0, |state| state.next_sequence)
     }
 
-    /// Records a transaction marker, so that batches of lower epochs are rejected from now on. The session may be
-    /// unknown, because its first batch may still be in flight.
+    /// Applies a transaction marker, so that batches with a lower session epoch are rejected from now on. This also
+    /// works for an unknown session, whose first batch may still be in flight.
     pub(crate) fn note_marker(&mut self, marker: &Session, outcome: Outcome) {
         let epoch = self.table.get(&marker.id).map_or(0, |state| state.epoch);
         if epoch < marker.epoch {
@@ -298,7 +300,7 @@ impl Sessions {
         sessions
     }
 
-    /// Copies the sessions that this table lacks from another replica's table, as many as fit.
+    /// Copies sessions from another replica's table if this table lacks them, until this table is full.
     pub(crate) fn adopt(&mut self, others: &Self) {
         let mut unknown: Vec<_> =
             others.table.iter().filter(|(id, _)| !self.table.contains_key(*id)).collect();

@@ -1,10 +1,10 @@
 //! The tail: a partition's newest write groups, kept in memory for readers at the end of the log. For an in-memory log,
 //! the tail holds all records.
 //!
-//! The tail keeps a large group by sharing the buffer that was written to disk, which needs no copy. A small group
-//! would pin a whole buffer for a few bytes, so it is copied into a chunk with its neighbours. A tail of many tiny
-//! groups therefore stays dense. Groups are evicted oldest first, and a chunk is freed with its last group. The memory
-//! budget counts allocated capacity, not used bytes.
+//! The tail keeps a large write group by sharing the buffer that was written to disk, which needs no copy. Sharing a
+//! small group would pin a whole buffer for a few bytes, so a small group is copied into a chunk with its neighbours.
+//! Many tiny groups therefore waste little memory. Groups are evicted oldest first, and a chunk is freed with its last
+//! group. The memory budget counts allocated capacity, not used bytes.
 
 use std::collections::VecDeque;
 
@@ -147,7 +147,7 @@ impl Tail {
 
     fn push(&mut self, span: GroupSpan, len: usize, body: Body) {
         let GroupSpan { base, end, arrived } = span;
-        assert_eq!(base, self.end, "the tail has a gap");
+        assert_eq!(base, self.end, "a write group must start where the tail ends");
         assert!(base < end, "a write group has no records");
         let bytes_before = self.bytes;
         self.groups.push_back(TailGroup { base, end, arrived, bytes_before, len, body });
@@ -363,7 +363,8 @@ fn part_of(bytes: &[u8], wanted: &GroupReadRequest) -> Option<GroupPart> {
         let batch = &bytes[at..];
         let len = crate::batch::total_len(u32_at(batch, BODY_LEN));
         let base = u64_at(batch, BASE_OFFSET);
-        // A follower may receive batches that the leader has compacted, so removed records count too.
+        // Include removed records in the batch's offset range, because a follower may receive batches that the leader
+        // has compacted.
         let count = u64::from(u32_at(batch, RECORD_COUNT)) + u64::from(u32_at(batch, REMOVED));
         let next = Offset::new(base).checked_add(count);
         let next = next.expect("offsets of sealed batches are in range");

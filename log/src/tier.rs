@@ -2,8 +2,8 @@
 //!
 //! A closed segment is uploaded as two objects: an exact copy of the segment file up to its end, and its index. The
 //! partition's manifest lists the objects. An object is never trusted just because it exists in the store. Object names
-//! include the segment's generation, so another incarnation of the same offsets, or another node that believes it owns
-//! them, writes to different objects.
+//! include the segment's generation. If the same offsets are written again, by a later incarnation or by another node
+//! that believes it owns them, they therefore go to different objects.
 
 mod agreed;
 mod cache;
@@ -78,8 +78,8 @@ struct Shared {
     reads_fail: Cell<bool>,
 }
 
-/// A guard for a block's entry in `coming`. It removes the entry and wakes the waiters, even if the download is
-/// cancelled.
+/// A guard for a block's entry in `coming`, the map of downloads in flight. When dropped, it removes the entry and
+/// wakes the waiters, even if the download was cancelled.
 struct BlockFetchGuard<'a> {
     tier: &'a Tier,
     key: BlockKey,

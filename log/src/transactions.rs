@@ -1,9 +1,10 @@
 //! Transaction state of a partition: which records are not yet visible to readers, and which were aborted.
 //!
 //! The records of a transaction are interleaved with other records. Until the transaction's
-//! [marker](crate::batch::marker) arrives, readers stop before its first record. Readers skip the records of an aborted
-//! transaction. All state is derived from batch headers, so recovery can rebuild it from the log. A batch is settled
-//! once it is committed and on stable storage. Until then it only blocks readers, and it can be rolled back.
+//! [marker](crate::batch::marker) arrives, readers stop before the transaction's first record. Readers skip the records
+//! of an aborted transaction. All state is derived from batch headers, so recovery can rebuild it from the log. A batch
+//! is *settled* once it is below the commit point and on stable storage. An unsettled batch can still be rolled back,
+//! and its only effect is to block readers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -184,8 +185,8 @@ impl Transactions {
         open.is_some_and(|open| open.pieces.iter().any(|piece| piece.contains(&offset)))
     }
 
-    /// Returns the first offset that readers must not see because a transaction's outcome is not settled, if there is
-    /// one.
+    /// Returns the offset at which readers must stop because a transaction's outcome is not settled, or `None` if no
+    /// transaction blocks them.
     #[inline]
     pub(crate) const fn stop(&self) -> Option<Offset> {
         self.stop
@@ -227,8 +228,8 @@ impl Transactions {
         }
     }
 
-    /// Returns whether the range limit is reached. The partition then accepts no more transactions until compaction or
-    /// retention removes aborted ones.
+    /// Returns whether the partition tracks the maximum number of offset ranges. It then accepts no more transactions
+    /// until compaction or retention removes aborted ones.
     pub(crate) fn is_full(&self) -> bool {
         let open = self.open.values().map(|open| open.pieces.len()).sum::<usize>();
         self.aborted.len() + open + self.recent.len() >= TRANSACTION_PIECES_MAX
@@ -287,8 +288,8 @@ impl Transactions {
     }
 }
 
-/// Clears the transactional flag of a batch that is being rewritten, because its marker may be gone when the log is
-/// next read. The caller must seal the batch afterwards.
+/// Clears the transactional flag of a batch that is being rewritten, because its transaction marker may be gone when
+/// the log is next read. The result is unsealed, so the caller must seal it.
 pub(crate) fn release(
     batch: &mut [u8],
     header: &BatchHeader,

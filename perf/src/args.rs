@@ -1,7 +1,7 @@
 //! The command line of `pyralog bench`.
 //!
-//! Scenario flags have the same names and value syntax as the keys of a scenario file. They override the file and are
-//! parsed with it.
+//! Scenario flags have the same names and value syntax as the keys of a scenario file. Flags override the file's
+//! values, and both go through the same parser.
 
 use std::path::PathBuf;
 

@@ -36,8 +36,8 @@ pub enum OutputFormat {
 /// Runs a command of `pyralog bench`.
 ///
 /// # Errors
-/// Returns a `Failure`, classified by what the caller can do about it. An invalid run is also an error, which is
-/// returned after its result is written.
+/// Returns a `Failure`, classified by what the caller can do about it. An invalid run is also an error, but its result
+/// is written before the error is returned.
 pub fn run(args: &BenchArgs, form: OutputFormat) -> Result<(), Failure> {
     match &args.command {
         None => suite::run(&args.place, form),
@@ -129,8 +129,8 @@ impl BenchHost {
         self.serve_on(scenario, self.server_cpus(scenario.shards))
     }
 
-    /// Starts a server that may use all CPUs, unless its CPUs were given. Its cores use the first CPUs as usual, and
-    /// its other threads share the rest with the load generator.
+    /// Starts a server that may use all CPUs, unless the server's CPUs were specified. The server's cores use the first
+    /// CPUs as usual, and its other threads share the rest with the load generator.
     pub(crate) fn serve_on_all(&self, scenario: &Scenario) -> Result<Server, Failure> {
         let cpus = self.server_cpus.clone().unwrap_or_else(|| self.all_cpus.clone());
         self.serve_on(scenario, cpus)
@@ -161,7 +161,8 @@ impl BenchHost {
 fn install_signal_handlers() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        // The order matters: on the first signal, the shutdown handler must run before the flag is set.
+        // Register the conditional shutdown first. It terminates the process if the flag is set, so on the first signal
+        // it must run before the other handler sets the flag.
         signal_hook::flag::register_conditional_shutdown(signal, INTERRUPTED, Arc::clone(&flag))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&flag)))
             .context("cannot handle signals")?;

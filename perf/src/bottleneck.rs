@@ -1,9 +1,9 @@
 //! Describes a scenario's bottleneck in one sentence, by comparing resource usage with the ceilings.
 //!
-//! There are three kinds of conclusion. First, a resource is saturated: a server thread, a ceiling of the machine, or
-//! the load generator, which invalidates the measurement. Second, nothing is saturated, because the load was paced or
-//! because each request waits for the previous one. Third, nothing is saturated although something should be, so the
-//! time is spent waiting.
+//! There are three kinds of conclusion. First, a resource is saturated: a server thread, a measured hardware ceiling,
+//! or the load generator. A saturated load generator invalidates the measurement. Second, nothing is saturated, because
+//! the load was paced or because each request waits for the previous one. Third, nothing is saturated although
+//! something should be, so the time is spent waiting.
 
 #[cfg(test)]
 mod tests;
@@ -16,15 +16,16 @@ use crate::result::{CeilingName, Run, Unit};
 use crate::statistics::median;
 use crate::words;
 
-/// The utilization at which a resource counts as saturated. The remainder is within the noise and the gaps between
-/// batches.
+/// The utilization at which a resource counts as saturated. The remaining idle time is explained by noise and by the
+/// gaps between batches.
 const AT_LIMIT: f64 = 0.85;
 
-/// The saturation threshold for a load generator thread, which only sends its scheduled load and has less reason to be
-/// busy.
+/// The saturation threshold for a load generator thread. Such a thread only sends its scheduled load, so it has less
+/// reason to be busy than the server.
 const GENERATOR_AT_LIMIT: f64 = 0.95;
 
-/// The number of ceilings that the sentence mentions, most utilized first. The others appear only in the table.
+/// The number of ceilings that the bottleneck summary mentions, most utilized first. The others appear only in the
+/// table.
 const CEILINGS_MENTIONED: usize = 2;
 
 /// The utilization figures of a scenario, as medians over its runs.

@@ -61,9 +61,11 @@ const ROUNDS_MAX: u32 = 11;
 const ROUNDS_MIN: u32 = 3;
 /// The preferred minimum duration of a sample. A shorter sample mostly measures connection startup.
 const SLICE_MIN: Duration = Duration::from_millis(150);
-/// The minimum duration of a sample under any budget, long enough for one response of every kind.
+/// The minimum duration of a sample, however small the time budget is. It is long enough for every measurement to get
+/// one response.
 const SLICE_LEAST: Duration = Duration::from_millis(5);
-/// The setup time of a sample beyond its slice, for connections, threads and preallocating a file again.
+/// The setup time that a sample needs in addition to its measurement time: for connecting, starting threads and
+/// preallocating a file again.
 const OVERHEAD: Duration = Duration::from_millis(15);
 /// The factor by which a warm-up sample is shorter than a regular sample.
 const WARM_UP: u32 = 5;

@@ -1,9 +1,10 @@
 //! Compares two results pair by pair, and reports the differences and any reasons to distrust them.
 //!
 //! Repetition k of a scenario in one file is paired with repetition k of the same scenario in the other. If the runs
-//! alternated, both saw the same conditions on the machine. Each measure of each scenario gets a median ratio, a
-//! confidence interval and a verdict ([`crate::statistics`]). A verdict needs at least [`PAIRS_MIN`] pairs. Ceilings
-//! are compared too. If they changed more than the results did, the machine changed and not the program.
+//! alternated, both runs of a pair saw the same conditions on the host. Each measure of each scenario gets a median
+//! ratio, a confidence interval and a verdict ([`crate::statistics`]). A verdict needs at least [`PAIRS_MIN`] pairs.
+//! Ceilings are compared too. If the ceilings changed more than the results did, the change is attributed to the host,
+//! not to the program.
 
 mod doubts;
 mod measure;

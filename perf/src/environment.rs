@@ -133,12 +133,13 @@ fn flags(info: &str) -> impl Iterator<Item = &str> {
 #[derive(Debug, PartialEq, Eq)]
 struct Mount {
     kind: String,
-    /// The options that have no value. The others are omitted, because a value may contain a local path.
+    /// The mount options that have no value. Options with a value are omitted, because a value may contain a local
+    /// path.
     options: String,
 }
 
-/// Returns the mount with the longest path that contains `directory`. Of two mounts on the same path, the later one
-/// wins, because it hides the other.
+/// Returns the mount with the longest path that contains `directory`. If two mounts have the same path, the later one
+/// is returned, because it hides the other.
 fn mount_of(mounts: &str, directory: &Path) -> Option<Mount> {
     let mut found: Option<(PathBuf, Mount)> = None;
     for line in mounts.lines() {

@@ -1,8 +1,8 @@
 //! `pyralog bench life`: measures the cost of proofs, compaction and tiering, each against a baseline.
 //!
-//! A machine's performance drifts, so every round measures each subject next to its baseline, in an order that changes
-//! between rounds. The result is the median of the per-round ratios. Parts that reuse files between rounds first run a
-//! warm-up round, which is discarded.
+//! A host's performance drifts, so every round measures each subject next to its baseline, in an order that changes
+//! between rounds. The result is the median of the per-round ratios. Measurements that reuse files between rounds first
+//! run a warm-up round, which is discarded.
 
 mod bound_core;
 mod compaction;

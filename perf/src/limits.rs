@@ -17,7 +17,8 @@ pub const CONSUMERS_MAX: u32 = 256;
 /// The maximum number of connections that carry load.
 pub const CONNECTIONS_MAX: u32 = 1024;
 
-/// The maximum number of idle connections, which is what one host's ephemeral port range allows to one address.
+/// The maximum number of idle connections. One host's ephemeral port range allows about this many connections to one
+/// address.
 pub const IDLE_CONNECTIONS_MAX: u32 = 28_000;
 
 /// The maximum number of records per arrival, the same as in the largest batch.
@@ -38,7 +39,7 @@ pub const RECORD_BYTES_MAX: u64 = 8 << 20;
 /// The bytes at the start of a value that hold its scheduled send time, for measuring end-to-end latency.
 pub const STAMP_BYTES: usize = size_of::<u64>();
 
-/// The maximum number of distinct keys. A larger key index would not fit the mantissa of the sampler's floats.
+/// The maximum number of distinct keys. A larger key number would not fit in the mantissa of the key sampler's floats.
 pub const KEYS_MAX: u64 = 1 << 40;
 
 /// The maximum duration of a warm-up or measurement. It keeps the histogram and the per-second series small.
@@ -53,15 +54,16 @@ pub const STEPS_MAX: u32 = 64;
 /// The number of steps into which a ramp is divided for the curve of latency against rate.
 pub const RAMP_STEPS: u32 = 10;
 
-/// The time after the end of a run in which scheduled arrivals may still be sent and acknowledged. The remaining
-/// arrivals count as errors. It is longer than a server restart, but short enough to wait for.
+/// The time after the end of a run in which scheduled arrivals may still be sent and acknowledged. Arrivals that are
+/// still outstanding afterwards count as errors. This time is longer than a server restart, but short enough to wait
+/// for.
 pub const DRAIN_MAX: Duration = Duration::from_secs(30);
 
 /// The drain time for one step of a search. A step with a larger backlog has already failed.
 pub const STEP_DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// The maximum lateness (99th percentile) that the load generator itself may cause. A tenth of the median latency is
-/// allowed if that is larger.
+/// The maximum lateness (99th percentile) that the load generator itself may cause. If a tenth of the median latency is
+/// larger than this, that tenth is the limit instead.
 pub const LATENESS_MAX: Duration = Duration::from_millis(1);
 
 /// The CPU utilization at which a load generator thread counts as saturated.
@@ -80,7 +82,7 @@ pub const TURN_BYTES: u64 = 256 << 10;
 /// The number of arrivals that a producer sends before it yields, unless it reaches [`TURN_BYTES`] first.
 pub const TURN_ARRIVALS: u32 = 64;
 
-/// The wait below which the load generator polls the clock, because setting a timer would take about as long.
+/// For a wait shorter than this, the load generator polls the clock, because setting a timer would take about as long.
 pub const SPIN_BELOW: Duration = Duration::from_micros(20);
 
 /// The maximum time for a server to stop. A server waits five seconds for its clients and then syncs its data.

@@ -7,7 +7,7 @@ use pyralog_formats::quantity::{bytes, many, ns_human, to_f64};
 
 use crate::result::{Latency, Second};
 
-/// The delay after the end of a second until all threads have reported it, in nanoseconds.
+/// The delay, in nanoseconds, after the end of each second by which all threads have reported that second's statistics.
 const SETTLE_NS: u64 = 250_000_000;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

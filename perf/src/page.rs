@@ -160,7 +160,7 @@ fn percentiles(groups: &[Group]) -> String {
         let name = group.runs.first()?.main_latency()?;
         let all = group.runs.iter().filter_map(|run| run.latency.get(name));
         let latency = all.fold(Latency::default(), |sum, more| merged(&sum, more));
-        // Stop at the highest quantile that has a sample above it, because higher quantiles all equal the maximum.
+        // Stop at the highest quantile that has a sample above it, because all higher quantiles equal the maximum.
         let known = to_f64(latency.count.max(1)).log10().min(5.0);
         nines = nines.max(known);
         let points = (0..=100_u8).map(|at| {

@@ -2,8 +2,8 @@
 //! nothing, and their recordings are merged at the end. Each completed second is also passed to the live display.
 //!
 //! Latency is recorded for arrivals that were *scheduled* within the measurement window, however late they complete.
-//! Rates count the records that *completed* within the window. A stalled server therefore shows in both: in the latency
-//! of the delayed records, and in the rate of the seconds of the stall.
+//! Rates count the records that *completed* within the window. A server stall therefore shows in both: the delayed
+//! records have a high latency, and the stalled seconds have a low rate.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -48,7 +48,8 @@ impl LatencyKind {
 /// An operation that completed successfully.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CompletedOperation {
-    /// The scheduled time of its records (in a closed loop, the send time), in nanoseconds since the start of the run.
+    /// The scheduled time of the operation's records (in a closed loop, the send time), in nanoseconds since the start
+    /// of the run.
     pub(crate) due_ns: u64,
     /// The completion time, in nanoseconds since the start of the run.
     pub(crate) end_ns: u64,

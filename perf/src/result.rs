@@ -1,8 +1,8 @@
 //! The result file of a benchmark, which `bench report` renders and `bench compare` compares.
 //!
 //! The file is one JSON document ([`ResultFile`]). Times are in nanoseconds and rates are per second, unless a field's
-//! name gives another unit. An unknown field or a different [`FORMAT`] is an error, because comparing values that only
-//! look alike is worse than not comparing them.
+//! name gives another unit. An unknown field or a different [`FORMAT`] is an error, because the values might then have
+//! another meaning, and comparing them would mislead.
 
 use std::collections::BTreeMap;
 
@@ -174,8 +174,8 @@ pub struct Run {
     pub shares: Vec<Share>,
 }
 
-/// The counts of a run. Operations counted in `errors`, `retries` or `waits` are included in a latency's count only if
-/// they succeeded.
+/// The counts of a run. An operation that is counted in `errors`, `retries` or `waits` also has a latency sample only
+/// if it eventually succeeded.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Totals {
@@ -300,8 +300,8 @@ impl MemoryBudget {
 }
 
 impl Run {
-    /// Returns the name of the run's primary latency. It is the latency in the series, and belongs to the records that
-    /// the rates count.
+    /// Returns the name of the run's primary latency. The per-second series shows this latency, and the rates count the
+    /// same records that it measures.
     #[must_use]
     pub fn main_latency(&self) -> Option<&str> {
         let has = |name: &&str| self.latency.contains_key(*name);

@@ -2,7 +2,7 @@
 //!
 //! Result files are passed between machines and people, so their content is not trusted. The file size, the counts and
 //! the histogram sums are checked against limits, and every number used in a division or a logarithm must be finite. An
-//! error names the invalid part.
+//! error identifies the invalid part of the file.
 
 #[cfg(test)]
 mod tests;
@@ -140,7 +140,8 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<ResultFile, ReadError> {
     let malformed = |source| ReadError::Malformed { path: path.to_owned(), source };
     let header: Header = serde_json::from_slice(bytes).map_err(malformed)?;
     if header.format != FORMAT {
-        // Truncate the value, because a real version is short and a longer text could be anything.
+        // Truncate the value for the error message. A real format version is short, and a longer text could be
+        // anything.
         let found = header.format.chars().take(64).collect();
         return Err(ReadError::Format { path: path.to_owned(), found });
     }

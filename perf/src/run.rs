@@ -73,7 +73,7 @@ pub(crate) fn scenario(
     Ok(run)
 }
 
-/// Runs a scenario like [`scenario`], and calls `after` with the log's name before the log is deleted.
+/// Runs a scenario like [`scenario`]. Before the log is deleted, calls `after` with the log's name.
 ///
 /// # Errors
 /// Fails in the same cases as [`scenario`], or if `after` fails.

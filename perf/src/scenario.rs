@@ -94,7 +94,7 @@ pub struct Scenario {
     /// The bytes that a consumer requests per fetch.
     #[serde(with = "text::bytes")]
     pub fetch_bytes: u64,
-    /// The bytes of values to write before the `catch-up` and `mixed` workloads start.
+    /// The total size of the values to write, in bytes, before the `catch-up` and `mixed` workloads start.
     #[serde(with = "text::bytes")]
     pub fill: u64,
     /// The warm-up time before the measurement starts.

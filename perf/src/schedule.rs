@@ -32,7 +32,7 @@ pub struct Part {
 /// An endless iterator over one producer's arrivals, in time order.
 #[derive(Clone, Debug)]
 pub struct Schedule {
-    /// Independent streams of arrivals. The one with the earliest arrival supplies the next item.
+    /// Independent streams of arrivals, merged in time order.
     streams: [Option<Stream>; 2],
     rng: Rng,
 }
@@ -61,8 +61,8 @@ enum Rule {
 }
 
 impl Schedule {
-    /// Creates one producer's share of `arrivals`, with `per_arrival` records per arrival. A ramp lasts for `over`. A
-    /// search is a sequence of constant rates, so its schedule uses the first rate.
+    /// Creates one producer's share of `arrivals`, with `per_arrival` records per arrival. `over` is the duration of a
+    /// ramp. For a search, which is a sequence of constant rates, the schedule uses the first rate.
     ///
     /// Returns `None` for a closed loop, which has no schedule.
     #[must_use]

@@ -1,9 +1,9 @@
 //! `pyralog bench seq`: measures the cost of ids and counters, against disk and ping baselines from the same minute.
 //!
-//! Figures are measured in rounds, each subject right after its baseline, so that drift of the machine affects both. On
-//! a core without a server, the benchmark measures issuing from memory, and compares the durable modes with plain
-//! `ftruncate` and `fdatasync` on a thread. Over a connection to a dedicated server, it compares requests with pings
-//! that are sent in the same way.
+//! Figures are measured in rounds, each subject right after its baseline, so that drift in the host's performance
+//! affects both. The first part runs on a core without a server. It measures issuing numbers from memory, and compares
+//! the durable modes with plain `ftruncate` and `fdatasync` on a thread. The second part connects to a dedicated
+//! server, and compares id requests with pings that are sent in the same way.
 
 mod local;
 mod served;

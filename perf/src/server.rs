@@ -1,5 +1,5 @@
-//! The server under test: a child process with free ports and its own directory. Both are cleaned up on every exit
-//! path.
+//! The server under test: a child process with unused ports and its own directory. The process and the directory are
+//! cleaned up on every exit path.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::os::unix::process::CommandExt as _;
@@ -209,7 +209,8 @@ fn not_started(status: ExitStatus, log: &str) -> Failure {
     if error.status == "usage" { Failure::usage(message) } else { anyhow!(message).into() }
 }
 
-/// Runs `start` with this thread pinned to `cpus`, so that the threads and processes that it spawns inherit them.
+/// Runs `start` with this thread pinned to `cpus`, so that any threads and processes that `start` spawns inherit those
+/// CPUs.
 pub(crate) fn on_cpus<T>(cpus: &[u32], start: impl FnOnce() -> T) -> std::io::Result<T> {
     let before = sched_getaffinity(None)?;
     pin(cpus)?;

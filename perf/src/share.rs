@@ -6,7 +6,8 @@ use crate::result::{Ceiling, CeilingName, Run, Share, Unit};
 use crate::scenario::{Arrivals, DurabilityLevel, Scenario, Storage, Workload};
 use crate::statistics::median;
 
-/// Returns a run's shares of the ceilings, starting with the lowest ceiling, which is the one that limits the run.
+/// Returns the fraction of each ceiling that a run reached. The lowest ceiling comes first, because it is the one that
+/// limits the run.
 pub(crate) fn shares(run: &Run, ceilings: &[Ceiling]) -> Vec<Share> {
     let Ok(scenario) = Scenario::read(&run.toml, toml::Table::new()) else { return Vec::new() };
     let value = |name: CeilingName| {
@@ -40,8 +41,9 @@ fn compared(run: &Run, scenario: &Scenario) -> Option<(&'static [CeilingName], f
         },
         Workload::Append if !run.open_loop => match (scenario.storage, scenario.durability) {
             (Storage::Memory, _) => &[TcpReceive],
-            // If a sync costs the device more than the write, unsynced write rates are not the limit. A growing log
-            // writes to fresh blocks, and a log at its retention limit reuses the blocks of deleted segments.
+            // Include the synced ceilings: if a sync costs the device more than the write, unsynced write rates are not
+            // the limit. Both kinds of block can apply: a growing log writes to fresh blocks, and a log at its
+            // retention limit reuses the blocks of deleted segments.
             (Storage::Durable, DurabilityLevel::Synced) => {
                 &[TcpReceive, DiskWriteFresh, DiskWriteSynced, DiskWriteSyncedFresh]
             }

@@ -1,9 +1,9 @@
 //! Medians, spreads, and statistics for the ratio of paired measurements.
 //!
-//! Noise on a machine is not normally distributed: a busy neighbour can spoil a whole minute. All statistics here are
-//! therefore based on ranks. Two programs are compared in pairs that were measured under the same conditions. The
-//! comparison uses the logarithms of the ratios, so twice as fast and half as fast are equally far from no change, and
-//! swapping the sides gives the reciprocal of every number.
+//! Noise on a host is not normally distributed: a busy neighbour can spoil a whole minute. All statistics here are
+//! therefore based on ranks. Two programs are compared in pairs of runs that were measured under the same conditions.
+//! The comparison uses the logarithms of the ratios. Twice as fast and half as fast are therefore equally far from no
+//! change, and swapping the two programs gives the reciprocal of every ratio.
 //!
 //! | statistic | method |
 //! |---|---|
@@ -11,8 +11,8 @@
 //! | interval | 95 % percentile interval of the medians of [`RESAMPLES`] seeded bootstrap samples of the pairs |
 //! | p | exact two-sided Wilcoxon signed-rank test of the logarithms (Wilcoxon 1945), with mean ranks for ties |
 //!
-//! A few pairs give only weak evidence: five pairs that all agree have p = 1/16. [`Paired::paired_conclusion`] requires at least
-//! that much.
+//! A few pairs give only weak evidence: five pairs that all agree have p = 1/16. [`Paired::paired_conclusion`] requires
+//! evidence at least that strong.
 
 #[cfg(test)]
 mod tests;
@@ -108,8 +108,8 @@ impl Paired {
     }
 }
 
-/// Returns the significance level for `pairs` pairs. It is 0.05, or the p-value of all pairs agreeing if they are too
-/// few to reach 0.05.
+/// Returns the significance level for `pairs` pairs, which is normally 0.05. If there are too few pairs to ever reach
+/// 0.05, the level is the p-value for the case that all pairs agree.
 #[must_use]
 pub fn level(pairs: usize) -> f64 {
     LEVEL.max(2.0 * 0.5_f64.powi(i32::try_from(pairs).unwrap_or(i32::MAX)))

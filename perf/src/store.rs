@@ -1,10 +1,9 @@
 //! Compact results for archiving. They have the same format, but omit the data that only charts need and anything that
 //! identifies the machine's owner.
 //!
-//! A full result has every histogram bucket and every second, which is several megabytes for the whole suite.
-//! Comparisons and quotations need only percentiles, rates, counts, ceilings and shares. A compact result
-//! preserves those, works with `bench compare` and `bench report` like any other result, and is small enough for a
-//! repository.
+//! A full result has every histogram bucket and every second, which is several megabytes for the whole suite. Comparing
+//! and citing results needs only percentiles, rates, counts, ceilings and shares. A compact result preserves those,
+//! works with `bench compare` and `bench report` like any other result, and is small enough for a repository.
 
 use crate::result::{Latency, ResultFile, Run};
 
@@ -79,7 +78,7 @@ fn rounded(value: f64) -> f64 {
     format!("{value:.4e}").parse().unwrap_or(value)
 }
 
-/// Removes local paths from a command line, so that it repeats the measurement on any machine.
+/// Removes local paths from a command line, so that the command can repeat the measurement on any host.
 fn command(line: &str) -> String {
     let mut words = line.split(' ');
     let mut kept = Vec::new();

@@ -44,7 +44,7 @@ const SUITE_SCENARIOS: [ShortScenario; 9] = [
     ShortScenario { name: "single-memory", warm_up: 1, measure: 4 },
 ];
 
-/// The bytes that a short catch-up scenario reads, which is twice the size of the server's caches.
+/// The number of bytes that a short catch-up scenario reads. It is twice the size of the server's caches.
 const FILL_BYTES: u64 = 2 << 30;
 
 /// Runs the suite.

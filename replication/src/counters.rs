@@ -1,7 +1,7 @@
 //! Counter reservations, which are part of the global Raft group's replicated state.
 //!
-//! The group's leader issues numbers from memory. It first reserves them here, starting at the end of the last
-//! reservation that it has seen:
+//! The leader of the global Raft group issues numbers from memory. It first reserves them in this state, starting at
+//! the end of the last reservation that it has seen:
 //!
 //! ```text
 //!   issued, skipped, or of the node that reserved them   | of no node yet
@@ -41,9 +41,9 @@ pub enum Command {
         /// The counters by name.
         counters: BTreeMap<String, CounterReservation>,
     },
-    /// Reserves the numbers from `from` to `to`, if `from` is the counter's current value. If `to` is below `from`,
-    /// returns the rest of a reservation: the node has not issued and will not issue any number from `to` on. This
-    /// command must be proposed only once.
+    /// Reserves the numbers from `from` to `to`, if `from` is the counter's current value. If `to` is below `from`, the
+    /// command instead releases the unused rest of a reservation: the node has not issued and will not issue any number
+    /// from `to` on. This command must be proposed only once.
     Reserve {
         /// The name of the counter.
         name: String,

@@ -1,14 +1,13 @@
 //! Partition leadership, which is the replicated state of a copyset's Raft group.
 //!
-//! Every partition of the group has an epoch, and each epoch has one leader. A new epoch starts with a command that
-//! names its number, and the command takes effect only if that number directly follows the current epoch. If two nodes
-//! both believe that they are the coordinator, only one can start the epoch, so no epoch has two leaders. An epoch's
-//! records are not part of this state: its leader sends them to the replicas directly.
+//! Every partition of the Raft group has an epoch, and each epoch has one leader. A new epoch starts with a command
+//! that contains the epoch's number. The command takes effect only if that number directly follows the current epoch.
+//! If two nodes both believe that they are the coordinator, only one can start the epoch, so no epoch has two leaders.
+//! An epoch's records are not part of this state: the leader sends them directly to the replicas.
 //!
 //! An epoch has a list of quorum sets, usually with one entry. When the replicas or their write quorum change, the
-//! previous sets stay in the list until the new replicas have all committed records. While a set is in the list,
-//! records may be committed because a write quorum of that set has them. The next leader is therefore chosen only after
-//! replicas of every set have been queried.
+//! previous sets stay in the list until the new replicas have every committed record. A write quorum of any set in the
+//! list can commit records. The next leader is therefore chosen only after replicas of every set have been queried.
 
 mod objects;
 
@@ -25,9 +24,9 @@ use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_variants};
 use objects::Objects;
 
-/// The number of epochs that a recovery skips. A replica may have followed epochs that its node's Raft member has not
-/// received, and it rejects older epochs. At the fastest sustained failover rate, one every five seconds, this number
-/// covers several days.
+/// The number of epochs that are skipped when a Raft group is recovered after losing its majority. A surviving replica
+/// may have followed epochs that its node's Raft member never received, and would reject a new epoch that is lower. At
+/// the fastest sustained failover rate, one every five seconds, this number covers several days.
 const RECOVERY_EPOCHS: u64 = 1 << 16;
 
 /// The leader and the quorum sets of one epoch of a partition.
@@ -37,10 +36,10 @@ pub struct Leadership {
     pub epoch: Epoch,
     /// The node that leads the epoch.
     pub leader: NodeId,
-    /// The leader's incarnation. A later run of the same node's process does not lead this epoch.
+    /// The incarnation of the leader's process. After a restart, the same node no longer leads this epoch.
     pub life: u64,
-    /// The quorum sets that may hold committed records: at least one, with the newest last. Only the newest applies
-    /// once the epoch is established.
+    /// The quorum sets that may hold committed records, with the newest last. There is at least one. Once the epoch is
+    /// established, only the newest set applies.
     pub quorums: Vec<Quorum>,
     /// The offset below which records were removed, if the leader did not know of the removal when the epoch started.
     /// Otherwise zero.
@@ -50,14 +49,14 @@ pub struct Leadership {
 /// A command that changes [`Epochs`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Starts new epochs. Each takes effect only if it directly follows the partition's current epoch. Its quorum sets
-    /// are added to those of the current epoch.
+    /// Starts new epochs. Each new epoch takes effect only if it directly follows the partition's current epoch. The
+    /// new epoch's quorum sets are added to those of the current epoch.
     Begin {
         /// The partitions and their new leaders.
         leaders: Leaders,
     },
-    /// Drops the earlier quorum sets of these epochs. The newest set of each has all committed records, and the leader
-    /// no longer relies on any other set.
+    /// Drops the earlier quorum sets of these epochs. In each epoch, the newest set has every committed record, and the
+    /// leader no longer relies on any other set.
     Establish {
         /// The epoch to establish for each partition.
         epochs: BTreeMap<PartitionKey, Epoch>,
@@ -192,8 +191,8 @@ impl Epochs {
     /// Makes `survivor` the only replica of every partition, after the other nodes were permanently lost. The resulting
     /// epochs have no live leader.
     ///
-    /// `placed` lists all partitions of the group, because the survivor may have followed a partition's first epoch
-    /// that this state never received.
+    /// `placed` lists all partitions of the Raft group. It is needed because a partition may be missing from this state
+    /// although the survivor has followed its first epoch.
     pub fn keep_only(&mut self, survivor: NodeId, placed: impl IntoIterator<Item = PartitionKey>) {
         for key in placed {
             let (epoch, low) = (Epoch::ZERO, Offset::ZERO);

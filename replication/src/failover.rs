@@ -7,8 +7,9 @@
 //! need a leader are batched, with one request per node and one Raft command.
 //!
 //! [`Failover::plan`] compares the actual state with the desired state from scratch on every call, so a lost event can
-//! delay it but not mislead it. Safety depends only on the seal responses and on the condition in [`epochs`].
-//! Concurrent coordinators, or a coordinator with a stale view, only slow each other down.
+//! delay a decision but cannot cause a wrong one. Safety depends only on the seal responses and on the rule in
+//! [`epochs`] that a new epoch must directly follow the current one. Concurrent coordinators, or a coordinator with a
+//! stale view, only slow down elections.
 
 mod pace;
 mod plan;
@@ -38,8 +39,8 @@ const URGENT_PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_s
 const PLANNED_PAUSE: [Duration; 2] = [Duration::from_secs(1), Duration::from_mins(5)];
 /// Time without a failure after which a partition or Raft group is considered healthy again.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// Maximum number of leaderships that move back to their preferred nodes at once. `BALANCE_PAUSE` separates these
-/// rounds.
+/// Maximum number of leaderships that move back to their preferred nodes in one round. `BALANCE_PAUSE` is the delay
+/// between rounds.
 const BALANCED_AT_ONCE: usize = 16;
 const BALANCE_PAUSE: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before leadership is offered again to a node that lacked records. The node needs time to
@@ -131,7 +132,7 @@ pub struct Failover {
     trouble: Monotonic,
     /// The last time at which leaderships were moved back to their preferred nodes.
     balanced: Monotonic,
-    /// The backoff of each preferred leader that lacked records when it was due to lead again.
+    /// The backoff for each preferred leader that was missing records when leadership was due to move back to it.
     lagging: BTreeMap<NodeId, ElectionBackoff>,
 }
 
@@ -143,7 +144,8 @@ struct PartitionFailover {
     planned: ElectionBackoff,
     /// The epoch that the partition's leader has given up.
     given_up: Epoch,
-    /// The epoch that the leader reported as established, and the time to propose this to the Raft group.
+    /// The epoch that the leader reported as established, and the time at which to propose the `Establish` command to
+    /// the Raft group.
     established: (Epoch, Monotonic),
     /// The leader move that an operator has requested, if any.
     moving: Option<MoveTarget>,
@@ -211,9 +213,9 @@ struct Plan<'a> {
 }
 
 impl Failover {
-    /// Appends the commands to execute now to `out`, and returns the latest time for the next call. Also call this when
-    /// `view` changes or a response or report arrives. It scans every partition, so call it once for all events that
-    /// have accumulated.
+    /// Appends to `out` the commands that should be executed now, and returns the deadline for the next call. Also call
+    /// this when `view` changes or a response or report arrives. Each call scans every partition, so call it once for
+    /// all events that have accumulated.
     pub fn plan(
         &mut self,
         now: Monotonic,
@@ -258,8 +260,8 @@ impl Failover {
         }
     }
 
-    /// Records a leader's report that the newest quorum set has every committed record, and that the leader no longer
-    /// counts other sets.
+    /// Handles a leader's report that the newest quorum set has every committed record, and that the leader no longer
+    /// relies on other sets.
     pub fn established(&mut self, partition: PartitionKey, epoch: Epoch) {
         self.cases.entry(partition).or_default().established = (epoch, Monotonic::ZERO);
     }
@@ -267,8 +269,8 @@ impl Failover {
     /// Records that the leader of an epoch has stopped leading it, or cannot lead it.
     pub fn given_up(&mut self, partition: PartitionKey, epoch: Epoch) {
         let case = self.cases.entry(partition).or_default();
-        // A leader also reports this when its epoch is being sealed. In that case it is still a good candidate for the
-        // next epoch.
+        // A leader also reports this when its epoch is being sealed. Ignore the report in that case, because the leader
+        // is still a good candidate for the next epoch.
         if case.round.as_ref().is_none_or(|round| round.epoch != epoch) {
             case.given_up = epoch;
         }
@@ -337,8 +339,8 @@ impl Failover {
             self.trouble = now;
             return Some(ElectionCause::Leaderless);
         };
-        // An election may depend on the seal of an unresponsive replica, and a seal cannot be undone. A working leader
-        // is therefore replaced only while all replicas respond.
+        // An election may need an unresponsive replica to seal the epoch, and would then stall, because the other
+        // replicas cannot undo their seals. A working leader is therefore replaced only while all replicas respond.
         let is_there = |node: &NodeId| {
             plan.incarnation_of(*node).is_some() || plan.view.removed.contains(node)
         };

@@ -11,8 +11,9 @@ use pyralog_runtime::time;
 
 use crate::leader::{FollowError, Position};
 
-/// Maximum time that a follower delays its response while batches have not reached their durability level. The follower
-/// then reports its progress and the leader asks again. This lets the leader distinguish a slow disk from a dead node.
+/// Maximum time that a follower delays its response while it waits for batches to reach their durability level. After
+/// this time, the follower reports its progress and the leader asks again. This lets the leader distinguish a slow disk
+/// from a dead node.
 ///
 /// 250 ms is a quarter of the timeout after which an unresponsive node is considered dead.
 pub const RESPONSE_DELAY_MAX: Duration = Duration::from_millis(250);
@@ -45,8 +46,8 @@ pub async fn follow(
     Ok((partition, position))
 }
 
-/// Appends the batches from the leader of `epoch`, if there are any, and applies its commit point. Returns the offset
-/// to wait for at `level` with [`wait_for_durability`].
+/// Appends the batches from the leader of `epoch`, if there are any, and applies the leader's commit point. Returns the
+/// offset to pass to [`wait_for_durability`], together with `level`.
 ///
 /// # Errors
 /// Fails if the replica is in a different epoch, the batches do not start at its log end, or it cannot accept them now.
@@ -79,8 +80,8 @@ pub async fn wait_for_durability(
     {
         reached.map_err(ReplicaError::Append)?;
     }
-    // The replica may have switched to the next leader during the wait. Records from that leader must not be reported
-    // to this one, whose records at those offsets differ.
+    // Cap the result at `offset`, because the replica may have switched to the next leader during the wait. That
+    // leader's records must not be reported to the old leader, which has different records at those offsets.
     let reached = partition.reached(level).min(offset);
     Ok(Position { end: partition.watermarks().end, reached })
 }

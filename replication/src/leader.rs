@@ -1,12 +1,12 @@
 //! The leader side of replication: sends records to the followers and commits them. It runs on the core that owns the
 //! partition.
 //!
-//! One task per follower sends the log. It sends the same write groups that the partition's writer writes. The bytes
-//! are therefore not copied, both disks work in parallel, and all appends that arrive during one write form one
-//! message. Several messages can be in flight. A follower responds when its batches have reached the required
-//! durability level. Each response may advance the [commit point](CommitPoint), which acknowledges appends to
-//! producers. Followers learn the commit point with the next batches, or from a separate message if none follow. An
-//! idle partition sends nothing.
+//! One task per follower sends the log. The task sends the same write groups that the partition's writer writes to
+//! disk. As a result, the bytes are not copied, the leader's and the follower's disks work in parallel, and all appends
+//! that arrive during one write form one message. Several messages can be in flight. A follower responds when its
+//! batches have reached the required durability level. Each response may advance the [commit point](CommitPoint), which
+//! acknowledges appends to producers. Followers learn the commit point with the next batches, or from a separate
+//! message if no batches follow. An idle partition sends nothing.
 //!
 //! The leader resigns when a replica reports a later epoch, when too few replicas respond, when its own disk fails, or
 //! when too many replicas need records that are corrupt on the leader.
@@ -126,20 +126,21 @@ pub struct Leadership {
 /// The state of an epoch on its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EpochState {
-    /// The leader does not serve clients yet. Its initial records are not all committed, or a write quorum has not yet
-    /// removed the same records. Readers could miss records that they saw before, or see removed ones.
+    /// The leader does not serve clients yet. Either the records that it had at the start of the epoch are not all
+    /// committed, or an earlier truncation has not yet reached a write quorum. If it served now, readers could miss
+    /// records that they saw before, or see removed ones.
     Beginning,
     /// The leader serves clients.
     Serving,
-    /// The leader serves clients, and a quorum of the newest replica set has every committed record and no removed
-    /// record.
+    /// The leader serves clients, and a quorum of the newest replica set has every committed record and has applied
+    /// every truncation.
     Established,
     /// This replica no longer leads the epoch.
     Over,
 }
 
-/// A handle to an epoch that this core leads. If it is dropped, the replica keeps its role but stops replicating, so
-/// the caller must seal the epoch or follow another one.
+/// A handle to an epoch that this core leads. If the handle is dropped, the replica keeps the leader role but stops
+/// replicating, so the caller must seal the epoch or follow another one.
 #[derive(Debug)]
 pub struct LeaderHandle {
     leader: Rc<Leader>,
@@ -164,9 +165,9 @@ impl LeaderHandle {
         self.leader.changed.listen()
     }
 
-    /// Removes the records before `low`, whose removal [must be permitted](Partition::permit_truncation). The followers
-    /// remove them first, and the leader does so once that completes a write quorum. A reader that was told that the
-    /// records are gone therefore never sees them again under a later leader.
+    /// Removes the records before `low`. The removal [must be permitted](Partition::permit_truncation). The followers
+    /// remove the records first. The leader removes them only when it and those followers together form a write quorum.
+    /// Once a reader has learned that the records are gone, it therefore never sees them again under a later leader.
     pub fn remove_before(&self, low: Offset) {
         let leader = &self.leader;
         if leader.removing.get() < low {
@@ -199,9 +200,9 @@ impl LeaderHandle {
         self.leader.peers.iter().map(position).collect()
     }
 
-    /// Returns whether this replica still leads its epoch at some moment after the call. If so, no later leader has
-    /// acknowledged anything yet, and reads from this replica include every committed record. This queries the
-    /// followers; concurrent calls share the responses.
+    /// Returns whether this replica is confirmed as the epoch's leader at some point after the call started. If so, no
+    /// later leader has acknowledged anything yet, and reads from this replica include every committed record. This
+    /// queries the followers, and concurrent calls share the responses.
     pub async fn confirm(&self) -> bool {
         self.leader.confirm().await
     }
@@ -435,8 +436,8 @@ impl Leader {
             None => Progress::default(),
         });
         let has_removed = || self.has_removed(&point, self.partition.watermarks().low);
-        // A follower that has removed records may become the leader before a quorum has removed them. It must not serve
-        // yet, because the next leader could expose those records again.
+        // A follower that has removed records may become the leader before a quorum has removed them. Such a leader
+        // must not serve clients yet, because the leader after it could expose those records again.
         let can_serve = self.is_serving()
             || point.covers_start() && !self.has_removed_records_left() && has_removed();
         let was_established = self.state.get() == EpochState::Established;
@@ -495,7 +496,7 @@ impl Leader {
         peer.is_silent.set(silence.is_some_and(|silence| silence >= self.leadership.silence));
     }
 
-    /// Returns whether enough replicas respond and can get their missing records from this leader.
+    /// Returns whether enough replicas for a quorum are responding and can get their missing records from this leader.
     fn has_usable_quorum(&self) -> bool {
         let can_follow = |node| {
             let peer = self.peers.iter().find(|peer| peer.node == node);

@@ -20,19 +20,21 @@ declare_limits! {
     /// Maximum snapshot bytes in one Raft message. It equals the limit for commands.
     pub const SNAPSHOT_PIECE_BYTES: usize = SENT_ENTRIES_BYTES, "bytes";
 
-    /// Maximum size of a Raft message: an almost full message of commands plus the largest command, doubled to allow
-    /// for metadata.
+    /// Maximum size of a Raft message. It is the size of an almost full message of commands plus the largest command,
+    /// doubled to allow for metadata.
     pub const MESSAGE_BYTES_MAX: usize = 2 * (SENT_ENTRIES_BYTES + COMMAND_BYTES_MAX), "bytes";
 
     /// Segment size of the Raft log, and therefore its minimum size on disk.
     pub const RAFT_SEGMENT_BYTES: u64 = 4 << 20, "bytes";
 
-    /// Growth of the Raft log, beyond twice the size of its live data, after which the live data is rewritten and the
-    /// rest is discarded. It spans a few segments, so that idle Raft groups are rarely rewritten.
+    /// The Raft log is compacted once it exceeds twice the size of its live data by this many bytes. Compaction
+    /// rewrites the live data and discards the rest. The margin is a few segments, so that idle Raft groups are rarely
+    /// rewritten.
     pub const RAFT_LOG_GROWTH_BYTES: u64 = 4 * RAFT_SEGMENT_BYTES, "bytes";
 
-    /// Maximum number of objects in the object store for all partitions of a Raft group. At 100 bytes each, they fill
-    /// half of a snapshot. This is 300 TB in segments of 1 GiB; further segments stay on the nodes.
+    /// Maximum total number of objects that the partitions of one Raft group have in the object store. At 100 bytes per
+    /// entry, the list fills half of a snapshot. With segments of 1 GiB, the limit is 300 TB. Further segments are not
+    /// uploaded and stay on the nodes.
     pub const OBJECTS_MAX: usize = 300_000, "objects";
 
     /// Maximum number of nodes in a cluster. Each node owns 32 of the 1024 id slots.
@@ -45,11 +47,11 @@ declare_limits! {
     /// Maximum number of nodes in a copyset, and of voters in a Raft group. More voters would slow down consensus.
     pub const COPYSET_NODES_MAX: usize = 7, "nodes";
 
-    /// Maximum number of replicas of a partition. Seven survive the loss of three, and each additional replica slows
-    /// down every write.
+    /// Maximum number of replicas of a partition. Seven replicas survive the loss of three, and each additional replica
+    /// slows down every write.
     pub const REPLICAS_MAX: usize = 7, "replicas";
 
-    /// Maximum number of quorum sets in an epoch. A reassignment starts only when there is one set, which gives two.
+    /// Maximum number of quorum sets in an epoch. A reassignment starts only when there is one set, and adds a second.
     /// The rest is headroom for competing coordinators.
     pub const QUORUM_SETS_MAX: usize = 4, "sets";
 }

@@ -1,8 +1,9 @@
 //! Cluster membership and partition placement. The global Raft group replicates this state together with the catalog.
 //!
-//! Nodes are divided into copysets. Each copyset has its own Raft group, which elects the leaders of its partitions. A
-//! partition belongs to one copyset permanently, and its replicas are on some of that copyset's nodes. A log without a
-//! placement predates the cluster: it exists only on the first node and belongs to no copyset.
+//! Nodes are divided into copysets. Each copyset has its own Raft group, which elects the leaders of the copyset's
+//! partitions. A partition belongs to one copyset permanently, and its replicas are on some of that copyset's nodes. A
+//! log without a placement was created before the cluster was formed: it exists only on the first node and belongs to
+//! no copyset.
 
 mod recovery;
 
@@ -20,8 +21,8 @@ use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_fields, encode_variants, read_tag};
 
 /// The newest feature level of the replicated state that this release supports. A release that adds a command or a
-/// field to a Raft group's state raises this level. It must not use the addition until [`Members::level`] has reached
-/// the new level, because older members would have to stop.
+/// field to a Raft group's state raises this level. The new command or field must not be used until [`Members::level`]
+/// has reached the new level, because members on an older release could not apply it and would have to stop.
 pub const FEATURE_LEVEL: u32 = 6;
 
 /// The description that a node gave of itself at its most recent start.
@@ -29,7 +30,7 @@ pub const FEATURE_LEVEL: u32 = 6;
 pub struct NodeInfo {
     /// A human-readable name.
     pub name: String,
-    /// The failure domain of nodes that share a power supply or a switch. Empty if unknown.
+    /// The node's failure domain, such as the nodes that share a power supply or a switch. Empty if unknown.
     pub rack: String,
     /// The address on which the node listens for other nodes.
     pub address: String,
@@ -45,8 +46,8 @@ pub struct NodeInfo {
     pub has_store: bool,
 }
 
-/// The limits of a node's release. Consecutive releases may differ, so all nodes observe the smallest limits in the
-/// cluster.
+/// The limits of a node's release. Consecutive releases may have different limits, so all nodes enforce the smallest
+/// limits in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeLimits {
     /// Maximum size of a batch, in bytes. A message has room for two batches.
@@ -78,8 +79,8 @@ pub enum MemberState {
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The node's member slot, a small number. Ids contain it, so the slot of a removed node is reused as late as
-    /// possible.
+    /// The node's member slot, a small number. Generated ids contain this number, so the slot of a removed node is
+    /// reused as late as possible.
     pub slot: u16,
     /// The description that the node gave of itself.
     pub info: NodeInfo,
@@ -111,8 +112,8 @@ pub struct PartitionPlacement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Adds a node, or updates it after a restart. A new node is rejected if the cluster already has [`MEMBERS_MAX`]
-    /// members, or if it was removed earlier, because other nodes rely on its records being gone. A node is also
-    /// rejected if its release is too old for the cluster's feature level or limits.
+    /// members. A node that was removed earlier cannot rejoin, because other nodes rely on its records being gone. A
+    /// node is also rejected if its release is too old for the cluster's feature level or limits.
     Join {
         /// The node to send the request to.
         node: NodeId,
@@ -148,7 +149,8 @@ pub enum Command {
         /// The token.
         token: String,
     },
-    /// Raises the high-water marks of ids. No node has issued an id with a timestamp at or after its mark.
+    /// Raises the nodes' high-water marks for id timestamps. No node has issued an id with a timestamp at or after its
+    /// mark.
     Ids {
         /// The mark of each node, in milliseconds since 1970.
         until: BTreeMap<NodeId, u64>,
@@ -176,7 +178,8 @@ impl fmt::Display for Irreplaceable {
         match self {
             Self::OnlyReplica { log } => write!(
                 formatter,
-                "only this node has the records of log {log}: start it again, or delete the log"
+                "only this node has the records of log {log}: start the node again, or delete the \
+                 log"
             ),
             Self::TooFewNodes { log } => write!(
                 formatter,
@@ -195,8 +198,8 @@ pub struct Members {
     /// The slot after the most recently allocated one.
     next_slot: u16,
     copysets: BTreeMap<GroupId, BTreeSet<NodeId>>,
-    /// The node that initializes each copyset's Raft group. It must always be the same node, or two such groups could
-    /// form.
+    /// The node that initializes each copyset's Raft group. It must always be the same node, or two separate Raft
+    /// groups could form for one copyset.
     founders: BTreeMap<GroupId, NodeId>,
     places: BTreeMap<LogId, LogPlacement>,
     token: String,
@@ -208,8 +211,8 @@ pub struct Members {
     first: Option<NodeId>,
     /// The highest feature level that all members have supported at the same time.
     level: u32,
-    /// The smallest limits among all members. A node with smaller limits might be unable to replicate the existing
-    /// data.
+    /// The smallest limits among all members. A joining node with even smaller limits might be unable to replicate the
+    /// existing data.
     limits: NodeLimits,
 }
 
@@ -311,7 +314,8 @@ impl Members {
                         && !partition.order.is_empty()
                         && partition.order.iter().all(|node| self.nodes.contains_key(node))
                 };
-                // Ignore a placement that was computed before the log grew, because it would drop the new partitions.
+                // Ignore a placement that was computed before partitions were added to the log, because it would drop
+                // the new partitions.
                 let present = self.places.get(&log).map_or(0, |place| place.partitions.len());
                 if place.partitions.len() >= present && place.partitions.iter().all(fits) {
                     for partition in &place.partitions {
@@ -513,8 +517,9 @@ impl Members {
         placement::find(self, log, partitions, (replicas, writes), unavailable)
     }
 
-    /// Returns the commands that remove a permanently lost node and reassign its replicas. They must be committed
-    /// atomically. The caller must make sure that no log without a placement is lost with the node.
+    /// Returns the commands that remove a permanently lost node and reassign its replicas. The commands must be
+    /// committed atomically. The caller must make sure that the node does not hold any log without a placement, because
+    /// such a log would be lost.
     ///
     /// # Errors
     /// Returns `Irreplaceable` if the node's replicas cannot be reassigned.

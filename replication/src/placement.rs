@@ -2,9 +2,10 @@
 //!
 //! Data is lost when all nodes that store it fail together. If each partition had an arbitrary replica set, almost any
 //! small set of nodes would hold all replicas of some partition
-//! ([Copysets](https://www.usenix.org/conference/atc13/technical-sessions/presentation/cidon), 2013). A partition is
-//! therefore placed on adjacent nodes in the ring of a copyset. Then `n` nodes form only `n` replica sets, regardless
-//! of the number of partitions, and each node shares partitions with a few others that can restore it.
+//! ([Copysets](https://www.usenix.org/conference/atc13/technical-sessions/presentation/cidon), 2013). The nodes of a
+//! copyset are therefore arranged in a ring, and each partition is placed on adjacent nodes. Then `n` nodes form only
+//! `n` replica sets, regardless of the number of partitions. Each node shares partitions with a few other nodes, which
+//! can restore its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +18,8 @@ use crate::members::{LogPlacement, Member, MemberState, Members, PartitionPlacem
 /// Initial number of nodes in an additional copyset. It equals the usual number of replicas.
 const COPYSET_NODES_MIN: usize = 3;
 
-/// Adds a new node to the smallest copyset. If all are full, creates a copyset of the new node and the nodes that are
-/// in the fewest copysets.
+/// Adds a new node to the smallest copyset. If all copysets are full, creates a new one from the new node and the nodes
+/// that are in the fewest copysets.
 ///
 /// Every node runs this function and must get the same result, even on a different release. Changing the algorithm
 /// requires a new command.
@@ -98,8 +99,8 @@ pub(crate) fn replace(
 struct Ring {
     /// The nodes that are neither drained nor unavailable; all nodes if there is no such node.
     preferred: Vec<NodeId>,
-    /// The remaining nodes, drained ones first. They get a replica only if a partition would otherwise have too few. A
-    /// log that is created during maintenance must be as safe afterwards as any other log.
+    /// The remaining nodes, drained ones first. They get a replica only if a partition would otherwise have too few.
+    /// This ensures that a log created during maintenance ends up with as many replicas as any other log.
     spare: Vec<NodeId>,
 }
 
@@ -119,8 +120,8 @@ impl Ring {
     }
 }
 
-/// The number of a log's partitions that each node is the preferred leader of. Each log starts at a different node, so
-/// that single-partition logs are spread too.
+/// For each node, the number of a log's partitions that have it as their preferred leader. Each log starts at a
+/// different node, so that single-partition logs are spread too.
 struct LeaderCounts(Vec<(NodeId, usize)>);
 
 impl LeaderCounts {
@@ -132,7 +133,8 @@ impl LeaderCounts {
         Self(leads)
     }
 
-    /// Returns the initial placement of the next partition: its preferred leader, plus `origin`, which has its records.
+    /// Returns the initial placement of the next partition: its preferred leader, plus `origin`, the node that already
+    /// has the partition's records.
     fn next(
         &mut self,
         members: &Members,
@@ -154,9 +156,9 @@ impl LeaderCounts {
     }
 }
 
-/// Adds or removes replicas until a partition has `replicas` of them. The first replicas stay, so that records are
-/// copied only to new ones. New replicas go to the copyset's next nodes in the ring, in different racks where possible.
-/// Nodes outside the copyset are used if it is too small.
+/// Adds or removes replicas until a partition has `replicas` of them. The first replicas in the list are kept, so that
+/// records are copied only to new replicas. New replicas go to the copyset's next nodes in the ring, in different
+/// racks where possible. If the copyset is too small, nodes outside it are used.
 ///
 /// # Errors
 /// Returns the number of nodes if there are too few.
@@ -185,8 +187,9 @@ fn resize_replica_set(
     Ok(())
 }
 
-/// Returns the replica count of internal logs in a cluster of this size. Every client depends on these logs, so they
-/// survive the loss of two nodes whenever the global Raft group does.
+/// Returns the replica count of internal logs in a cluster of this size. Every client depends on these logs. If the
+/// cluster is large enough for the global Raft group to survive the loss of two nodes, these logs therefore survive it
+/// too.
 #[must_use]
 pub const fn internal_replicas(nodes: usize) -> u32 {
     match nodes {
@@ -216,9 +219,9 @@ pub fn voters(members: &Members) -> BTreeSet<NodeId> {
     voters_of(members, &members.by_slot().iter().map(|(node, _)| *node).collect())
 }
 
-/// Chooses 1, 3, 5 or 7 voters for a Raft group of `nodes`. It covers as many racks as possible and otherwise prefers
-/// low slots, so that a new member changes little. A node that has not published its address gets no vote, because it
-/// would be unreachable if the nodes that know the address were lost.
+/// Chooses 1, 3, 5 or 7 voters for a Raft group of `nodes`. The voters cover as many racks as possible. Beyond that,
+/// low member slots are preferred, so that a new member rarely changes the choice. A node that has not published its
+/// address is not chosen, because it would be unreachable if the nodes that know the address were lost.
 #[must_use]
 pub fn voters_of(members: &Members, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let mut racks = BTreeMap::<&str, usize>::new();

@@ -48,8 +48,8 @@ pub struct Progress {
 /// The commit point of an epoch, as computed by its leader. It never decreases.
 ///
 /// After the replica set changes, an epoch has several quorum sets until a quorum of the new replicas has caught up
-/// with the old ones. That may take hours, so until then any of the sets can commit records. The coordinator therefore
-/// consults all sets when it elects the next leader.
+/// with the old ones. Catching up may take hours, so meanwhile any of the sets can commit records. The coordinator
+/// therefore consults all sets when it elects the next leader.
 #[derive(Debug)]
 pub struct CommitPoint {
     /// The quorum sets, with the newest last.
@@ -65,22 +65,23 @@ impl CommitPoint {
     /// Panics if `quorums` is empty.
     #[must_use]
     pub fn new(quorums: Vec<Quorum>, began: Offset) -> Self {
-        assert!(!quorums.is_empty(), "an epoch has a quorum");
+        assert!(!quorums.is_empty(), "an epoch must have at least one quorum set");
         Self { quorums, began, committed: Offset::ZERO }
     }
 
     /// Advances the commit point according to the progress of the replicas, and returns it. Nothing is committed until
-    /// a quorum has all of the leader's initial records. Before that, a replica with records from a later epoch than
-    /// theirs could still become the next leader.
+    /// a quorum has all records that the leader had when the epoch started. Until then, a replica whose records come
+    /// from a later epoch than those records could still become the next leader.
     ///
     /// # Panics
     /// Never panics, because there is always at least one quorum set.
     pub fn advance(&mut self, progress_of: impl Fn(NodeId) -> Progress) -> Offset {
         let reached = |quorum: &Quorum| quorum.reached(|node| progress_of(node).reached);
-        let (newest, before) = self.quorums.split_last().expect("an epoch has a quorum");
+        let (newest, before) =
+            self.quorums.split_last().expect("an epoch must have at least one quorum set");
         let by_newest = reached(newest);
-        // When the new replicas have almost caught up, the commit point waits for them. Otherwise they would never
-        // reach it under load.
+        // When the new replicas have almost caught up, the commit point waits for them. Otherwise, under load, the
+        // commit point would always stay ahead of them.
         let waits = newest.is_met(|node| progress_of(node).keeps_up);
         let by_any = before.iter().filter(|_| !waits).map(reached).fold(by_newest, Offset::max);
         if by_any >= self.began {

@@ -3,8 +3,8 @@
 //! Each member has [`POINTS_PER_WEIGHT`] points per unit of weight on a circle of 2^64 positions. A key belongs to the
 //! members whose points follow the key's position. A joining member takes over only the ranges that precede its points,
 //! and a leaving member gives up only its own. With N members, adding or removing one therefore moves about 1/N of the
-//! keys. With 160 points, the shares of equal members deviate from the mean by about 8 percent (the square root of
-//! 1/160).
+//! keys. With 160 points each, members of equal weight deviate from their mean share by about 8 percent (the square
+//! root of 1/160).
 //!
 //! The same member set gives the same mapping in every process and release. The hash, its seeds and the hashed bytes
 //! are part of the contract, and a test pins them. The order of the members does not matter.

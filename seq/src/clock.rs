@@ -1,9 +1,10 @@
 //! The clock for ids, which follows the wall clock only while the wall clock is plausible.
 //!
-//! The uniqueness of ids never depends on their timestamp, because a slot's ticks increase whatever the clock does
+//! The uniqueness of ids never depends on their timestamp, because an id slot's ticks increase whatever the clock does
 //! ([`crate::minter`]). The timestamp is for humans and for ordering across slots. It must not run backwards, and a
-//! wrong clock must not push it so far ahead that years of ids are used up. Each reading is therefore compared with the
-//! previous one plus the elapsed monotonic time, and a wall clock that deviates too much is no longer followed:
+//! wrong clock must not push it so far ahead that years of ids are used up. The wall clock is therefore compared with
+//! an expected time: the previous reading plus the elapsed monotonic time. A wall clock that deviates too much is no
+//! longer followed:
 //!
 //! | wall clock compared with the expected time | reading | state |
 //! |---|---|---|
@@ -12,13 +13,13 @@
 //! | ahead | follows the wall clock | [`Steady`](State::Steady) |
 //! | more than [`LEAP_MS_MAX`] ahead | follows the monotonic clock | [`Leapt`](State::Leapt) |
 //!
-//! After a backward step it is impossible to know whether the wall clock is wrong now or was wrong before. At half
-//! speed the reading keeps advancing, and a wall clock that was just corrected eventually catches up with it. If the
-//! wall clock is wrong now, it is expected to return to the time that the monotonic clock predicts. The reading never
-//! moves toward a forward leap, because that mistake could not be undone.
+//! After a backward step it is impossible to know whether the wall clock is wrong now or was wrong before. Advancing
+//! the reading at half speed handles both cases. If the wall clock was just corrected, it eventually catches up with
+//! the reading. If the wall clock is wrong now, it is expected to return to the time that the monotonic clock predicts.
+//! The reading never follows a forward leap, because that mistake could not be undone.
 //!
-//! Ids are issued in every state. Rejecting requests would protect nothing, because ids are unique regardless. It would
-//! also block a server for hours after its fast clock was corrected.
+//! Ids are issued in every state. Rejecting requests would protect nothing, because ids are unique regardless.
+//! Rejecting would also block a server for hours if its clock had been fast and was then corrected.
 
 use std::fmt;
 use std::time::Duration;
@@ -27,13 +28,13 @@ use pyralog_runtime::time::Monotonic;
 
 use crate::scarab::{EPOCH_UNIX_MS, EXHAUSTED_UNIX_MS, TIME_MS_END};
 
-/// The largest backward step of the wall clock that is still followed, in milliseconds. It covers what a time daemon
-/// corrects in one step, and equals the maximum lead of a slot over its clock.
+/// The largest backward step of the wall clock that is still followed, in milliseconds. It covers the largest step that
+/// a time daemon makes, and equals the maximum time by which an id slot may run ahead of the clock.
 pub const BACK_MS_MAX: u64 = 5_000;
-/// The largest forward step of the wall clock that is still followed, in milliseconds. One hour tolerates a time zone
-/// that is off by one. At worst this wastes one hour of the seventy years that ids last.
+/// The largest forward step of the wall clock that is still followed, in milliseconds. This tolerates a time zone that
+/// is off by one hour. At worst it wastes one hour of the seventy years that ids last.
 pub const LEAP_MS_MAX: u64 = 3_600_000;
-/// The longest downtime after which the wall clock is trusted without an operator's confirmation: 30 days.
+/// The longest downtime (30 days) after which the wall clock is still trusted without an operator's confirmation.
 pub const DOWN_MS_MAX: u64 = 30 * 24 * 3_600_000;
 /// While the wall clock has regressed, readings advance at the speed of the monotonic clock divided by this number.
 const REGRESSED_PACE: u64 = 2;

@@ -36,8 +36,9 @@ pub enum CounterError {
     Busy,
     /// The counter does not have enough numbers left.
     Exhausted,
-    /// The extension that the request waited for has failed. If that error is [retryable](ObeliskError::is_retryable),
-    /// so is this one. Otherwise the counter issues no more numbers until it is reopened.
+    /// The request was waiting for an extension of the reservation, and that extension failed. If the cause is
+    /// [retryable](ObeliskError::is_retryable), the request can be retried. Otherwise the counter issues no more
+    /// numbers until it is reopened.
     Failed(Rc<ObeliskError>),
     /// The counter was closed.
     Closed,
@@ -68,8 +69,8 @@ pub trait Reservations: 'static {
     /// Returns the value below which every number is reserved.
     fn value(&self) -> u64;
 
-    /// Reserves the numbers from [`value`](Self::value) up to at least `value`. Once this resolves, no other
-    /// incarnation of the counter issues them.
+    /// Reserves the numbers from the current [`value`](Self::value) up to at least the `value` argument. Once this
+    /// resolves, no other incarnation of the counter issues them.
     ///
     /// # Errors
     /// After a [retryable](ObeliskError::is_retryable) error, nothing has changed. Any other error stops the counter.
@@ -157,8 +158,8 @@ enum Step {
 
 impl Counter {
     /// Opens or creates the counter `name` in `directory`; see [`ObeliskFile::open`]. An existing counter keeps the
-    /// mode that it was created with. In `Memory` mode the file only records that the counter exists, and the counter
-    /// restarts at zero.
+    /// mode that it was created with. In `Memory` mode, the file stores only the fact that the counter exists, and the
+    /// counter restarts at zero.
     ///
     /// # Errors
     /// Fails in the same cases as [`ObeliskFile::open`].
@@ -189,8 +190,8 @@ impl Counter {
         Ok(Self::from_file(file))
     }
 
-    /// Opens the counter even if its files are corrupt or outdated, and raises it to at least `value` and above every
-    /// value in its files; see [`ObeliskFile::raise_to`].
+    /// Opens the counter even if its files are corrupt or outdated. Raises the counter to at least `value`, and above
+    /// every value in its files; see [`ObeliskFile::raise_to`].
     ///
     /// # Errors
     /// Fails in the same cases as [`ObeliskFile::raise_to`].
@@ -239,8 +240,8 @@ impl Counter {
         Self { shared, keeper: RefCell::new(Some(keeper)) }
     }
 
-    /// Issues `count` consecutive numbers without waiting. If this returns `None`, call [`take`](Self::take) to wait
-    /// for them or get an error.
+    /// Issues `count` consecutive numbers without waiting. If this returns `None`, call [`take`](Self::take), which
+    /// waits for the numbers or returns an error.
     ///
     /// # Panics
     /// Panics if `count` exceeds [`TAKE_COUNT_MAX`](crate::limits::TAKE_COUNT_MAX).
@@ -328,8 +329,9 @@ impl Counter {
     }
 
     /// Closes the counter. First waits for the extension in flight and completes the requests that it covers, because
-    /// their numbers may be permanently reserved. Then stops issuing numbers, fails the remaining requests, persists
-    /// the numbers issued in `UnsafeInterval` mode, releases the unused reservation, and closes the file.
+    /// their numbers may be permanently reserved. Then stops issuing numbers and fails the remaining requests. In
+    /// `UnsafeInterval` mode, also persists the numbers that were issued. Finally, releases the unused reservation and
+    /// closes the file.
     ///
     /// # Errors
     /// Fails if the file could not be closed cleanly; see [`ObeliskFile::close`].

@@ -9,25 +9,27 @@ declare_limits! {
     /// All limits, in the order in which they are printed.
     list LISTED;
 
-    /// Maximum number of values in one generation of an obelisk, and thus the maximum file length in bytes. It is half
-    /// of the ext4 limit with 4 KiB blocks (2^44 - 4096). At a million numbers per second, a generation lasts 101 days.
+    /// Maximum number of values in one generation of an obelisk. An obelisk stores its value as a file length, so this
+    /// is also the maximum file length in bytes. It is half of the ext4 limit with 4 KiB blocks (2^44 - 4096). At a
+    /// million numbers per second, a generation lasts 101 days.
     pub const STRIDE_MAX: u64 = 1 << 43, "values";
 
-    /// Minimum number of values in one generation of an obelisk. At this stride, 2^32 generations cover all 64-bit
-    /// numbers. The file system that cannot hold 4 GiB files is FAT, which has no sparse files either.
+    /// Minimum number of values in one generation of an obelisk. With this minimum, 2^32 generations cover all 64-bit
+    /// numbers. It requires files of 4 GiB. FAT cannot hold those, but FAT is unsuitable anyway because it has no
+    /// sparse files.
     pub const STRIDE_MIN: u64 = 1 << 32, "values";
 
     /// Maximum length of a counter name, in bytes. The name is used for a directory (at most 255 bytes), with room for
     /// a suffix.
     pub const NAME_BYTES_MAX: usize = 200, "bytes";
 
-    /// Maximum number of attempts to get a stable view of an obelisk's files while others open it or roll it over. Each
-    /// of those operations takes a few system calls, so files that are still changing after this many attempts are in
-    /// active use.
+    /// Maximum number of attempts to get a stable view of an obelisk's files while another process or task opens the
+    /// obelisk or rolls it over. Each of those operations takes only a few system calls, so files that are still
+    /// changing after this many attempts are in active use.
     pub const OPEN_TRIES_MAX: u32 = 8, "tries";
 
-    /// Number of extensions between two updates of an obelisk's sidecar. An update costs three fsyncs, which adds 0.3 %
-    /// to an obelisk that syncs for every number.
+    /// Number of extensions between two updates of an obelisk's sidecar file. An update costs three fsyncs, which is an
+    /// overhead of 0.3 % for an obelisk that syncs for every number.
     pub const EXTENSIONS_PER_NOTE: u32 = 1024, "extensions";
 
     /// Maximum count of numbers in one request. `wire` has the same limit.
@@ -36,8 +38,8 @@ declare_limits! {
     /// Maximum value that a counter can be raised to. Enough numbers remain above it that no counter runs out.
     pub const VALUE_MAX: u64 = 1 << 63, "values";
 
-    /// Default size of a reservation. With an fsync of one millisecond this allows 65 million numbers per second, and a
-    /// crash skips about a thousandth of one second's numbers at that rate.
+    /// Default size of a reservation. If an fsync takes one millisecond, this allows 65 million numbers per second. At
+    /// that rate, a crash skips about one millisecond's worth of numbers.
     pub const BLOCK_DEFAULT: u64 = 65_536, "numbers";
 
     /// Maximum size of a reservation, and thus of the range that a crash may skip. A generation still holds 2048 blocks
@@ -47,8 +49,8 @@ declare_limits! {
     /// Maximum interval between two extensions of a counter that may repeat numbers after a crash.
     pub const INTERVAL_MAX: Duration = Duration::from_mins(1), "ms";
 
-    /// Backoff before a background reservation is retried after the operating system rejected one. A full disk does not
-    /// recover faster, and waiting requests get a response immediately.
+    /// Backoff before a background reservation is retried after the operating system rejected one. Retrying sooner
+    /// would not help on a full disk. The backoff does not delay waiting requests, which get a response immediately.
     pub const REFUSED_PAUSE: Duration = Duration::from_secs(1), "ms";
 
     /// Maximum number of requests that wait for one counter: 64 connections with 16 requests each. Further requests
@@ -57,7 +59,8 @@ declare_limits! {
 
     /// Maximum number of ids in one block that is issued to a client.
     ///
-    /// 2^20 ids are 128 ms of one slot. A client that generates a million ids per second needs one request per second.
+    /// One id slot provides 2^20 ids in 128 ms. A client that generates a million ids per second needs one request per
+    /// second.
     pub const DEAL_COUNT_MAX: u32 = 1 << 20, "ids";
 
     /// Maximum number of ids that a minter prepares at once: one for each record of the largest append.
@@ -68,12 +71,13 @@ declare_limits! {
 
     /// Maximum time by which a slot may run ahead of the clock, in milliseconds.
     ///
-    /// With 5 s, the clock can be set back that far without affecting ids. It corresponds to 40 million ids per slot.
+    /// With 5 s, the clock can be set back that far without affecting ids. In 5 s, one id slot provides 40 million ids.
     pub const AHEAD_MS_MAX: u64 = 5_000, "ms";
 
     /// Maximum total weight of the members of an Ankh ring.
     ///
-    /// This allows 4096 members of weight one, four per slot. They have 655,360 points, which take 10 MiB.
+    /// This allows 4096 members of weight one, or four per id slot. Together they have 655,360 points, which take 10
+    /// MiB.
     pub const RING_WEIGHT_MAX: u64 = 4_096, "members";
 }
 

@@ -1,10 +1,10 @@
-//! Issues the ticks of a core's slots. Each tick is issued at most once, even across restarts.
+//! Issues the ticks of a core's id slots. Each tick is issued at most once, even across restarts.
 //!
-//! A slot counts in ticks ([`crate::scarab`]). The next run of ids starts at the tick after the last one issued, or at
-//! the clock's tick if that is later. While the process runs, no clock change can therefore make a slot repeat an id.
-//! Only a timestamp survives a restart: one *high-water mark* in milliseconds for all slots of the core. The mark on
-//! disk is always ahead of every issued id, and all slots start from it after a restart. This costs one fsync per
-//! second while ids are issued, regardless of their number, and none otherwise.
+//! An id slot counts in ticks ([`crate::scarab`]). The next range of ids starts at the tick after the last one issued,
+//! or at the clock's tick if that is later. While the process runs, no clock change can therefore make a slot repeat an
+//! id. Only a timestamp survives a restart: one *high-water mark* in milliseconds for all slots of the core. The mark
+//! on disk is always ahead of every issued id, and all slots start from it after a restart. Maintaining the mark costs
+//! one fsync per second while ids are issued, regardless of their number, and no fsyncs while idle.
 //!
 //! ```text
 //!  dealt so far         durable = everything below may be dealt
@@ -12,13 +12,13 @@
 //!              newest               └ extended before less than a second is left
 //! ```
 //!
-//! A slot provides 8192 ids per millisecond, and runs ahead of the clock if demand is higher. Once it is [`TURN_MS`]
-//! ahead, the next slot takes over. The caller has to wait only if that slot is [`AHEAD_MS_MAX`] ahead. Issuing costs a
-//! comparison and an addition, whether for one id or a million.
+//! An id slot provides 8192 ids per millisecond, and runs ahead of the clock if demand is higher. Once a slot is
+//! [`TURN_MS`] ahead, the next slot takes over. The caller has to wait only if the next slot is [`AHEAD_MS_MAX`] ahead.
+//! Issuing costs a comparison and an addition, whether for one id or a million.
 //!
-//! Two alternatives were rejected. A mark per slot would need a thousand files with nearly the same value. A durable
-//! sequence instead of a durable time could repeat the same sequence in the same millisecond after the clock has gone
-//! back.
+//! Two alternatives were rejected. A high-water mark per id slot would need a thousand files with nearly the same
+//! value. Persisting the sequence number instead of the timestamp could repeat a sequence number within the same
+//! millisecond after the clock has gone back.
 
 use std::fmt;
 use std::ops::Range;
@@ -30,22 +30,22 @@ use crate::scarab::{IDS_PER_MS, SEQUENCE_BITS, ScarabId, Slot, TIME_MS_END, Tick
 /// Milliseconds that a slot may run ahead of the clock before the next slot takes over. Clocks of different nodes
 /// differ by this much anyway.
 pub const TURN_MS: u64 = 10;
-/// Milliseconds by which the high-water mark is set ahead of the clock and the issued ids. It is extended when half of
-/// this is left, which takes one fsync per second while ids are issued.
+/// The *reserve*: the number of milliseconds by which the high-water mark is set ahead of the clock and the issued ids.
+/// The mark is extended when half of the reserve is left, which takes one fsync per second while ids are issued.
 ///
-/// A process that starts ahead of the clock reserves no more than its uptime; see [`RESERVE_MS_MIN`].
+/// If a process starts with its ids ahead of the clock, its reserve is limited to its uptime; see [`RESERVE_MS_MIN`].
 pub const RESERVE_MS: u64 = 2_000;
-/// The reserve, in milliseconds, of a process that has just started from the previous mark, ahead of the clock. It is
-/// small so that repeated restarts do not push ids ever further ahead of the clock.
+/// The reserve, in milliseconds, of a newly started process whose previous high-water mark is still ahead of the clock.
+/// It is small so that repeated restarts do not push ids ever further ahead of the clock.
 pub const RESERVE_MS_MIN: u64 = 50;
-/// Milliseconds for which the mark is kept ahead after the last request, so that a caller that needs ids every few
-/// seconds never waits for the disk.
+/// The time in milliseconds after the last request during which the high-water mark is still extended. A caller that
+/// needs ids every few seconds therefore never waits for the disk.
 pub const KEEP_MS: u64 = 10_000;
 
 const _: () = assert!(TURN_MS < AHEAD_MS_MAX);
 const _: () = assert!(
     READY_COUNT_MAX / IDS_PER_MS < RESERVE_MS / 2,
-    "the longest run of ids fits in the reserve that is left when an extension starts"
+    "the longest run of ids must fit in the reserve that is left when an extension starts"
 );
 
 /// The reason why ids cannot be issued right now.
@@ -68,7 +68,7 @@ impl fmt::Display for NotReady {
             Self::Ahead { wait_ms } => {
                 write!(
                     f,
-                    "the slots have already issued all ids for the next few seconds: wait \
+                    "the id slots have already issued all ids for the next few seconds: wait \
                      {wait_ms} ms"
                 )
             }
@@ -103,9 +103,9 @@ pub struct Minter {
     durable_ms: u64,
     /// The requested high-water mark. It exceeds `durable_ms` while an extension is in flight.
     requested_ms: u64,
-    /// The mark that is needed for the last run of ids that was requested but could not be issued.
+    /// The high-water mark that is needed to issue the last request for ids that could not be satisfied.
     wanted_ms: u64,
-    /// The creation time. It is backdated if the minter may use the full reserve immediately.
+    /// The time at which the minter was created. It is backdated if the minter may use the full reserve immediately.
     started_ms: u64,
     /// The time of the last request for ids.
     asked_ms: u64,
@@ -137,8 +137,8 @@ impl Minter {
         }
     }
 
-    /// Creates a minter without a durable mark. It issues ids from `floor_ms` on, which are unique only during its
-    /// lifetime.
+    /// Creates a minter without a durable high-water mark. It issues ids from `floor_ms` on. These ids are unique only
+    /// within the minter's lifetime.
     ///
     /// # Panics
     /// Panics if `slots` is empty.
@@ -227,9 +227,9 @@ impl Minter {
             .expect("the block's ticks were just issued"))
     }
 
-    /// Returns the high-water mark to write now, if less than half of the reserve is left, ids were requested recently,
-    /// and no write is in flight. Report the result with [`extended`](Self::extended) or
-    /// [`not_extended`](Self::not_extended).
+    /// Returns the high-water mark to write now, if an extension is due. One is due if less than half of the reserve is
+    /// left, ids were requested recently, and no write is in flight. Report the result of the write with
+    /// [`extended`](Self::extended) or [`not_extended`](Self::not_extended).
     pub fn poll_extend(&mut self, now_ms: u64) -> Option<u64> {
         if self.extend_in_ms(now_ms)? > 0 {
             return None;

@@ -1,10 +1,10 @@
 //! Generates ids on a core by combining a [minter](crate::minter), its [clock](crate::clock), and the file of its
 //! high-water mark.
 //!
-//! The marks of all shards are stored in one directory, with one [obelisk](crate::obelisk_file) each. At startup every
-//! shard starts from the highest mark, including the marks of shards that no longer exist. Slots can therefore move
-//! between shards at every restart. The only requirement is that no two shards share a slot within one run of the
-//! process.
+//! The high-water marks of all shards are stored in one directory, with one [obelisk](crate::obelisk_file) each. At
+//! startup, every shard starts from the highest of these marks, including those of shards that no longer exist. Id
+//! slots can therefore move between shards at every restart. The only requirement is that no two shards share a slot
+//! within one run of the process.
 //!
 //! A background task, the *keeper*, extends the mark ahead of time. Callers never wait for it as long as ids were
 //! requested within the last few seconds. After an idle period, the first caller waits for one fsync.
@@ -36,8 +36,8 @@ pub struct MintOptions {
     pub slots: SlotSet,
     /// Whether to trust a wall clock that is far ahead of the stored mark.
     pub trust: Trust,
-    /// The earliest timestamp of any id, in milliseconds since the Unix epoch. It protects slots that another node used
-    /// before.
+    /// The earliest timestamp of any id, in milliseconds since the Unix epoch. It prevents duplicate ids in id slots
+    /// that another node used before.
     pub not_before_unix_ms: u64,
 }
 
@@ -158,8 +158,8 @@ enum MarkWriteOutcome {
 }
 
 impl Mint {
-    /// Opens or creates the high-water mark of `shard` in `directory` and extends it, so that ids can be issued on
-    /// return. All shards of a node use the same directory and may open it concurrently.
+    /// Opens or creates the high-water mark of `shard` in `directory`, and extends the mark so that ids can be issued
+    /// as soon as this returns. All shards of a node use the same directory and may open it concurrently.
     ///
     /// # Errors
     /// Fails if the clock was never set, the mark of any shard cannot be trusted, or this shard's mark cannot be
@@ -204,8 +204,8 @@ impl Mint {
         Ok(Self { inner, keeper: RefCell::new(None), is_durable: false })
     }
 
-    /// Prepares `count` ids from one slot for [`take`](Self::take), without waiting. This is used for records, which
-    /// are accepted in any clock state.
+    /// Prepares `count` ids from one id slot for [`take`](Self::take), without waiting. This is used for record ids,
+    /// and appends are accepted whatever the state of the clock.
     ///
     /// # Errors
     /// Returns `NotReady`, which lasts for some milliseconds, or `Mark` or `Closed`.
@@ -227,11 +227,11 @@ impl Mint {
         self.inner.minter.borrow_mut().take(count)
     }
 
-    /// Allocates a block of `count` ids for a client of the id service. Waits for an extension of the mark, but not for
-    /// the clock.
+    /// Allocates a block of `count` ids for a client of the id service. Waits if the high-water mark must be extended,
+    /// but does not wait for the clock to catch up.
     ///
     /// # Errors
-    /// Returns `NotReady` if the slots are too far ahead of the clock, or `Mark` or `Closed`.
+    /// Returns `NotReady` if the id slots are too far ahead of the clock. May also return `Mark` or `Closed`.
     ///
     /// # Panics
     /// Panics if `count` is zero or exceeds [`DEAL_COUNT_MAX`](crate::limits::DEAL_COUNT_MAX).
@@ -320,8 +320,9 @@ impl Inner {
                      clock until it catches up; if the clock is now correct, no action is needed"
                 }
                 State::Leapt { .. } => {
-                    "the clock jumped ahead: ids stay unique, but their timestamps do not follow \
-                     it; if the clock is correct, start the server once with ids.accept_clock=true"
+                    "the system clock jumped ahead: ids stay unique, but their timestamps do not \
+                     follow the clock; if the clock is correct, start the server once with \
+                     ids.accept_clock=true"
                 }
             };
             tracing::warn!(state = %reading.state, "{text}");

@@ -1,8 +1,9 @@
 //! Obelisk: a counter whose value is the length of a file. This module is the state machine;
 //! [`counter`](crate::counter) drives it, and [`obelisk_file`](crate::obelisk_file) stores it.
 //!
-//! Numbers are reserved before they are issued. Every issued number is below the durable value, so a crash never makes
-//! the counter forget one. The [`Mode`] determines how far ahead the counter reserves.
+//! Numbers are reserved before they are issued. Every issued number is below the durable value, so the counter never
+//! reissues a number after a crash. The [`Mode`] determines how far ahead the counter reserves, and whether this
+//! guarantee applies.
 //!
 //! ```text
 //!       dealt        reserved, durable      asked for, in flight
@@ -14,7 +15,7 @@
 //! | `Always` | always | those of requests in flight | one fsync per request |
 //! | `Group` | always | those of requests in flight | one fsync for all waiting requests |
 //! | `Reserve` | always | at most one block, plus those of requests in flight | one fsync per half block, in advance |
-//! | `UnsafeInterval` | until a crash, which repeats the last interval | none | one fsync per interval, in the background |
+//! | `UnsafeInterval` | until a crash, after which the numbers of the last interval are reissued | none | one fsync per interval, in the background |
 //! | `Memory` | until the process ends | none | none |
 //!
 //! `Group` does not wait for requests to accumulate: those that arrive during one fsync share the next. A timer would
@@ -108,12 +109,12 @@ pub struct Obelisk<W> {
     durable: u64,
     /// The requested end of the reservation. It exceeds `durable` while an extension is in flight.
     requested: u64,
-    /// Numbers below this value may be issued. It equals `durable`, or is unlimited in the modes that do not wait for
-    /// the disk.
+    /// Numbers below this value may be issued. It equals `durable`, except that it is unlimited in the modes that do
+    /// not wait for the disk.
     dealable: u64,
     /// `try_take` calls need no background work until `next` exceeds this value.
     calm_until: u64,
-    /// The value that an operator raised the counter to. `next` jumps there as soon as it is durable.
+    /// The value that an operator raised the counter to. `next` jumps to this value as soon as the value is durable.
     floor: u64,
     /// The waiting requests in arrival order, each with its count.
     line: VecDeque<(NonZeroU64, W)>,
@@ -151,8 +152,8 @@ impl<W> Obelisk<W> {
         obelisk
     }
 
-    /// Issues `count` consecutive numbers if no request is waiting and enough numbers are available. This fast path is
-    /// the whole cost of all but one request per block.
+    /// Issues `count` consecutive numbers if no request is waiting and enough numbers are available. Only one request
+    /// per block needs more work than this fast path.
     ///
     /// # Panics
     /// Panics if `count` exceeds [`TAKE_COUNT_MAX`]. `wire` rejects such a request earlier.
@@ -176,8 +177,8 @@ impl<W> Obelisk<W> {
         Some(dealt)
     }
 
-    /// Returns whether [`poll_extend`](Self::poll_extend) should be called because of the numbers issued since its last
-    /// call.
+    /// Returns whether enough numbers were issued since the last call to [`poll_extend`](Self::poll_extend) that it
+    /// should be called again.
     #[inline]
     #[must_use]
     pub fn needs_poll(&self) -> bool {
@@ -208,8 +209,8 @@ impl<W> Obelisk<W> {
         Ok(())
     }
 
-    /// Requests that no more numbers below `value` be issued. This has taken effect once [`next`](Self::next) reaches
-    /// `value`. Does nothing if the counter is already higher.
+    /// Requests that the counter stop issuing numbers below `value`. The raise has taken effect once
+    /// [`next`](Self::next) reaches `value`. Does nothing if the counter is already higher.
     ///
     /// # Panics
     /// Panics if `value` exceeds [`VALUE_MAX`].
@@ -360,8 +361,8 @@ impl<W> Obelisk<W> {
         self.next
     }
 
-    /// Returns the first unused number. No number from this one on has been issued or skipped for an operator's raise.
-    /// A clean shutdown may release the reservation from here on.
+    /// Returns the first unused number. No number at or above it has been issued, or skipped because an operator raised
+    /// the counter. A clean shutdown may release the reserved numbers at or above it.
     #[must_use]
     pub fn unused_from(&self) -> u64 {
         self.next.max(self.floor)

@@ -13,18 +13,19 @@
 //! # Why no number can come twice
 //!
 //! A number is issued only after a length at or above it was synced *since the obelisk was opened*. The length found at
-//! startup may never have been synced, or its sync may have failed. However, no number above it was issued, and a
-//! greater length is synced before the first such number is. Startup therefore does not have to trust anything that the
-//! previous run left, and an obelisk that was poisoned by a failed sync can simply be reopened.
+//! startup may never have been synced, or its sync may have failed. This is safe: no number above that length was
+//! issued before, and none is issued until a greater length has been synced. Startup therefore does not have to trust
+//! anything that the previous run left, and an obelisk that was poisoned by a failed sync can simply be reopened.
 //!
 //! A *reported* value needs a stronger guarantee: a caller that has seen a value must never see a lower one later. The
-//! length found at startup is therefore synced before it is reported, unless the sidecar shows that it is durable, as
-//! it does after a clean close. A failed sync that is masked by a later one could still break this guarantee. That does
-//! not happen for a file length, because a file system that cannot write its journal stops accepting writes.
+//! length found at startup is therefore synced before it is reported. The sync is skipped if the sidecar shows that the
+//! length is durable, as after a clean close. The guarantee could still break if a sync succeeded without
+//! persisting what an earlier, failed sync lost. That cannot happen to a file length, because a file system that cannot
+//! write its journal stops accepting writes.
 //!
-//! A clean shutdown truncates the file to the first number that was not issued, after writing that value to the
-//! sidecar. Startup therefore finds one of two lengths. Both are above every issued number, and neither is below the
-//! sidecar's value.
+//! A clean shutdown writes the first number that was not issued to the sidecar, and then truncates the file to that
+//! value. If the shutdown is interrupted, startup finds either the old or the truncated length. Both are above every
+//! issued number, and neither is below the sidecar's value.
 
 use std::path::{Path, PathBuf};
 
@@ -90,18 +91,19 @@ pub struct Survey {
 
 /// The exclusive handle to a durable number that only increases. It belongs to one core.
 ///
-/// Dropping the handle releases the files. The sidecar then has an older value than after [`close`](Self::close), which
-/// only weakens the detection of a truncated file.
+/// Dropping the handle releases the files, but unlike [`close`](Self::close), it does not update the sidecar. The only
+/// effect is that a truncated file is less likely to be detected.
 #[derive(Debug)]
 pub struct ObeliskFile {
-    /// `None` while the thread pool runs an extension, and permanently if that extension's future was dropped.
+    /// `None` while the thread pool runs an extension. Stays `None` if that extension's future is dropped.
     store: Option<Store>,
     stat: Stat,
 }
 
 impl ObeliskFile {
-    /// Opens the obelisk `name` in `directory`, or creates it at zero along with the directory. Returns the handle and
-    /// its value. The value is durable, and every number that the obelisk has ever issued is below it.
+    /// Opens the obelisk `name` in `directory`. If it does not exist, creates it with the value zero, and creates the
+    /// directory if needed. Returns the handle and the obelisk's value. The value is durable, and every number that the
+    /// obelisk has ever issued is below it.
     ///
     /// # Errors
     /// Returns `AlreadyOpen`, `BadName` or `Unopened`. Returns `CameBackShorter`, `Unattested` or `Newer` if the files
@@ -122,8 +124,8 @@ impl ObeliskFile {
         .await
     }
 
-    /// Opens the existing obelisk `name` in `directory`. An obelisk whose creation was interrupted has no mode yet, so
-    /// this does not complete it. The caller must create it again.
+    /// Opens the existing obelisk `name` in `directory`. Does not complete an interrupted creation, because such an
+    /// obelisk has no stored mode yet. The caller must create it again.
     ///
     /// # Errors
     /// Fails in the same cases as [`open`](Self::open), and returns `NotMade` if the obelisk does not exist.
@@ -140,14 +142,14 @@ impl ObeliskFile {
         .await
     }
 
-    /// Like [`open`](Self::open), but accepts corrupt or outdated files, and raises the obelisk to at least `value` and
-    /// above every value in them. The caller guarantees that no number at or above `value` was ever issued. Resolves
-    /// when the new value is durable and recorded in the sidecar.
+    /// Like [`open`](Self::open), but accepts corrupt or outdated files. Raises the obelisk to at least `value`, and
+    /// above every value found in its files. The caller guarantees that no number at or above `value` was ever issued.
+    /// Resolves when the new value is durable and recorded in the sidecar.
     ///
     /// # Errors
-    /// Fails like [`open`](Self::open), except with `CameBackShorter` and `Unattested`. Also returns `Refused`,
-    /// `Unsynced`, or `Exhausted` if `value` exceeds [`VALUE_MAX`](crate::limits::VALUE_MAX). The obelisk may have been
-    /// raised despite an error.
+    /// Fails like [`open`](Self::open), but never with `CameBackShorter` or `Unattested`. May also return `Refused` or
+    /// `Unsynced`. Returns `Exhausted` if `value` exceeds [`VALUE_MAX`](crate::limits::VALUE_MAX). The obelisk may have
+    /// been raised despite an error.
     ///
     /// # Panics
     /// Panics if `options` are out of range, or if called outside a core.
@@ -231,8 +233,8 @@ impl ObeliskFile {
     /// Records the current value in the sidecar and releases the files.
     ///
     /// # Errors
-    /// Returns `Refused` if the sidecar could not be written, which loses nothing. Returns `Poisoned` if the obelisk
-    /// was poisoned.
+    /// Returns `Refused` if the sidecar could not be written, in which case no data is lost. Returns `Poisoned` if the
+    /// obelisk was poisoned.
     ///
     /// # Panics
     /// Panics if called outside a core.
@@ -242,7 +244,7 @@ impl ObeliskFile {
 
     /// Like [`close`](Self::close), but also releases the values above `unused_from`. The next open finds
     /// `unused_from`, or a greater value if the process dies during this call. The caller must not have issued a number
-    /// at or above `unused_from`. The value is left unchanged if it has not been extended since opening.
+    /// at or above `unused_from`. Releases nothing if the obelisk has not been extended since it was opened.
     ///
     /// # Errors
     /// Fails in the same cases as [`close`](Self::close).

@@ -4,9 +4,9 @@
 //! It runs three nodes on this host, and a producer that writes one record at a time: `cargo run --release -p pyralog
 //! --example pauses -- target/release/pyralog 100`. A count of 0 runs only the test with many partitions.
 //!
-//! The server logs divide a pause into steps: another node detects the failure, the replicas' Raft group elects a
-//! leader, and that leader seals the epoch and appoints the partition's next leader. The remaining time is the write of
-//! the first record.
+//! The servers' log output shows the steps of a pause: another node detects the failure, the replicas' Raft group
+//! elects a leader, and that leader seals the epoch and appoints the partition's next leader. The rest of the pause is
+//! spent writing the first record.
 
 #![expect(
     clippy::disallowed_methods,
@@ -34,7 +34,8 @@ const LOG: &str = "a";
 const ANY: &str = "127.0.0.1:0";
 /// The maximum time spent repeating each kind of fault.
 const TIME_MAX: Duration = Duration::from_mins(15);
-/// The number of records to acknowledge after a fault. The longest wait among them counts as the pause.
+/// The number of records that must be acknowledged after a fault. The longest wait for one of these acknowledgements
+/// counts as the pause.
 const RECORDS_AFTER: u64 = 10;
 /// The delay between the end of a fault and the next one, in addition to the time for all nodes to catch up.
 const BETWEEN: Duration = Duration::from_secs(1);
@@ -45,7 +46,8 @@ const REST: Duration = Duration::from_millis(1);
 /// partitions.
 const PARTITIONS: u32 = 1000;
 const MANY_LOGS: [&str; 3] = ["many-0", "many-1", "many-2"];
-/// The delay between writing to all partitions and the fault. It lets the Raft group balance their leaders.
+/// The delay between writing to all partitions and injecting the fault. It gives the Raft group time to balance the
+/// partitions' leaders.
 const BETWEEN_MANY: Duration = Duration::from_secs(10);
 /// The number of times that a node leading many partitions is killed.
 const TIMES_MANY: usize = 5;
@@ -142,8 +144,12 @@ impl FailoverSteps {
             let line: Value = serde_json::from_str(&line).unwrap_or_default();
             let fields = &line["fields"];
             let step = match fields["message"].as_str() {
-                Some("health of another node") if fields["health"] == "Silent" => &self.noticed,
-                Some("health of another node") if fields["health"] == "Gone" => &self.noticed,
+                Some("the health of another node has changed") if fields["health"] == "Silent" => {
+                    &self.noticed
+                }
+                Some("the health of another node has changed") if fields["health"] == "Gone" => {
+                    &self.noticed
+                }
                 Some("chooses the leaders of partitions") => &self.elected,
                 Some("partitions have new leaders") => &self.led,
                 _ => continue,
@@ -249,8 +255,9 @@ fn pause(
     Ok([longest, noticed, elected, led])
 }
 
-/// Kills a node that leads a third of the large logs' partitions, or more if it has taken over others, and prints their
-/// number. Returns the time until every partition has accepted another record, and the duration of each failover step.
+/// Kills a node and prints the number of partitions that it led. That is a third of the large logs' partitions, or more
+/// if the node has taken over others. Returns the time until every partition has accepted another record, and the
+/// duration of each failover step.
 fn pause_many(
     nodes: &mut [Node],
     client: &Client,

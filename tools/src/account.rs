@@ -205,7 +205,7 @@ fn remove(session: &Session, args: &AccountRemoveArgs, kind: AccountKind) -> Com
     if let Some(other) = all.iter().find(|it| it.name == name && it.kind != kind) {
         let kind = show::kind(other.kind);
         return Err(Failure::usage(format!(
-            "{name} is a {kind}: `pyralog {kind} remove {name}` removes it"
+            "{name} is a {kind}: remove it with `pyralog {kind} remove {name}`"
         )));
     }
     let users: Vec<_> = all.iter().filter(|it| it.kind == AccountKind::User).collect();
@@ -238,7 +238,8 @@ fn recover(mut session: Session, args: RecoverArgs) -> CommandResult {
     let expires = server_time_after(&stranger, RECOVERY_TIME);
     let login = MachineLogin { verifier: *stranger.verifier(&machine.password), expires };
     let path = data.join(MACHINE_FILE);
-    // The file is not private, because the server may run as another user. It contains no password.
+    // The file is readable by other users, because the server may run as another user. It contains only a verifier, not
+    // the password.
     blocking::write_atomic(&path, format!("{MACHINE_FILE}.new"), &login.encode()).map_err(
         |error| {
             Failure::failed(format!("cannot write {}: {error}", path.display())).hint(
@@ -251,7 +252,8 @@ fn recover(mut session: Session, args: RecoverArgs) -> CommandResult {
     blocking::remove_file(&path).ok(); // A leftover file expires in a minute.
     let connected = connected.map_err(|failure| {
         failure.hint(
-            "--data-dir must be the server's data directory, and --server its address on 127.0.0.1",
+            "--data-dir must be the server's data directory, and --server must be the server's \
+             address on 127.0.0.1",
         )
     })?;
     let client = &connected.client;
@@ -329,8 +331,8 @@ fn server_time_after(client: &Client, time: Duration) -> Timestamp {
     client.now().checked_add_us(micros).unwrap_or(Timestamp::MAX)
 }
 
-/// Saves the login for later commands if `is_wanted`. The account change has already succeeded, so a failure to save
-/// only prints a note.
+/// Saves the login for later commands if `is_wanted`. If saving fails, this only prints a note, because the account
+/// change has already succeeded.
 fn save_login_if(is_wanted: bool, output: Output, connected: &Connected, new: &Credentials) {
     match is_wanted.then(|| credentials::save(&connected.servers, Some(new))) {
         Some(Ok(path)) if !output.json() => {

@@ -1,7 +1,7 @@
 //! Definitions and help texts of all commands and flags.
 //!
-//! Flags that are also settings stay strings here and are parsed by `settings`, so `--shards x` and
-//! `server.shards = "x"` in a file produce the same error message.
+//! Flags that correspond to a setting are kept as strings here and are parsed by `settings`. As a result, `--shards x`
+//! and `server.shards = "x"` in a file produce the same error message.
 
 #![expect(clippy::doc_markdown, reason = "doc comments here are help texts for a terminal")]
 
@@ -234,7 +234,8 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Returns whether the command only makes a few requests. The others stream records, follow a long operation, or prompt the user.
+    /// Returns whether the command only makes a few requests. All other commands stream records, follow a long
+    /// operation, or prompt the user.
     pub(crate) const fn is_brief(&self) -> bool {
         match self {
             Self::Log(command) => !matches!(
@@ -265,7 +266,8 @@ pub(crate) struct ClientArgs {
     /// Server address as host:port; multiple addresses are tried in order [default: setting client.servers]
     #[arg(long, short = 's', value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) server: Vec<String>,
-    /// Time limit of the command; of each wait, if it streams records or runs long [default: client.timeout for each wait]
+    /// Time limit of the whole command, or of each wait if the command streams records or runs for a long time
+    /// [default: client.timeout for each wait]
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<String>,
     /// Use TLS, and trust the certificate authority in this file [default: setting client.ca]
@@ -343,7 +345,8 @@ mod tests {
         assert!(seen > 20, "only {seen} examples were found");
     }
 
-    /// Splits an example into words, up to a pipe, a redirection or the explanation that follows two spaces.
+    /// Splits an example command into words. Stops at a pipe, at a redirection, or at two spaces, which introduce an
+    /// explanation.
     fn example_words(line: &str) -> Vec<String> {
         let end = [" | ", " > ", " < ", "  ", " &&"]
             .iter()

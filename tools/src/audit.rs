@@ -103,8 +103,8 @@ struct Audit {
 }
 
 impl Audit {
-    /// Lists the partitions to audit and loads their saved state. A previously audited partition that is missing raises
-    /// an alarm, because the server chooses the ids and could present a rolled-back log under a new id.
+    /// Lists the partitions to audit and loads their saved state. Raises an alarm if a previously audited partition is
+    /// missing, because the server chooses the log ids and could present a rolled-back log under a new id.
     fn find(&mut self, args: &AuditArgs) -> Result<(), Failure> {
         let logs = self.client.list_logs("").map_err(|error| explain(&error))?;
         let is_wanted = |name: &String| args.log.is_empty() || args.log.contains(name);
@@ -169,7 +169,7 @@ impl Audit {
     }
 
     /// Audits every partition up to its newest checkpoint. If `full` is set, also rereads previously audited records. A
-    /// failure in one partition suppresses no alarm, and stops the round only if the server is unavailable.
+    /// failure in one partition does not suppress any alarm, and stops the round only if the server is unavailable.
     fn round(&mut self, args: &AuditArgs, full: bool) -> Result<(), Failure> {
         self.find(args)?;
         let mut outcome = Ok(());
@@ -242,8 +242,7 @@ impl PartitionAudit {
             self.state.save(last, self.auditor.entries())?;
         }
         audited?;
-        // If the tree has stalled, it does not cover new records. The audit then fails even if the older records are
-        // valid.
+        // A stalled Merkle tree does not cover new records, so the audit fails even if the older records are valid.
         match served.fault {
             None => Ok(()),
             Some(fault) => Err(Failure::failed(format!(
@@ -273,7 +272,7 @@ impl PartitionAudit {
     }
 }
 
-/// Checks that a requested log that has not been audited before exists and is signed.
+/// Checks that a requested log exists and is signed. Used for logs that have not been audited before.
 fn check_auditable(name: &str, found: Option<Integrity>) -> Result<(), Failure> {
     match found {
         Some(Integrity::Signed) => Ok(()),

@@ -2,8 +2,8 @@
 //!
 //! All data is read through the native protocol, so a backup needs no access to the server's disk and sees the same
 //! data as readers. Batches are kept in their stored form, so a restored log is byte-identical. Copying segment files
-//! was rejected: each would be from a different point in time, they contain records that readers may not see yet, and
-//! they are only accessible on the server's host.
+//! instead would have three drawbacks: each file would be from a different point in time, the files contain records
+//! that readers may not see yet, and they are only accessible on the server's host.
 
 pub(crate) mod files;
 pub(crate) mod manifest;
@@ -148,8 +148,8 @@ fn would_replace_newer_backup(dir: &Path) -> Failure {
     Failure::failed(text).hint("back it up into a new directory")
 }
 
-/// Fails if a node without a quorum has records that could not be copied. After a restart, this may apply to all of its
-/// records.
+/// Fails if the node has no quorum and some of its records could not be copied for that reason. If the node has
+/// restarted, this may affect all of its records.
 fn require_all_records(logs: &[SourceLog]) -> Result<(), Failure> {
     let incomplete = logs.iter().filter(|log| log.unconfirmed > 0);
     let counts: Vec<_> =
@@ -239,8 +239,8 @@ fn open(output: Output, dir: &Path, cluster: u64) -> Result<(FileLock, Option<Ma
 #[derive(Clone, Copy)]
 struct PreviousLogBackup<'a> {
     log: Option<&'a LogBackup>,
-    /// Whether the previous backup is so old that compaction may have removed the tombstones of keys whose values it
-    /// contains.
+    /// Whether the previous backup is too old to build on: it may contain values whose tombstones compaction has since
+    /// removed from the server.
     is_too_old: bool,
 }
 
@@ -508,15 +508,18 @@ impl Manifest {
         let copied = self.logs.len();
         self.logs.extend(previous.logs.into_iter().filter(is_kept));
         if self.logs.len() > copied {
-            // The next backup must know the age of the oldest log, or it may miss tombstones that compaction has removed since.
+            // Keep the previous backup's time, because the carried-over logs are that old. With a newer time, the next
+            // backup could miss tombstones that compaction has removed since then.
             self.taken_us = previous.taken_us;
         }
         self.logs.sort_by_key(|log| log.id);
-        // Counters are never deleted. The sort is stable, so the new value of each comes first.
+        // Counters are never deleted, so keep all previous ones. The sort is stable, so each counter's new value comes
+        // first and survives the deduplication.
         self.counters.extend(previous.counters);
         self.counters.sort_by(|a, b| a.name.cmp(&b.name));
         self.counters.dedup_by(|old, new| old.name == new.name);
-        // An empty list would claim that the server still has no accounts, and `restore` would not warn.
+        // Do not carry over an empty account list. It would claim that the server still has no accounts, and `restore`
+        // would not warn.
         self.accounts = self.accounts.take().or(previous.accounts.filter(|it| !it.is_empty()));
         self.ids_until_ms = self.ids_until_ms.max(previous.ids_until_ms);
     }

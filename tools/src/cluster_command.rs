@@ -86,7 +86,7 @@ fn token(session: &Session, args: &ClusterTokenArgs) -> Result<(), Failure> {
     if args.new {
         let (client, before) = (connect(session, &args.client)?.client, token.clone());
         client.renew_token().map_err(|error| explain(&error))?;
-        // The node that owns this directory receives the new token with its leader's next message.
+        // Poll the data directory, because its node receives the new token only with the next message from the leader.
         for _ in 0..TOKEN_POLL_ATTEMPTS {
             token = read()?;
             if token != before {
@@ -209,7 +209,7 @@ pub(crate) fn name_of(cluster: &ClusterDescription, node: u64) -> String {
 }
 
 fn print(output: Output, client: &Client, cluster: &ClusterDescription) -> Result<(), Failure> {
-    // A server of an earlier release returns an error here, which is treated as having no problems.
+    // A server of an earlier release returns an error for this request. Treat that as a report of no problems.
     let health = client.describe_health().unwrap_or_default();
     let problem = |member: &ClusterMember| {
         health.member(member.node.node).map(|it| it.problem.as_str()).filter(|it| !it.is_empty())

@@ -50,7 +50,7 @@ fn show(session: &Session) -> Result<(), Failure> {
 fn validate(mut session: Session, args: &ValidateArgs) -> Result<(), Failure> {
     let text = read_settings(&args.file)?;
     let shown = args.file.display().to_string();
-    // The file is validated as it would be used, with lower precedence than the environment and `--set`.
+    // Validate the file as it would be used: the environment and `--set` take precedence over it.
     session.layers_mut().file(&shown, &text);
     let problems: Vec<String> =
         session.layers().problems().iter().map(ToString::to_string).collect();

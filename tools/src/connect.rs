@@ -19,14 +19,15 @@ use crate::session::Session;
 use crate::settings::{ClientTls, Settings};
 use crate::stopwatch::{Stopwatch, pause};
 
-/// Delay before a command reports that it is waiting for a server. A server that a script has just started is ready
-/// sooner, and a user who mistyped the address gets feedback.
+/// Delay before a command reports that it is waiting for a server. It is longer than a server needs to start, so
+/// scripts see no notice, but short enough that a user who mistyped the address gets feedback.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Backoff between attempts to connect to a server that is not listening yet. It is too short for a user to notice.
 const CONNECT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The extra time in which a request that has timed out can report its own, more specific error.
+/// The time that the command keeps running after its timeout, so that a request that has timed out can report its own,
+/// more specific error.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
 
 /// A connected client and the settings that it was created with.
@@ -45,7 +46,7 @@ pub(crate) struct Connected {
 }
 
 /// Connects to the server specified by the flags or settings. If the server is not listening yet, retries until
-/// `--timeout` elapses, so that a script can start the server immediately before.
+/// `--timeout` elapses, so that a script can run a command right after starting the server.
 ///
 /// # Errors
 /// Fails with exit code 2 if the flags or settings are invalid, or 3 if no server responds.
@@ -229,7 +230,7 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
             "with --verify every, none of these records were output; see docs/concepts/proofs.md, \
              run `pyralog audit` for details, and keep a copy of the server's data as evidence",
         ),
-        ClientError::Timeout { .. } => failure.hint("--timeout 30s waits longer"),
+        ClientError::Timeout { .. } => failure.hint("use --timeout 30s to wait longer"),
         ClientError::NoIds { .. } => failure
             .hint("list all obelisk nodes with --server A:7400,B:7400: any of them can issue ids"),
         ClientError::SlotConflict { .. } => {

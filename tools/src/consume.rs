@@ -33,7 +33,8 @@ use member::OffsetCommitter;
 use source::ConsumeSource;
 pub(crate) use template::Template;
 
-/// Maximum time to wait for records before the command checks its output, signals and consumer group.
+/// Maximum time to wait for records before the command checks for a closed output, for signals, and for changes in its
+/// consumer group.
 const FETCH_POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs `consume`.
@@ -266,7 +267,7 @@ impl ConsumeLoop {
         self.flush()
     }
 
-    /// Flushes the buffer while no records arrive, and ends the command if its output was closed.
+    /// Called when no records arrive. Flushes the buffer, and ends the command if its output was closed.
     fn wait(&mut self) -> Result<(), Failure> {
         self.flush()?;
         if is_closed(&io::stdout()) { Err(Failure::output_closed()) } else { Ok(()) }
@@ -325,8 +326,8 @@ impl ConsumeLoop {
         Ok(end)
     }
 
-    /// Skips unreadable records and partitions in which the start position is out of range, and continues after being
-    /// fenced. Any other error ends the command.
+    /// Handles a fetch error. Skips unreadable records, and skips a partition if the start position is out of its
+    /// range. Also continues if the consumer was fenced from its group. Any other error ends the command.
     fn handle_fetch_error(&mut self, error: &ClientError) -> Result<(), Failure> {
         match error {
             ClientError::Damaged { partition, offsets }

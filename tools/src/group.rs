@@ -173,7 +173,8 @@ fn fetch_group_progress(
     readings.collect()
 }
 
-/// Returns the types of all groups that have members, and the members of those groups, or only of `group`.
+/// Returns the type of every consumer group that has members, and the members of those groups. If `group` is given,
+/// only that group's members are returned.
 fn members(client: &Client, group: Option<&str>) -> Result<(GroupTypes, Vec<Member>), Failure> {
     let ask = |request| match client.ask_coordinator(request) {
         Ok(answer) => Ok(Some(answer)),

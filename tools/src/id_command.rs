@@ -15,8 +15,8 @@ use crate::connect::{Connected, connect, explain};
 use crate::output::Output;
 use crate::session::Session;
 
-/// Time to wait for a server to reject a request. It is far longer than a round trip plus an fsync, but too short to
-/// annoy a user.
+/// Time to wait for the server to issue ids or reject the request. It is far longer than a round trip plus an fsync,
+/// but short enough not to annoy a user.
 const REFUSAL_WAIT: Duration = Duration::from_secs(1);
 
 /// Runs one of the `id` commands.
@@ -31,10 +31,11 @@ pub(crate) fn run(session: &Session, command: &IdCommand) -> Result<(), Failure>
 }
 
 fn next(session: &Session, args: &IdNextArgs) -> Result<(), Failure> {
-    // Connecting first fails early if no server is reachable, whereas an `IdSource` would wait for a server to return.
+    // Connect first, to fail early if no server is reachable. An `IdSource` would instead wait for a server to become
+    // available.
     let connected = connect(session, &args.client)?;
-    // The lease has exactly `count` ids. The source prefetches a second lease of the same size, which is lost, but gaps
-    // in ids are allowed.
+    // Lease exactly `count` ids. The source also prefetches a second lease of the same size. Those ids are never
+    // used, which is harmless because gaps in ids are allowed.
     let config = IdConfig {
         name: connected.config.name.clone(),
         block: args.count,
@@ -57,8 +58,8 @@ fn next(session: &Session, args: &IdNextArgs) -> Result<(), Failure> {
     session.output.bytes(text.as_bytes())
 }
 
-/// Returns the timestamp of newly issued ids, in milliseconds since the Unix epoch. It is ahead of the clock if the
-/// clock went backwards. Returns `None` if the server issues no ids.
+/// Returns the timestamp of newly issued ids, in milliseconds since the Unix epoch. The timestamp is ahead of the clock
+/// if the clock went backwards. Returns `None` if the server issues no ids.
 pub(crate) fn issued_unix_ms(connected: &Connected) -> Option<u64> {
     let config = IdConfig { block: 1, low_water: 1, wait: REFUSAL_WAIT, ..IdConfig::default() };
     // If the server cannot issue ids now, there is no timestamp to return.
@@ -66,8 +67,8 @@ pub(crate) fn issued_unix_ms(connected: &Connected) -> Option<u64> {
     source.next().ok().map(ScarabId::time_unix_ms)
 }
 
-/// Opens an `IdSource`. Waits for servers that may return, but fails early if the only server rejects the request
-/// permanently, because of its role or an error that needs an operator.
+/// Opens an `IdSource`, and waits if the servers are temporarily unavailable. Fails early if there is only one server
+/// and it rejects the request permanently, because of its role or an error that needs an operator.
 fn lease(connected: &Connected, config: IdConfig) -> Result<IdSource, ClientError> {
     let hasty = IdConfig { wait: config.wait.min(REFUSAL_WAIT), ..config.clone() };
     match source(connected, hasty) {

@@ -18,7 +18,7 @@ use crate::session::Session;
 pub(crate) fn run(mut session: Session, args: KeyArgs) -> Result<(), Failure> {
     session.flag("data-dir", "server.data_dir", args.data_dir);
     let DataConfig::Dir(data) = session.settings()?.server.data else {
-        return Err(Failure::usage("a memory-only server has no persistent key"));
+        return Err(Failure::usage("a memory-only server has no persistent signing key"));
     };
     let key = node_key::read(&data).map_err(|error| Failure::failed(error.to_string()))?;
     let key = key.ok_or_else(|| missing_key_error(&data))?.public();

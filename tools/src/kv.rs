@@ -23,7 +23,7 @@ use crate::session::Session;
 /// Runs one of the `kv` commands.
 ///
 /// # Errors
-/// Fails if the space or key does not exist, or the server rejects the request or is unreachable.
+/// Fails if the key-value space or the key does not exist, or if the server rejects the request or is unreachable.
 pub(crate) fn run(session: &Session, command: &KvCommand) -> Result<(), Failure> {
     match command {
         KvCommand::Create(args) => create(session, args),
@@ -164,7 +164,7 @@ fn stats(session: &Session, args: &KvSpaceArgs) -> Result<(), Failure> {
     })
 }
 
-/// Prints a JSON line with one bytes field, encoded as `consume` does, followed by the fields in `rest`.
+/// Prints one line of JSON: a binary field, encoded as in the output of `consume`, followed by the fields in `rest`.
 fn json_line(
     output: Output,
     (name, bytes): (&str, Option<&[u8]>),
@@ -206,7 +206,7 @@ fn standard_input() -> Result<Vec<u8>, Failure> {
     if value.len() > VALUE_BYTES_MAX {
         let most = size_exact(VALUE_BYTES_MAX as u64);
         return Err(Failure::usage(format!("the value exceeds the maximum size of {most}"))
-            .hint("split it over several keys"));
+            .hint("split the value over several keys"));
     }
     Ok(value)
 }

@@ -3,26 +3,27 @@
 //! Protocol and log limits are not repeated here. This crate uses the ones in `pyralog_wire::limits` and
 //! `pyralog_log::limits`.
 
-/// Maximum size of a configuration file, in bytes. The commented default is under 8 KiB, so a file a hundred times
-/// larger is not a configuration file.
+/// Maximum size of a configuration file, in bytes. The default file with all its comments is under 8 KiB, so a file a
+/// hundred times larger is not a configuration file.
 pub(crate) const CONFIG_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Minimum length of a new password, in bytes, as required by NIST SP 800-63B. Generated passwords have 32 bytes.
 pub(crate) const PASSWORD_BYTES_MIN: usize = 8;
 
-/// Validity of the certificate authority that `tls init` creates, in days. It is twenty years, because a replacement
-/// must be distributed to every client.
+/// Validity of the certificate authority (CA) that `tls init` creates, in days. It is twenty years, because a new CA
+/// certificate must be distributed to every client.
 pub(crate) const AUTHORITY_DAYS: u64 = 7305;
 
-/// Maximum edit distance at which a known key is suggested for an unknown key. Three covers a transposition plus a
-/// missing letter; at four, short keys start to resemble each other.
+/// Maximum edit distance between an unknown setting key and the known key that is suggested in its place. Three covers
+/// a transposition plus a missing letter; at four, short keys start to resemble each other.
 pub(crate) const SUGGESTION_DISTANCE_MAX: usize = 3;
 
 /// Bytes read from an input file or standard input at a time. The size is large enough that the copy from the page
 /// cache dominates the system call overhead, and small enough to fit in the L2 cache.
 pub(crate) const READ_BYTES: usize = 256 * 1024;
 
-/// Bytes of an input file that `produce` examines before it sends anything. Most manually saved files fit entirely.
+/// Number of bytes at the start of an input file that `produce` examines before it sends anything. Most files that are
+/// saved by hand are smaller than this.
 pub(crate) const HEAD_BYTES: usize = 1 << 20;
 
 /// Number of [`READ_BYTES`] chunks that `produce` reads ahead, which is enough for reading and sending to overlap.
@@ -46,11 +47,11 @@ pub(crate) const QUICKSTART_PARTITIONS_MAX: u32 = 4;
 /// still shows progress.
 pub(crate) const PROGRESS_LINE_SECONDS: u64 = 2;
 
-/// Maximum duration of the write probe of `doctor`, in milliseconds. It allows all samples on a fast disk and a few
-/// dozen on a slow disk.
+/// Maximum duration of the write probe of `doctor`, in milliseconds. In this time a fast disk completes all samples,
+/// and a slow disk completes a few dozen.
 pub(crate) const DOCTOR_PROBE_MS_MAX: u64 = 800;
 
-/// Maximum number of samples in the write probe of `doctor`. The p99 of 1000 samples is based on ten values.
+/// Maximum number of samples in the write probe of `doctor`. With 1000 samples, the p99 is based on the ten slowest.
 pub(crate) const DOCTOR_PROBE_SAMPLES_MAX: usize = 1000;
 
 /// Maximum number of ids that `id next` issues at once, which is the client's limit per call.
@@ -66,8 +67,8 @@ pub(crate) const COUNTER_VALUE_MAX: u64 = pyralog_seq::limits::VALUE_MAX;
 /// partitions about 1 MiB.
 pub(crate) const STATUS_BYTES_MAX: u64 = 16 << 20;
 
-/// Bytes of a segment that `inspect` reads at a time, so that commit marks and small write groups need no separate
-/// system calls.
+/// Number of bytes of a segment that `inspect` reads at a time. With this read-ahead, commit marks and small write
+/// groups need no system calls of their own.
 pub(crate) const INSPECT_READ_BYTES: usize = 1 << 20;
 
 /// Maximum size of a checkpoint, list, index or key index that `inspect` reads, in bytes. The largest possible file is
@@ -88,9 +89,9 @@ pub(crate) const BACKUP_FILE_BYTES: u64 = 256 << 20;
 /// Maximum size of a backup manifest, in bytes. At 180 bytes per entry, it fits a million files.
 pub(crate) const BACKUP_MANIFEST_BYTES_MAX: usize = 192 << 20;
 
-/// Maximum time by which the timestamps of issued ids can exceed the end of a backup, in milliseconds. A slot can run
-/// `AHEAD_MS_MAX` ahead of the id clock, which can run `BACK_MS_MAX` ahead of a system clock that was set back. A
-/// smaller margin could cause duplicate ids.
+/// Maximum amount by which the timestamp of an issued id can exceed the end time of a backup, in milliseconds. An id
+/// slot can run `AHEAD_MS_MAX` ahead of the id clock, and the id clock can run `BACK_MS_MAX` ahead of a system clock
+/// that was set back. A smaller margin could cause duplicate ids.
 pub(crate) const BACKUP_ID_MARGIN_MS: u64 =
     pyralog_seq::limits::AHEAD_MS_MAX + pyralog_seq::clock::BACK_MS_MAX;
 

@@ -51,7 +51,8 @@ fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
     logs.retain(|log| args.all || args.prefix.starts_with('_') || !is_internal(&log.name));
     let usages = usage::of_logs(&connected.client, &logs)?;
     let output = session.output;
-    // A server of an earlier release reports no usage, so no partition counts as unavailable.
+    // A partition counts as unavailable if it is missing from the reported usage. An older server reports no usage at
+    // all, and in that case no partition counts as unavailable.
     let unavailable = |log: &LogDescription| {
         usages
             .get(&log.id)
@@ -109,8 +110,8 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
     print(session.output, &log, &usages, key.map(|key| key.master))
 }
 
-/// Describes a log. If some partitions are unavailable, omits the partitions instead of failing, because the log's
-/// settings can still be changed.
+/// Describes a log. If some partitions are unavailable, the description omits the partitions. The call does not fail in
+/// that case, because the log's settings can still be changed.
 pub(crate) fn describe_available(
     client: &Client,
     name: &str,
@@ -136,7 +137,9 @@ fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Re
         // An account that may not describe the cluster may still be allowed to set replicas.
         Err(error) if error.code() == Some(ErrorCode::Denied) => usize::MAX,
         Err(error) if is_unknown_to_server(&error) => {
-            return Err(Failure::failed("the server is too old for replicas").hint("upgrade it"));
+            return Err(
+                Failure::failed("the server is too old to support replication").hint("upgrade it")
+            );
         }
         Err(error) => return Err(explain(&error)),
     };
@@ -187,8 +190,11 @@ fn delete(session: &Session, args: &DeleteArgs) -> Result<(), Failure> {
     refuse_internal(&args.name)?;
     let output = session.output;
     if !args.yes && (output.json() || !std::io::stdin().is_terminal()) {
-        return Err(Failure::usage(format!("deleting {} needs --yes here", args.name))
-            .hint("confirmation cannot be requested without a terminal or with --json"));
+        return Err(Failure::usage(format!(
+            "deleting {} requires --yes in non-interactive mode",
+            args.name
+        ))
+        .hint("confirmation cannot be requested without a terminal or with --json"));
     }
     let connected = connect(session, &args.client)?;
     let log = match describe_available(&connected.client, &args.name) {
@@ -223,7 +229,7 @@ fn print_delete_result(output: Output, name: &str, deleted: bool) -> Result<(), 
     if deleted {
         return output.line(&format!("{} {name}", output.paint(Tone::Good, "deleted")));
     }
-    output.line(&format!("there was no log {name}"))
+    output.line(&format!("the log {name} did not exist"))
 }
 
 /// Prompts the user to confirm deleting `what` by typing the log's name.
@@ -317,7 +323,7 @@ fn summary(log: &LogDescription) -> String {
     format!("{partitions}, {storage}{keys}{}", lifecycle_summary(config))
 }
 
-/// Summarizes the retention, compaction, tiering and integrity settings that differ from a log that keeps everything.
+/// Summarizes the log's retention, compaction, tiering and integrity settings. Omits the settings that are off.
 fn lifecycle_summary(config: &LogConfig) -> String {
     let (retention, compaction) = (config.retention, config.compaction);
     let age = |ms| duration_exact(std::time::Duration::from_millis(ms));

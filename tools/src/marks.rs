@@ -1,4 +1,4 @@
-//! Reads the high-water marks of ids directly from a data directory, whether or not a server is running.
+//! Reads the high-water marks of the id generator directly from a data directory, whether or not a server is running.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -8,7 +8,7 @@ use pyralog_seq::obelisk_file::{names, peek};
 use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_shard::data_dir::SCARAB_FOLDER;
 
-/// The high-water mark of one shard, which may exist only from an earlier run of the server.
+/// The id high-water mark of one shard. The shard may have existed only in an earlier run of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct IdHighWaterMark {
     /// The mark's name, such as `shard-0`.

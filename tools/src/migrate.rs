@@ -1,9 +1,9 @@
 //! `pyralog migrate`: copies topics and consumer groups from a running Kafka cluster, preserving offsets.
 //!
-//! The destination log itself records the progress: each batch carries its offsets, and the server accepts it only at
-//! the end of the log. A killed migration therefore resumes where it stopped, without duplicates. Dual writes to both
-//! systems were rejected: without a common order the two logs would diverge, and committed offsets would be
-//! meaningless.
+//! The destination log itself stores the progress: each batch carries its offsets, and the server accepts a batch only
+//! if it starts at the end of the log. A killed migration therefore resumes where it stopped, without duplicates.
+//! Rejected alternative: dual writes to Kafka and Pyralog. Without a common order the two logs would diverge, and
+//! committed offsets would be meaningless.
 
 mod copy;
 mod groups;
@@ -57,7 +57,7 @@ fn connect_to_any_broker(
     timeout: Duration,
 ) -> Result<(Source<TcpStream>, Topology), Failure> {
     let topics = (!args.topics.is_empty()).then_some(&*args.topics);
-    let mut failure = Failure::usage("--from names no broker");
+    let mut failure = Failure::usage("--from requires at least one broker address");
     for address in &args.from {
         check_address(address)?;
         let found = copy::open(address, timeout).and_then(|mut source| {
@@ -198,7 +198,7 @@ fn report(
             }
         }
         if groups.is_empty() {
-            output.note("no group has read these topics");
+            output.note("no consumer group has read these topics");
         }
         let copied = groups.iter().filter(|group| group.problem.is_none());
         let reading: Vec<_> = copied.clone().filter(|group| group.members > 0).collect();

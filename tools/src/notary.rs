@@ -94,10 +94,14 @@ fn print_verification(
     let until = rfc3339(checkpoint.time.get());
     output.line(&match before {
         Some(before) => {
-            format!("time       after {} and by {until}, by the signer's clock", rfc3339(before))
+            format!(
+                "time       after {} and no later than {until}, by the signer's clock",
+                rfc3339(before)
+            )
         }
         None => format!(
-            "time       by {until}, by the signer's clock; the receipt names no earlier checkpoint"
+            "time       no later than {until}, by the signer's clock; the receipt names no \
+             earlier checkpoint"
         ),
     })?;
     output.line(&format!("signed by  {key} (fingerprint {})", key.fingerprint()))?;
@@ -108,6 +112,7 @@ fn print_verification(
          key. Check the key, or pin it with --key"
     };
     output.line(&output.paint(if is_pinned { Tone::Faint } else { Tone::Caution }, warning))?;
-    let not = "not proven that the signer's clock was right, who created the file, or that no one had it earlier";
+    let not = "not proven whether the signer's clock was correct, who created the file, or whether \
+         anyone had the file earlier";
     output.line(&output.paint(Tone::Faint, not))
 }

@@ -70,7 +70,7 @@ fn create(session: &Session, args: &CounterCreateArgs) -> Result<(), Failure> {
 
 /// Builds the counter configuration from the flags.
 fn counter_config_from_flags(args: &CounterCreateArgs) -> Result<CounterConfig, Failure> {
-    let refused = |flag, mode| Err(Failure::usage(format!("{flag} is for --mode {mode} only")));
+    let refused = |flag, mode| Err(Failure::usage(format!("{flag} requires --mode {mode}")));
     if args.block.is_some() && args.mode != CounterModeArg::Reserve {
         return refused("--block", "reserve");
     }
@@ -79,7 +79,8 @@ fn counter_config_from_flags(args: &CounterCreateArgs) -> Result<CounterConfig, 
     }
     let defaults = CounterConfig::default();
     let interval_ms = args.interval.map(|interval| {
-        // The saturated value is also out of range, so the check below rejects it.
+        // An interval that overflows `u32` becomes `u32::MAX`. That value is also out of range, so the check below
+        // rejects it.
         u32::try_from(interval.as_millis()).unwrap_or(u32::MAX)
     });
     let config = CounterConfig {
@@ -135,7 +136,7 @@ fn list(session: &Session, args: &CounterListArgs) -> Result<(), Failure> {
 }
 
 fn get(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
-    // A counter that cannot be opened has no last number, so the command also fails with `--json`.
+    // A counter that cannot be opened has no last number to print, so the command fails even with `--json`.
     require_usable_counter(counter)?;
     if output.json() {
         return output.document(&json!({ "name": counter.name, "last": counter.last }));
@@ -215,7 +216,7 @@ fn print(output: Output, counter: &CounterInfo) -> Result<(), Failure> {
     line(
         "file",
         &format!(
-            "{} allocated, generation {} of {} numbers each",
+            "{} allocated, generation {}, {} numbers per generation",
             bytes_human(counter.disk_bytes),
             counter.generation,
             count_human(counter.stride)

@@ -146,8 +146,8 @@ impl Output {
         self.table_without(&[], header, rows)
     }
 
-    /// Writes a table like [`Output::table`]. If the terminal is too narrow, first omits the columns in `optional` in
-    /// order, and lists them below the table.
+    /// Writes a table like [`Output::table`]. If the terminal is too narrow, the columns in `optional` are omitted, in
+    /// that order, before any text is wrapped. A note below the table names the omitted columns.
     ///
     /// # Errors
     /// Fails like [`Output::line`].

@@ -1,10 +1,10 @@
 //! `pyralog produce`: appends lines or JSON documents from standard input or files as records.
 //!
-//! Records are added to the client's batches without waiting for earlier acknowledgements. At least every
-//! [`FAILURE_CHECK_INTERVAL`], even while the input is idle or the client's buffer is full, the command checks for failed records
-//! and signals. After a failure it stops reading, because sending the rest of a large file would be pointless. After a
-//! signal it sends the records already read. In both cases it waits for the outcome of every sent record, and then
-//! reports how many are in the log.
+//! Records are added to the client's batches without waiting for earlier acknowledgements. The command checks for
+//! signals and failed records at least every [`FAILURE_CHECK_INTERVAL`], even while the input is idle or the client's
+//! buffer is full. After a failure it stops reading, because sending the rest of a large file would be pointless. After
+//! a signal it sends the records that it has already read. In both cases it waits for the outcome of every sent record,
+//! and then reports how many are in the log.
 
 mod conditional;
 mod input;
@@ -134,7 +134,8 @@ fn install_signal_handlers() -> Result<InputSharedState, Failure> {
     let shared = InputSharedState::default();
     for signal in [SIGINT, SIGTERM] {
         let (status, flag) = (Status::Interrupted as i32, &shared.interrupted);
-        // The order matters: on the first signal, the shutdown handler must run before the flag is set.
+        // The shutdown handler terminates the process if the flag is set. Register it first, so that on the first
+        // signal it runs before the flag is set.
         signal_hook::flag::register_conditional_shutdown(signal, status, Arc::clone(flag))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(flag)))
             .map_err(|error| Failure::failed(format!("cannot handle signals: {error}")))?;

@@ -59,8 +59,8 @@ pub(crate) fn run(session: &Session, args: &QuickstartArgs) -> Result<(), Failur
         tour(&show, args, scratch.path()).map(|report| Box::new(report) as _)
     };
     let kept = scratch.end(args.keep)?;
-    // Ctrl-C also reaches the nodes, so a client may fail before the tour notices the signal. Report the interruption
-    // first.
+    // Ctrl-C also reaches the node processes, so a client may fail before the quickstart notices the signal. Report the
+    // interruption in preference to that failure.
     show.check()?;
     let report = outcome?;
     if output.json() {
@@ -198,8 +198,8 @@ fn batch_bytes(client: &Client) -> Result<u64, Failure> {
     Ok(log.partitions.iter().map(|partition| partition.bytes).sum())
 }
 
-/// Installs the signal handlers. The first signal sets the returned flag, which makes the tour stop and clean up. The
-/// second signal terminates the process.
+/// Installs the signal handlers. The first signal sets the returned flag, which makes the quickstart stop and clean up.
+/// The second signal terminates the process.
 fn install_tour_signal_handlers() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {

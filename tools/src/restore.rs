@@ -71,14 +71,14 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
     ))?;
     if restored.damaged > 0 {
         output.note(&format!(
-            "the backup is missing {} of records; readers are notified of each gap",
+            "the backup is missing {} of offsets; readers are notified of each gap",
             counted(restored.damaged, "range")
         ));
     }
     if restored.ids_ahead_ms > BACK_MS_MAX {
         output.note(&format!(
-            "new ids start up to {} s ahead of the clock, so that they follow the ids issued \
-             before: their timestamps are ahead by that much until the clock catches up",
+            "to stay above the ids issued earlier, new ids get timestamps up to {} s ahead of the \
+             clock until the clock catches up",
             restored.ids_ahead_ms.div_ceil(1000)
         ));
     }
@@ -106,7 +106,10 @@ fn report_catalog(output: Output, manifest: &Manifest) {
         Some(count) => output.note(&format!("{} restored, with the passwords from the backup", counted(count as u64, "account"))),
     }
     if let Some(most) = most.filter(|_| !output.json()) {
-        output.note(&format!("logs now have one replica, and return to up to {most} replicas when nodes join this server's cluster"));
+        output.note(&format!(
+            "each log now has one replica; when nodes join this server's cluster, the logs regain \
+             their replica counts (up to {most})"
+        ));
     }
 }
 

@@ -75,8 +75,8 @@ pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> 
 fn start_logging(settings: &Settings, output: Output) -> Result<(), Failure> {
     let level: LevelFilter =
         settings.log_level.parse().expect("the setting accepts only valid log levels");
-    // Drop log lines that cannot be written. By default the library reports the failure on standard error, which
-    // panics.
+    // Drop log lines that cannot be written. By default, `tracing_subscriber` would report the failure on standard
+    // error, and that write would panic.
     let builder = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .with_writer(io::stderr)
@@ -153,7 +153,7 @@ fn announce(
     for line in server.recovery() {
         output.line(&format!("{} {line}", output.paint(Tone::Caution, "recovery")))?;
     }
-    output.line(&format!("{}     Ctrl-C or SIGTERM, twice to stop immediately", faint("stop")))?;
+    output.line(&format!("{}     Ctrl-C or SIGTERM; repeat to stop immediately", faint("stop")))?;
     let ports: Vec<String> = addresses.shards.iter().map(ToString::to_string).collect();
     output.line(&format!("listening native {}", addresses.listen))?;
     output.line(&format!("listening shards {}", ports.join(" ")))?;
@@ -234,8 +234,8 @@ fn durability_guarantee_line(config: &ServerConfig) -> &'static str {
     match (&config.data, config.role) {
         (DataConfig::MemoryOnly { .. }, _) => "memory: all data is lost when this process exits",
         (DataConfig::Dir(_), Role::Obelisk) => {
-            "ids are never issued twice, nor are counter values if the counter's mode guarantees \
-             it"
+            "ids are never issued twice; whether counter values can repeat depends on the \
+             counter's mode"
         }
         (DataConfig::Dir(_), _) => {
             "synced unless a log sets another durability: an acknowledged record survives power \

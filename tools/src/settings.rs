@@ -2,8 +2,9 @@
 //!
 //! The layers, from lowest to highest precedence, are the defaults, the TOML file, the environment
 //! (`PYRALOG__SECTION__KEY`), `--set section.key=value` and flags. All layers use the same parser, so a value means the
-//! same in each of them. Every value records its origin, so an error can point to the line to change. An unknown key is
-//! an error that suggests the most similar known key, because silently ignoring a setting is worse than rejecting it.
+//! same in each of them. The origin of every value is kept, so an error can point to the line to change. An unknown key
+//! is an error, because silently ignoring a setting is worse than rejecting it. The error suggests the most similar
+//! known key.
 
 mod check;
 mod key;
@@ -84,7 +85,8 @@ impl Settings {
     pub(crate) fn from_layers(layers: &Layers) -> Self {
         Self {
             server: server(layers),
-            // Compare values, not origins: a file that spells out every default does not count as a change.
+            // Compare the value with the default instead of checking its origin, so that a file that lists every
+            // default does not count as setting it.
             max_memory_set: layers.size("server.max_memory")
                 != Layers::default().size("server.max_memory"),
             log_defaults: log_defaults(layers),

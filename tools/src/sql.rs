@@ -1,8 +1,8 @@
 //! `pyralog sql`: finds the query program and replaces this process with it.
 //!
 //! The query engine is a separate program so that `pyralog` stays small; see
-//! `docs/internals/decisions/0018-queries.md`. It receives the settings through the same environment variables that
-//! `pyralog` accepts, and parses its own arguments.
+//! `docs/internals/decisions/0018-queries.md`. The query program receives the settings through the same environment
+//! variables that `pyralog` accepts, and parses its own arguments.
 
 use std::env;
 use std::ffi::OsString;
@@ -77,7 +77,8 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
     Err(Failure::failed(format!("cannot start {}: {error}", program.display())))
 }
 
-/// Returns the servers that the query program will connect to. Their saved login is passed to the program.
+/// Returns the servers that the query program will connect to. The login that was saved for these servers is passed to
+/// the program.
 fn servers(settings: &Settings, words: &[OsString]) -> Vec<String> {
     let mut words = words.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
     let mut named = Vec::new();

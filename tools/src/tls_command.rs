@@ -64,8 +64,8 @@ pub(crate) fn run(mut session: Session, command: &TlsCommand) -> Result<(), Fail
     }
 }
 
-/// Creates or renews the server certificate. The certificate file is written last, because a running server checks for
-/// it first.
+/// Creates or renews the server certificate. The certificate file is written last, because a running server loads the
+/// other files only once that file exists.
 fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), Failure> {
     let before = std::fs::read(folder.join(CERTIFICATE_FILE)).unwrap_or_default();
     let before = Subject::from_pem(&before).map(|it| it.names).unwrap_or_default();
@@ -182,7 +182,7 @@ fn issue(output: Output, folder: &Path, args: &TlsIssueArgs) -> Result<(), Failu
     output.line(&format!("wrote {file} and {key_file}, valid until {}", date(expires)))?;
     let ca = folder.join(pyralog_auth::tls::AUTHORITY_FILE);
     output.note(&format!(
-        "the server accepts this certificate if tls.client_ca is {}:",
+        "the server accepts this certificate if tls.client_ca is set to {}:",
         ca.display()
     ));
     output.note(&format!(
@@ -228,8 +228,8 @@ fn show(output: Output, config: &TlsConfig, data: Option<&Path>) -> Result<(), F
     Ok(())
 }
 
-/// A certificate authority created by `tls init`. Its name is derived from its key, so signing needs no certificate
-/// parser, and the name shows that the certificate and key files belong together.
+/// A certificate authority (CA) created by `tls init`. The CA's name is derived from its key, so signing does not need
+/// to parse the CA certificate. The name also shows whether the certificate file and the key file belong together.
 struct Authority {
     pem: String,
     key: KeyPair,
@@ -280,8 +280,8 @@ impl Authority {
         params
     }
 
-    /// Generates a key and signs a certificate for it. The certificate never expires later than the CA, so one warning
-    /// covers the expiry of both.
+    /// Generates a key and signs a certificate for it. The certificate never expires later than the CA, so a warning
+    /// about the certificate's expiry also covers the CA's expiry.
     fn sign(
         &self,
         params: CertificateParams,

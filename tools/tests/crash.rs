@@ -2,9 +2,8 @@
 //! and in order, and no id or counter value is issued twice.
 //!
 //! Writers number their records per partition and keep sending through every crash. The client retries within one
-//! producer session, so each partition must finally hold exactly 0, 1, 2, … without gaps or duplicates. Each kill
-//! happens after a number of acknowledgements that is drawn from a seed, and a failure prints that seed. The tests
-//! never sleep.
+//! producer session, so in the end each partition must hold exactly 0, 1, 2, … without gaps or duplicates. Each kill
+//! happens after a random number of acknowledgements, and a failing test prints the random seed. The tests never sleep.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,5 +1,5 @@
-//! Converts bytes to a validated view of a frame body, and a value to bytes. This is the only module that calls rkyv
-//! for bodies.
+//! Converts bytes to a validated view of a frame body, and converts a value to bytes. This is the only module that
+//! calls rkyv for bodies.
 //!
 //! `access` validates the body in one pass (`bytecheck` checks tags, UTF-8, and that pointers stay inside the body and
 //! do not overlap). The view is then read in place. The workspace's rkyv features make archived types unaligned and
@@ -18,7 +18,7 @@ use crate::kind::Kind;
 /// The serializer for bodies, which appends to a vector.
 type BodySerializer<'v, 'a> = HighSerializer<&'v mut Vec<u8>, ArenaHandle<'a>, rancor::Error>;
 
-/// The error for a body that is not a valid archive of the message that its frame's kind requires.
+/// The error for a body that is not a valid rkyv archive of the message type for its frame's kind.
 #[derive(Debug)]
 pub struct MalformedBody {
     /// The kind in the frame header.
@@ -83,8 +83,8 @@ pub fn view<T: Body>(kind: u16, body: &[u8]) -> Result<&T::Archived, MalformedBo
     rkyv::access::<T::Archived, rancor::Error>(body).map_err(|cause| MalformedBody { kind, cause })
 }
 
-/// Validates a body and deserializes it into a message. Only strings and lists allocate, so append and fetch messages
-/// do not.
+/// Validates a body and deserializes it into a message. Only strings and lists need an allocation, so reading an append
+/// or fetch message does not allocate.
 ///
 /// # Errors
 /// Fails if the bytes are not a valid archive of `T`, or if a field holds an undefined code.

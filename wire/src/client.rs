@@ -21,7 +21,8 @@ use crate::message::{
     ConnectionLimits, Hello, ReadError, Reply, Request, Response, Welcome, encode_request,
 };
 
-/// The correlation id of the Hello request. The ids of later requests do not fit into 32 bits.
+/// The correlation id of the Hello request. It cannot collide with the id of a later request, because those ids are at
+/// least 2^32.
 const HELLO: Correlation = Correlation::new(1);
 
 /// The result of processing received bytes on the client side.
@@ -47,8 +48,8 @@ pub enum ClientStep<'b> {
         reply: Reply,
         /// The length of the payload in bytes.
         payload_len: u32,
-        /// The payload, if the whole frame was received. It is empty after [`ClientConnection::receive_head`], in which
-        /// case `payload_len` bytes follow.
+        /// The payload, if the whole frame was received. After [`ClientConnection::receive_head`] this slice is empty,
+        /// and the next `payload_len` bytes of the stream are the payload.
         payload: &'b [u8],
         /// The number of bytes to remove from the buffer once the payload is no longer needed.
         consumed: usize,
@@ -151,7 +152,8 @@ pub enum SendError {
     Handshake,
     /// The request exceeds the server's size limits.
     TooLarge(EncodeError),
-    /// The server is too old for an option of the request, and would give a weaker guarantee.
+    /// The server is too old to support an option of the request. Without that option, the request would have a weaker
+    /// guarantee.
     NeedsVersion {
         /// The protocol version that the request requires.
         needed: u16,
@@ -293,7 +295,7 @@ impl ClientConnection {
     }
 
     /// Processes the header and body at the start of `bytes`. After a [`ClientStep::Reply`], the caller must consume
-    /// the following `payload_len` bytes before it calls again.
+    /// the following `payload_len` bytes before it calls this method again.
     pub fn receive_head<'b>(&mut self, bytes: &'b [u8]) -> ClientStep<'b> {
         match self.decoder().next_head(bytes) {
             _ if matches!(self.state, State::Failed) => self.fail(ConnectionError::Closed),

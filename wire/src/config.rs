@@ -37,7 +37,7 @@ impl fmt::Display for LogStorage {
 /// The configuration of a log.
 ///
 /// Every field has a value regardless of the storage type, so that a configuration can be printed and compared as a
-/// whole. Fields for the other storage type have no effect.
+/// whole. Fields that do not apply to the log's storage type have no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub struct LogConfig {
     /// The number of partitions, from 1 to [`PARTITIONS_MAX`]. After creation, only an `AddPartitions` request can
@@ -294,8 +294,8 @@ impl fmt::Display for ConfigError {
             ),
             Self::NeedsFiles { field } => write!(
                 f,
-                "{field} is for logs in files: create the log with durable storage (an in-memory \
-                 log has ttl_ms and memory_bytes_max instead)"
+                "{field} requires durable storage: create the log with durable storage (an \
+                 in-memory log has ttl_ms and memory_bytes_max instead)"
             ),
             Self::CompactionWithProofs { integrity } => write!(
                 f,
@@ -306,7 +306,7 @@ impl fmt::Display for ConfigError {
             Self::LocalWithoutTier => f.write_str(
                 "local retention is for tiered logs: also enable tiering, or use retention_ms and retention_bytes",
             ),
-            Self::NoChange => f.write_str("no change is given: set at least one field"),
+            Self::NoChange => f.write_str("no change was specified: set at least one field"),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Protocol errors: their stable numbers, their retry guidance, and the reply that carries them.
 //!
-//! Error numbers are never reused. A client that does not recognize a code can still use its message and its
-//! [`Retry`], which the server sends with it.
+//! Error numbers are never reused. The server sends a message and a [`Retry`] with each code, so a client can use these
+//! even if it does not recognize the code.
 
 use core::fmt;
 
@@ -17,7 +17,8 @@ use crate::limits::MESSAGE_BYTES_MAX;
 pub enum Retry {
     /// The request was not executed, and retrying it unchanged will not help.
     Never = 0,
-    /// The request was not executed. It may be resent immediately, in the order that the error's detail requires.
+    /// The request was not executed, and may be resent immediately. If the error's detail requires a certain order of
+    /// requests, resend in that order.
     Same = 1,
     /// The request was not executed. Refresh the metadata or reconnect, then resend it.
     AfterRefresh = 2,
@@ -264,7 +265,7 @@ codes! {
         "the producer session is unknown to the server: open a new one";
     /// A newer epoch of the producer session exists.
     SessionFenced = 402, Never,
-        "a newer producer has taken over the session: stop this one";
+        "a newer producer has taken over the session: stop this producer";
     /// The batch is a duplicate, but it is so old that its offsets are no longer stored.
     DuplicateTooOld = 403, Never,
         "the batch was already appended, but too long ago for its offsets to be known";
@@ -299,9 +300,10 @@ codes! {
     ReadFailed = 603, AfterDelay,
         "reading from disk failed: retry, and see the server's log";
 
-    /// A counter's file is shorter than it was before, so issuing numbers from it would repeat some.
+    /// A counter's file is shorter than it was before, so the counter would issue some numbers a second time.
     CounterBehind = 604, Never,
-        "the counter's file is shorter than it was: restore the newer one, or raise the counter";
+        "the counter's file is shorter than it was before: restore the newer file, or raise the \
+         counter";
 
     /// The server has a bug.
     Internal = 900, UnknownOutcome,
@@ -539,7 +541,8 @@ impl fmt::Display for ErrorReply {
 impl core::error::Error for ErrorReply {}
 
 /// The wire form of an [`ErrorReply`], used as the body of an error reply or as part of a response. The layout is
-/// frozen for all versions. Details are two plain numbers, so that clients can read replies with unknown codes.
+/// frozen for all versions. Details are encoded as two plain numbers, so that clients can also decode replies with
+/// unknown codes.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ErrorBody {
     code: u16,

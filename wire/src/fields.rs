@@ -266,7 +266,8 @@ impl Field for Option<String> {
     #[inline]
     fn read(reader: &mut Reader) -> Result<Self, Malformed> {
         let Some(len) = reader.length::<i16>()? else { return Ok(None) };
-        // Kafka has the same limit. Non-flexible versions and the keys of committed offsets have 16-bit lengths.
+        // Kafka has the same limit. Strings have a 16-bit length in non-flexible versions and in the keys of committed
+        // offsets.
         if i16::try_from(len).is_err() {
             return Err(Malformed("a string is too long"));
         }

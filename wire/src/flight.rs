@@ -1,11 +1,12 @@
 //! Tracks requests in flight and the credit that limits them. Client and server count by the same rule.
 //!
-//! A request is in flight from its first byte until its reply. It may start if fewer than `credit_requests` are in
-//! flight and all frames in flight, including its own, total at most `credit_bytes`. A request may always start if no
-//! other is in flight, so a single large frame never waits forever.
+//! A request is in flight from its first byte until its reply. A new request may start under two conditions: fewer than
+//! `credit_requests` requests are in flight, and all frames in flight, including the new one, total at most
+//! `credit_bytes`. A request may always start if no other request is in flight, so a single large frame never waits
+//! forever.
 //!
-//! Requests are stored in a slab with generations rather than in a hash map. A key addresses its slot directly, the key
-//! of a completed request matches nothing, and nothing is allocated after the first requests.
+//! Requests are stored in a slab with generation counters rather than in a hash map. A key therefore addresses its slot
+//! directly, and the key of a completed request matches nothing. Once the slab has grown, no more memory is allocated.
 
 use crate::limits::CREDIT_REQUESTS_MAX;
 
@@ -93,8 +94,8 @@ impl<T> RequestsInFlight<T> {
         Ok(key)
     }
 
-    /// Returns the key that the next request will get. A client needs it in advance, because it encodes the frame
-    /// before it can check the frame's length against the credit.
+    /// Returns the key that the next request will get. A client needs the key in advance, because it must encode the
+    /// frame before it can check the frame's length against the credit.
     pub(crate) fn next_key(&self) -> RequestKey {
         match self.free.last() {
             Some(&index) => RequestKey::of(index, self.slots[index as usize].generation),

@@ -8,8 +8,8 @@
 //!
 //! `crc` is the CRC32C of bytes 0..20, bytes 24..32 and the body. It excludes the payload, because the batches carry
 //! their own checksums all the way to disk, and hashing 16 MiB twice would be the largest cost of a request. The
-//! lengths in a header must be used before its checksum can be verified. They are therefore checked against limits
-//! first, and an invalid length closes the connection.
+//! checksum can be verified only after the body has been read, which requires the lengths in the header. These
+//! unverified lengths are therefore first checked against limits, and an invalid length closes the connection.
 
 use core::fmt;
 
@@ -23,7 +23,8 @@ use crate::message::Version2Field;
 
 /// The first four bytes of every frame: "PYRW".
 pub const MAGIC: u32 = u32::from_le_bytes(*b"PYRW");
-/// The version in the header of Hello, of all responses, and of requests that use no field of a later version.
+/// The protocol version in the frame header of Hello and of all responses. A request also has this version unless it
+/// uses a field of a later version.
 pub const HANDSHAKE_VERSION: u16 = 1;
 /// The flag that marks a frame as a response.
 pub const FLAG_RESPONSE: u16 = 1;
@@ -474,7 +475,8 @@ fn body_len(len: usize) -> Result<u32, EncodeError> {
     }
 }
 
-/// Decodes an incomplete header. Checking the magic bytes early rejects a peer that uses another protocol immediately.
+/// Decodes an incomplete header. The magic bytes are checked early, so that a peer that uses another protocol is
+/// rejected immediately.
 fn decode_partial_header<T>(bytes: &[u8]) -> Decoded<T> {
     let magic = MAGIC.to_le_bytes();
     let known = bytes.len().min(magic.len());
@@ -486,7 +488,7 @@ fn decode_partial_header<T>(bytes: &[u8]) -> Decoded<T> {
     Decoded::Bad(FrameError::BadMagic { found: u32::from_le_bytes(found) })
 }
 
-/// Returns the CRC32C of the header, without its checksum field, followed by the body.
+/// Returns the CRC32C of the header and the body. The header's checksum field is excluded.
 fn checksum(header: &[u8; HEADER_BYTES], body: &[u8]) -> u32 {
     let crc = crc32c::crc32c(&header[..20]);
     let crc = crc32c::crc32c_append(crc, &header[24..]);

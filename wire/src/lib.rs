@@ -1,12 +1,13 @@
 //! The native protocol: frames, messages and the sans-I/O connection.
 //!
 //! A connection carries *frames*. A frame consists of a 32-byte header, a small rkyv body and a payload of batches. The
-//! batches have their own checksums and are never copied into a message: a decoder returns a slice of the receive
-//! buffer, and an encoder writes the header and body and leaves the payload to the caller. This crate reads no socket
-//! and no clock. `docs/reference/protocol.md` is the specification for writing a client in another language.
+//! batches have their own checksums and are never copied into a message. A decoder returns the payload as a slice of
+//! the receive buffer. An encoder writes only the header and body, and the caller sends the payload. This crate does
+//! not use sockets or clocks. `docs/reference/protocol.md` is the specification for writing a client in another
+//! language.
 //!
 //! On the server, decoding an append costs one CRC over about 60 bytes, one `bytecheck` over 13 bytes, and no
-//! allocation. This crate does not read the payload, which the log verifies in its single pass.
+//! allocation. This crate does not read the payload. The log verifies the payload in its single pass over the batches.
 //!
 //! - [`frame`]: the header, whole-frame and header-first decoding.
 //! - [`message`]: all requests and responses, and their encoding as bodies. [`kind`] assigns their numbers.

@@ -43,16 +43,17 @@ declare_limits! {
     /// Maximum number of corrupt ranges listed in a scrub response. They take 24 KiB, and are more than an operator
     /// would inspect individually.
     pub const SCRUB_RANGES_MAX: usize = 1024, "ranges";
-    /// Maximum number of Scarab ids in one request. This allows a billion ids per second at a thousand requests per
-    /// second, and equals an eighth of a second of one slot's ids.
+    /// Maximum number of Scarab ids in one request. At a thousand requests per second, this allows a billion ids per
+    /// second. One id slot provides this many ids in an eighth of a second.
     pub const IDS_PER_REQUEST_MAX: u32 = 1 << 20, "ids";
     /// Maximum count of numbers taken from a counter in one request. This allows a billion numbers per second at a
     /// thousand requests per second.
     pub const NUMBERS_PER_REQUEST_MAX: u32 = 1 << 20, "numbers";
-    /// Maximum length of a counter name. It becomes a file name together with a generation and a suffix.
+    /// Maximum length of a counter name. The name must fit into a file name together with a generation number and a
+    /// suffix.
     pub const COUNTER_NAME_BYTES_MAX: usize = 200, "bytes";
-    /// Maximum count of numbers that one extension of a counter may reserve. It keeps the range that a crash can skip
-    /// far below the capacity of a file.
+    /// Maximum count of numbers that a counter may reserve at a time. A crash can skip that many numbers, so the limit
+    /// is far below the capacity of a counter file.
     pub const COUNTER_BLOCK_MAX: u64 = 1 << 32, "numbers";
     /// Maximum interval between extensions of an `unsafe-interval` counter: one minute.
     pub const COUNTER_INTERVAL_MS_MAX: u32 = 60_000, "milliseconds";
@@ -61,7 +62,8 @@ declare_limits! {
     pub const LIST_PAGE_COUNTERS_MAX: u32 = 512, "counters";
     /// Maximum number of partitions in a log. Their description, at 165 bytes per partition, fills a sixth of a body.
     pub const PARTITIONS_MAX: u32 = 1024, "partitions";
-    /// Minimum segment size. Below it, creating a file for every few batches costs more than it is worth.
+    /// Minimum segment size. With smaller segments, a new file would be created every few batches, which is too
+    /// expensive.
     pub const SEGMENT_BYTES_MIN: u64 = 1 << 20, "bytes";
     /// Maximum segment size. Recovery scans one segment, which takes a few seconds for 8 GiB.
     pub const SEGMENT_BYTES_MAX: u64 = 8 << 30, "bytes";
@@ -77,8 +79,8 @@ declare_limits! {
     pub const LIFE_MS_MAX: u64 = TTL_MS_MAX, "milliseconds";
     /// Default age at which a segment is closed: seven days.
     pub const SEGMENT_AGE_MS_DEFAULT: u64 = 7 * 24 * 3600 * 1000, "milliseconds";
-    /// Minimum age at which a segment is closed. If segments were closed more often, the files would cost more than
-    /// their records.
+    /// Minimum for the age at which a segment is closed. If segments were closed more often, the overhead of the files
+    /// would outweigh the records in them.
     pub const SEGMENT_AGE_MS_MIN: u64 = 100, "milliseconds";
     /// Maximum value of a partition's retention size: 1 EiB.
     pub const RETENTION_BYTES_MAX: u64 = 1 << 60, "bytes";
@@ -86,17 +88,19 @@ declare_limits! {
     pub const FETCH_BYTES_MAX: u32 = PAYLOAD_BYTES_MAX, "bytes";
     /// Maximum time that one fetch may wait at the tail. It is below the idle timeout of common middleboxes.
     pub const WAIT_MS_MAX: u32 = 60_000, "milliseconds";
-    /// Maximum number of in-flight requests that a server can be configured to grant. It bounds the memory of a
-    /// connection.
+    /// Maximum request credit that a server can be configured to grant, as a number of in-flight requests per
+    /// connection. It bounds the memory of a connection.
     pub const CREDIT_REQUESTS_MAX: u32 = 4096, "requests";
 }
 
 declare_limits! {
-    /// Limits that only cluster nodes and their operators can reach. Clients do not compare them.
+    /// Limits that concern only cluster nodes and their operators. They are not part of the fingerprint that clients
+    /// compare.
     list CLUSTER;
 
     /// Maximum number of partitions in one request between nodes. At 20 bytes each, they fill a twelfth of a body. A
-    /// seal response needs 60 bytes per partition with one epoch, so all partitions usually fit.
+    /// seal response needs 60 bytes for each partition that has one epoch, so all partitions usually fit into the
+    /// response too.
     pub const PARTITIONS_PER_REQUEST_MAX: usize = 4096, "partitions";
     /// Maximum number of replicas of a partition. More copies would cost more than they are worth.
     pub const REPLICAS_MAX: u32 = 7, "replicas";
@@ -125,37 +129,38 @@ declare_limits! {
     pub const LOGIN_BYTES_MAX: usize = 2048, "bytes";
     /// Minimum number of PBKDF2 iterations, as specified in RFC 7677.
     pub const SCRAM_ITERATIONS_MIN: u32 = 4096, "rounds";
-    /// Number of PBKDF2 iterations for a new password, which is the maximum that Kafka allows. Kafka clients compute
-    /// them for every connection.
+    /// Number of PBKDF2 iterations for a new password. It is the maximum that Kafka allows. Kafka clients run these
+    /// iterations for every connection.
     pub const SCRAM_ITERATIONS_MAX: u32 = 16_384, "rounds";
 }
 
 declare_limits! {
-    /// Limits and defaults that apply to one side only. Welcome announces the ones that the client needs.
+    /// Limits and defaults that apply to only one side of a connection. The Welcome message announces those that the
+    /// client needs.
     list LOCAL;
 
     /// Default segment size. It holds one second of writes at full speed.
     pub const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30, "bytes";
-    /// Default count of numbers that one extension of a counter reserves. If a sync takes 1 ms, half a block sustains
-    /// 30 million numbers per second.
+    /// Default count of numbers that a counter reserves at a time. The next reservation starts when half a block is
+    /// left. If a sync takes 1 ms, that half sustains 30 million numbers per second.
     pub const COUNTER_BLOCK_DEFAULT: u64 = 65_536, "numbers";
-    /// Default interval between extensions of an `unsafe-interval` counter. A crash may repeat the numbers issued in
-    /// this interval.
+    /// Default interval between syncs of an `unsafe-interval` counter. After a crash, the numbers issued in the last
+    /// interval may be issued again.
     pub const COUNTER_INTERVAL_MS_DEFAULT: u32 = 100, "milliseconds";
     /// Default memory budget of an in-memory partition. It is small enough for a laptop.
     pub const MEMORY_BYTES_DEFAULT: u64 = 256 << 20, "bytes";
     /// Maximum time from accepting a connection to receiving a complete Hello. It is long enough for a slow link.
     pub const HANDSHAKE_TIMEOUT_MS: u32 = 10_000, "milliseconds";
     /// Time after which the server closes a connection that has sent no bytes and has no request in progress. An idle
-    /// client pings three times within it.
+    /// client pings three times within this period.
     pub const IDLE_TIMEOUT_MS: u32 = 300_000, "milliseconds";
     /// Maximum time for a started frame to arrive completely. It allows 17 MiB at 300 KB/s.
     pub const FRAME_TIMEOUT_MS: u32 = 60_000, "milliseconds";
     /// Maximum time that a consumer group member may spend processing its records while it keeps sending heartbeats. It
     /// equals Kafka's default `max.poll.interval.ms`.
     pub const MEMBER_BUSY_MS_MAX: u32 = 300_000, "milliseconds";
-    /// Default number of in-flight requests that a server grants to a connection. It is four times the need of 8
-    /// partitions with 8 batches in flight each.
+    /// Default number of in-flight requests that a server grants to a connection. It is four times what 8 partitions
+    /// need with 8 batches in flight each.
     pub const CREDIT_REQUESTS: u32 = 256, "requests";
     /// Total size of in-flight frames that a server grants to a connection. It is three times the 10 MB that are in
     /// flight at 2 GB/s with a 5 ms acknowledgement latency.
@@ -201,9 +206,9 @@ pub fn limits() -> Vec<Limit> {
 /// `name=value unit\n` per limit: first the batch format's limits in [`COMPARED`], then the protocol's limits in
 /// `SHARED`.
 ///
-/// The handshake compares fingerprints. A mismatch is *reported* but not rejected, because Welcome contains every limit
-/// that a client must respect. A rejection would only prevent rolling upgrades of servers and clients. Cluster nodes
-/// exchange their limits when they join.
+/// The handshake compares fingerprints. A mismatch is *reported* but not rejected, because the Welcome message contains
+/// every limit that a client must respect. Rejecting it would gain nothing and would prevent rolling upgrades of
+/// servers and clients. Cluster nodes exchange their limits when they join.
 #[must_use]
 pub fn fingerprint() -> u32 {
     crc32c::crc32c(shared_text().as_bytes())

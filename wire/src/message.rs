@@ -1,8 +1,8 @@
 //! All requests and responses, and their encoding as frame bodies.
 //!
 //! The kind in the header determines the struct, so a body has no tag. Layouts are frozen per protocol version and
-//! checked by golden files. A new field requires a new kind or a new version, because an archive is read from its end
-//! and a longer struct would be misread. Append and fetch messages have a fixed size and no pointers.
+//! checked by golden files. A new field requires a new kind or a new version, because an rkyv archive is read from its
+//! end, so an older peer would misread a longer struct. Append and fetch messages have a fixed size and no pointers.
 
 pub mod accounts;
 mod added;

@@ -1,7 +1,8 @@
 //! The naming rules for logs.
 //!
-//! A name has 1 to 249 characters from `A-Z a-z 0-9 . _ -`. It must not start with `.`, which excludes hidden files and
-//! `..`. Kafka topics use the same character set, so names pass through the Kafka gateway.
+//! A name has 1 to 249 characters from `A-Z a-z 0-9 . _ -`. It must not start with `.`, so that it cannot be `..` or
+//! the name of a hidden file. Kafka topics use the same character set, so the names also work through the Kafka
+//! gateway.
 //!
 //! A few names are reserved for internal logs. These logs belong to the server, and clients may not alter, truncate or
 //! delete them. Clients create them on first use, except for the catalog log and the audit log.
@@ -43,7 +44,7 @@ pub enum NameError {
         /// The length of the name in bytes.
         bytes: usize,
     },
-    /// The name starts with `.`, or it starts with `_` and is not the name of a log.
+    /// The name starts with `.`, or it starts with `_`, which only log names may do.
     ReservedStart {
         /// The first character.
         start: char,
@@ -62,12 +63,17 @@ pub enum NameError {
 impl fmt::Display for NameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Empty => write!(f, "the name is empty: give 1 to {NAME_BYTES_MAX} characters"),
+            Self::Empty => {
+                write!(f, "the name is empty: it must have 1 to {NAME_BYTES_MAX} characters")
+            }
             Self::TooLong { bytes } => {
                 write!(f, "the name has {bytes} bytes: at most {NAME_BYTES_MAX} are allowed")
             }
             Self::ReservedStart { start } => {
-                write!(f, "the name begins with '{start}': begin with a letter, a digit or '-'")
+                write!(
+                    f,
+                    "the name begins with '{start}': it must begin with a letter, a digit or '-'"
+                )
             }
             Self::Character { character, at } => write!(
                 f,

@@ -4,8 +4,8 @@
 //! The log is compacted: the newest record with a key is current, and a record without a value deletes the key. There
 //! are two kinds of records. A *reader* record names the consumer that currently reads a log for a group. A *position*
 //! record holds the group's committed offset for a partition. Positions are keyed by log id, so a log that was deleted
-//! and recreated is read from its start. The create time of a position record is the time of the commit. Integers are
-//! little-endian. This module does not decode records of other versions.
+//! and recreated is read from its start. The create timestamp of a position record is the time of the commit. Integers
+//! are little-endian. This module does not decode records of other format versions.
 //!
 //! ```text
 //! key       0 version u8 = 1 | 1 kind u8 | 2 length of the group's name u16 | 4 group | then
@@ -17,7 +17,7 @@
 //!
 //! Kafka clients may attach a metadata string to a committed offset. It is stored in the record's [`METADATA`] header.
 //!
-//! All text is UTF-8. Each partition has its own record, because with one record per log, group members that share the
+//! All text is UTF-8. Each partition has its own record. With one record per log, group members that read different
 //! partitions would overwrite each other's offsets.
 
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
@@ -29,7 +29,7 @@ const VERSION: u8 = 1;
 const READER: u8 = 1;
 const POSITION: u8 = 2;
 
-/// The key of a record in the positions log. Keys are ordered by consumer group.
+/// The key of a record in the offsets log. Keys are ordered by consumer group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PositionKey {
     /// The name of the consumer group, which must also be valid as a log name.

@@ -9,7 +9,8 @@ pub const FLUSH_KEY: &[u8] = b"\xFFf";
 /// The key prefix of records that hold collection elements.
 pub const ELEMENT: &[u8] = b"\xFFe";
 
-/// The prefix that escapes a key which starts with the byte `FF`, as the reserved record keys do.
+/// The prefix that escapes a user key which starts with the byte `FF`. The escape is needed because the reserved record
+/// keys also start with that byte.
 const ESCAPE: &[u8] = b"\xFFk";
 
 /// The number of hash slots over which keys are distributed. Each partition of a space owns a contiguous range of
@@ -125,8 +126,8 @@ pub fn write_command(out: &mut Vec<u8>, words: &[impl AsRef<[u8]>]) {
     }
 }
 
-/// Returns the hash slot of a key. It is derived from the CRC-16/XMODEM of the key, or of the hash tag between its
-/// first `{` and the next `}`.
+/// Returns the hash slot of a key, which is derived from the key's CRC-16/XMODEM. If the key has a non-empty hash tag
+/// between its first `{` and the next `}`, only that tag is hashed.
 #[must_use]
 pub fn slot(key: &[u8]) -> u32 {
     let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {

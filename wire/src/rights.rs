@@ -151,8 +151,8 @@ impl Grant {
         }
     }
 
-    /// Returns whether the grant applies to `name`, or to all names that match it if it is a pattern. A prefix pattern
-    /// never matches an internal log.
+    /// Returns whether the grant applies to `name`. If `name` is itself a pattern, the grant must apply to all names
+    /// that match it. A grant with a prefix pattern never matches an internal log.
     fn covers(&self, scope: Scope, name: &str) -> bool {
         let fits = || match self.pattern.strip_suffix('*') {
             Some(prefix) => {
@@ -202,7 +202,8 @@ impl Rights {
         self.grants.iter().any(Grant::is_everything)
     }
 
-    /// Returns whether the account has `permission` on `name`, or on all names that match it if it is a pattern.
+    /// Returns whether the account has `permission` on `name`. If `name` is a pattern, the account must have the
+    /// permission on all names that match it.
     #[must_use]
     pub fn allow(&self, permission: Permission, scope: Scope, name: &str) -> bool {
         self.grants.iter().any(|it| it.permission.includes(permission) && it.covers(scope, name))
@@ -217,7 +218,8 @@ impl Rights {
     /// Checks a permission like [`Rights::allow`], but returns an error if it is missing.
     ///
     /// # Errors
-    /// Returns [`ErrorCode::Denied`] with the missing grant. The error is the same whether or not the resource exists.
+    /// Returns an [`ErrorCode::Denied`] error that names the missing grant. The error is the same whether or not the
+    /// resource exists.
     pub fn require(
         &self,
         permission: Permission,

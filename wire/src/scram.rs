@@ -47,7 +47,7 @@ pub struct Verifier {
 }
 
 /// A password that is valid for one minute. Its verifier is stored in a file in the data directory, so anyone who can
-/// write there can log in as an admin.
+/// write to that directory can log in as an admin.
 #[derive(Clone, Debug, Archive, Serialize, Deserialize)]
 pub struct MachineLogin {
     /// The verifier of the password.
@@ -56,8 +56,8 @@ pub struct MachineLogin {
     pub expires: Timestamp,
 }
 
-/// A password after PBKDF2. A client caches it, so that only its first connection spends milliseconds on the
-/// derivation.
+/// A password after key derivation with PBKDF2. A client caches it, so that only its first connection spends
+/// milliseconds on the derivation.
 #[derive(Clone)]
 pub struct Salted {
     hash: Hash,
@@ -136,8 +136,8 @@ impl Verifier {
         Self { salt, iterations, sha256, sha512 }
     }
 
-    /// Returns a verifier that matches no password, for a name without an account. A given name always gets the same
-    /// salt, which cannot be distinguished from a real salt without `self`.
+    /// Returns a verifier that matches no password, for use when no account has the name. A given name always gets the
+    /// same salt. The salt is derived from a secret in `self`, so a client cannot distinguish it from a real salt.
     #[must_use]
     pub fn decoy(&self, name: &str) -> Self {
         let drawn = hmac::sign(&Hash::Sha256.key(&self.sha256[1]), name.as_bytes());
@@ -145,8 +145,8 @@ impl Verifier {
         Self { salt, iterations: SCRAM_ITERATIONS_MAX, sha256: [[0; 32]; 2], sha512: [[0; 64]; 2] }
     }
 
-    /// Returns whether `password` matches the verifier. This takes a few milliseconds, equally for correct and
-    /// incorrect passwords.
+    /// Returns whether `password` matches the verifier. The check takes a few milliseconds, whether or not the password
+    /// is correct.
     #[must_use]
     pub fn fits(&self, password: &[u8]) -> bool {
         let salted = Salted::new(Hash::Sha256, password, &self.salt, self.iterations);
@@ -287,7 +287,8 @@ fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
     one.iter().zip(other).map(|(one, other)| one ^ other).collect()
 }
 
-/// Compares in a time that does not depend on where the inputs differ, by comparing their BLAKE3 hashes.
+/// Compares two byte strings by their BLAKE3 hashes, so that the running time does not depend on where the inputs
+/// differ.
 fn are_equal(one: &[u8], other: &[u8]) -> bool {
     blake3::hash(one) == blake3::hash(other)
 }

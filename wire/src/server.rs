@@ -8,9 +8,9 @@
 //!
 //! A request is admitted only if the credit allows it *and* the outbox has room for its reply
 //! (`outbox_bytes + reserved_bytes <= outbox_bytes_max`). Otherwise the step is [`ServerStep::Pause`], the caller stops
-//! reading, and TCP applies backpressure to the client. A slow reader therefore occupies only its own outbox. A fetch
-//! reserves room for its payload only when data is available ([`ServerConnection::reserve_reply`]), so readers that
-//! wait at the tail reserve none.
+//! reading, and TCP applies backpressure to the client. A slow reader therefore uses no memory beyond its own outbox. A
+//! fetch reserves room for its payload only when data is available ([`ServerConnection::reserve_reply`]), so fetches
+//! that wait at the tail reserve no room for a payload.
 //!
 //! A client that exceeds its credit gets no error. The server only stops reading from it.
 
@@ -89,8 +89,8 @@ pub enum ServerStep<'b> {
     Request {
         /// The request.
         admitted: Admitted,
-        /// The payload, if the whole frame was received. It is empty after [`ServerConnection::receive_head`], in which
-        /// case `admitted.payload_len` bytes follow.
+        /// The payload, if the whole frame was received. After [`ServerConnection::receive_head`] this slice is empty,
+        /// and the next `admitted.payload_len` bytes of the stream are the payload.
         payload: &'b [u8],
         /// The number of bytes to remove from the buffer once the payload is no longer needed.
         consumed: usize,
@@ -202,7 +202,7 @@ impl ServerConnection {
     }
 
     /// Processes the header and body at the start of `bytes`. After a [`ServerStep::Request`], the caller must consume
-    /// the following `payload_len` bytes before it calls again.
+    /// the following `payload_len` bytes before it calls this method again.
     pub fn receive_head<'b>(&mut self, bytes: &'b [u8], out: &mut Vec<u8>) -> ServerStep<'b> {
         if let Some(step) = self.before_frame(bytes) {
             return step;
@@ -232,17 +232,17 @@ impl ServerConnection {
         match encode_response(out, correlation, &Response::Hello(welcome), 0) {
             Ok(()) => self.queued(out.len() - start),
             Err(error) => {
-                // The Welcome is too large only with thousands of shards that have long host names. The operator must
-                // see this configuration mistake.
+                // The Welcome can be too large only if there are thousands of shards with long host names. Report the
+                // error, so that the operator sees this configuration mistake.
                 let reply = ErrorReply::new(ErrorCode::Internal, error.to_string());
                 self.fail_with(Kind::Hello.number(), correlation, &reply, out);
             }
         }
     }
 
-    /// Appends the response to a request to `out`. The caller must send `payload_len` bytes of payload after it. If the
-    /// response does not fit into a frame, an error reply without a payload is appended instead. Only in that case is
-    /// the result `Ok(false)`.
+    /// Appends the response to a request to `out` and returns `Ok(true)`. The caller must then send `payload_len` bytes
+    /// of payload after the response. If the response does not fit into a frame, appends an error reply without a
+    /// payload instead, and returns `Ok(false)`.
     ///
     /// # Errors
     /// Fails if the request is not in flight. Nothing is appended, and the caller must drop the reply and its payload.
@@ -289,9 +289,9 @@ impl ServerConnection {
         Ok(())
     }
 
-    /// Reserves outbox room for a reply with `payload_bytes` bytes of payload. If it returns `false`, wait for a flush
-    /// and try again. It always succeeds if the outbox is empty and nothing else is reserved. A repeated call replaces
-    /// the reservation.
+    /// Reserves outbox room for a reply with `payload_bytes` bytes of payload. If the result is `false`, wait for a
+    /// flush and try again. The reservation always succeeds if the outbox is empty and nothing else is reserved. A
+    /// repeated call for the same request replaces the reservation.
     ///
     /// # Errors
     /// Fails if the request is not in flight.
@@ -342,9 +342,9 @@ impl ServerConnection {
         self.draining = true;
     }
 
-    /// Returns whether no request is in flight and the outbox has been written. The caller waits for this and then
-    /// closes the connection in two cases: after [`ServerConnection::drain`], and when the client has closed its side
-    /// and the buffer holds no complete frame.
+    /// Returns whether no request is in flight and the outbox has been written. In two cases the caller waits for this
+    /// condition and then closes the connection. The first is after [`ServerConnection::drain`]. The second is when the
+    /// client has closed its side and the receive buffer holds no complete frame.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         let answers_due = self.flight.requests() > 0 && self.state != State::Failed;
@@ -374,7 +374,7 @@ impl ServerConnection {
         self.flight.bytes()
     }
 
-    /// Returns the bytes that were encoded and not yet reported as flushed, including payloads.
+    /// Returns the number of bytes that were encoded and not yet reported as flushed, including payloads.
     #[must_use]
     pub fn outbox_bytes(&self) -> u64 {
         self.outbox_bytes

@@ -1,9 +1,9 @@
-//! The in-process interface to a node, for code that runs on its own threads, such as other protocols, gateways and
-//! tests.
+//! The in-process interface to a node. It is for code that runs on its own threads, such as other protocols, gateways
+//! and tests.
 //!
-//! A caller submits a [`Request`] and gets the same result as a client would over a connection. It needs no frames and
-//! no handshake, and does not need to know which core owns a partition. The server implements [`Service`] by sending
-//! messages to its cores, so a call never blocks the calling thread and any async runtime can await the result.
+//! A caller submits a [`Request`] and gets the same result as a client would over a connection. The caller needs no
+//! frames and no handshake, and does not need to know which core owns a partition. The server implements [`Service`] by
+//! sending messages to its cores, so a call never blocks the calling thread and any async runtime can await the result.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -20,8 +20,8 @@ use crate::message::{Login, Request, Response};
 pub trait Service: Send + Sync + 'static {
     /// Executes `request`. `payload` holds the batches of an append, and is empty otherwise.
     ///
-    /// The future resolves to the reply that a client would read from its connection. An append is acknowledged with
-    /// its requested durability, and a fetch waits for new records for its requested time. The call fails with
+    /// The future resolves to the reply that a client would read from its connection. An append is acknowledged once it
+    /// has the requested durability, and a fetch waits up to the requested time for new records. The call fails with
     /// [`ErrorCode::Busy`](crate::ErrorCode::Busy) if the node has reached its limit of external calls or bytes in
     /// flight.
     ///
@@ -29,8 +29,8 @@ pub trait Service: Send + Sync + 'static {
     /// another change may still be executed.
     fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply;
 
-    /// Returns a service whose calls are authorized with the guest's account. In contrast, the service that a server
-    /// provides acts as the server itself and may do everything.
+    /// Returns a service whose calls are authorized against the guest's account. In contrast, the original service that
+    /// a server provides has the server's own, unlimited rights.
     fn for_guest(&self, guest: Guest) -> Arc<dyn Service>;
 }
 

@@ -6,9 +6,9 @@ use fastrand::Rng;
 
 /// A backoff policy. After `n` failures, the delay is between half and all of `min * 2^(n-1)`, and at most `max`.
 ///
-/// Jitter spreads out the clients that reconnect when a server returns. This is "equal jitter" (Brooker, *Exponential
-/// Backoff and Jitter*, 2015). It was chosen because a minimum delay helps a server that returned `Busy` more than a
-/// wider spread would.
+/// Jitter spreads out the reconnects of clients when a server comes back. The policy uses "equal jitter" (Brooker,
+/// *Exponential Backoff and Jitter*, 2015), which guarantees a minimum delay. A server that returned `Busy` benefits
+/// more from that minimum than from a wider spread.
 ///
 /// ```
 /// use std::time::Duration;

@@ -1,10 +1,10 @@
 //! The record batch format. A batch is the unit of append, storage, replication, read and proof.
 //!
-//! A batch is a 128-byte header and a body, zero-padded to a multiple of 64 bytes. The header has two 64-byte lines.
-//! The producer writes line 1 and the body, and covers them with one CRC32C that is never rewritten. Line 0 is zero,
-//! except for the magic, until the partition's owner *seals* the batch by filling in that line in place. Sealing
-//! therefore hashes 120 bytes and never the body. A single checksum over the whole batch was rejected because the owner
-//! would have to hash every body twice.
+//! A batch is a 128-byte header and a body, zero-padded to a multiple of 64 bytes. The header has two 64-byte lines,
+//! line 0 and line 1. The producer writes line 1 and the body, and covers them with one CRC32C that is never rewritten.
+//! Line 0 holds only the magic and zeros until the partition's owner *seals* the batch by filling in that line in
+//! place. Sealing checksums only 120 header bytes, never the body. A single checksum over the whole batch was rejected
+//! because the owner would have to hash every body twice.
 //!
 //! ```text
 //!       0        4            8             16      24            32            40           48   64
@@ -77,7 +77,8 @@ pub const BATCH_VERSION: u8 = 1;
 /// Length of a batch header in bytes.
 pub const HEADER_BYTES: usize = 128;
 
-/// Alignment in bytes. Batches, and the columns in a body, start at and are padded to multiples of this value.
+/// Alignment in bytes. Every batch, and every column in a body, starts at a multiple of this value and is padded to
+/// one.
 pub const ALIGNMENT: usize = 64;
 
 const _: () =

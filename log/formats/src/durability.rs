@@ -3,7 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// The level of storage that a record has reached when its append is acknowledged, from weakest to strongest.
+/// The durability level that a record has reached when its append is acknowledged. The variants go from weakest to
+/// strongest.
 ///
 /// The numbers are part of formats and protocols and are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

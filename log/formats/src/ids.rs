@@ -94,7 +94,8 @@ identifier! {
 }
 
 identifier! {
-    /// The number of a partition's ownership term. Ordering by `(epoch, offset)` is the same as ordering by offset.
+    /// The number of an ownership term of a partition, like a Raft term. Ordering by `(epoch, offset)` is the same as
+    /// ordering by offset.
     Epoch(u64, ArchivedU64)
 }
 

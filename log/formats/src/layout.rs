@@ -29,8 +29,8 @@ pub fn put<const LEN: usize>(bytes: &mut [u8], at: usize, raw: [u8; LEN]) {
     bytes[at..at + LEN].copy_from_slice(&raw);
 }
 
-/// The reason that a small file (an index, a checkpoint or a list of corrupt ranges) is not used. Such files are
-/// advisory: the log is scanned instead, so the error is only reported to the operator.
+/// The reason why a small file (an index, a recovery checkpoint or a list of corrupt ranges) was rejected. Such files
+/// are advisory: if one is rejected, the log is scanned instead, and the error is only reported to the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FormatError {
@@ -139,7 +139,8 @@ impl<'a> Fields<'a> {
         Ok(*field)
     }
 
-    /// Reads the next field as the number of items that follow, each of which is at least `item_bytes` long.
+    /// Reads the next field as a count of the items that follow. The count is checked against the remaining bytes,
+    /// given that each item takes at least `item_bytes`.
     ///
     /// # Errors
     /// Returns [`FormatError::Length`] if the file is too short for that many items.

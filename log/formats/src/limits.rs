@@ -58,15 +58,15 @@ declare_limits! {
 
     /// Maximum length of a batch, including header and padding, both as stored and uncompressed.
     ///
-    /// 8 MiB is twice the maximum value size, so any valid record fits in a batch with all its columns. Checksumming it
-    /// takes 1 ms at 8 GB/s, so verification never blocks a core for long. It is 2^8 times smaller than 2 GiB, so the
+    /// 8 MiB is twice the maximum value size, so any valid record fits in a batch with all its columns. Checksumming 8
+    /// MiB takes 1 ms at 8 GB/s, so verification never blocks a core for long. The limit is 1/256 of 2 GiB, so the
     /// `i32` offsets of Arrow columns cannot overflow.
     pub const BATCH_BYTES_MAX: usize = 8 << 20, "bytes";
 
     /// Maximum number of records in a batch.
     ///
-    /// Records that store more than an offset and a create time (8 bytes) fill a batch before they number 2^20. The
-    /// limit bounds the cost of opening a batch of empty records.
+    /// An empty record takes 8 bytes (an offset and a create time). Any larger records reach the batch size limit
+    /// before there are 2^20 of them. This limit therefore bounds the cost of opening a batch of empty records.
     pub const RECORDS_PER_BATCH_MAX: usize = 1 << 20, "records";
 
     /// Maximum length of a record key.
@@ -95,13 +95,13 @@ declare_limits! {
 
     /// Maximum length of the archived directory of a rows body.
     ///
-    /// A builder reserves two 64-byte lines, and 124 bytes remain after the 4-byte length. A directory with all 14
-    /// columns needs 122.
+    /// A builder reserves 128 bytes after the header, of which 124 remain after the 4-byte length. A directory with all
+    /// 14 columns needs 122 bytes.
     pub const DIRECTORY_BYTES_MAX: usize = 124, "bytes";
 
     /// Default payload size at which a builder considers a batch full.
     ///
-    /// 1 MiB is large enough to make per-batch overhead negligible (a measured sync of 1 MiB takes 420 us), and small
+    /// 1 MiB is large enough to make per-batch overhead negligible (syncing 1 MiB was measured at 420 us), and small
     /// enough that eight batches in flight per partition stay below 8 MiB.
     pub const BATCH_BYTES_DEFAULT: usize = 1 << 20, "bytes";
 
@@ -111,15 +111,15 @@ declare_limits! {
 
     /// Maximum number of chunk runs that a slice discloses.
     ///
-    /// A record needs one run for the header and directory, and at most one for each of the 14 columns. The rest of the
-    /// 32 is reserved for future formats.
+    /// A record proof needs one run of chunks for the header and directory, and at most one for each of the 14 columns.
+    /// The remaining runs are reserved for future formats.
     pub const SLICE_RUNS_MAX: usize = 32, "runs";
 
     /// Maximum length of a record proof.
     ///
-    /// A compressed batch is disclosed in full, so this is the maximum batch size plus 32 KiB. The 32 KiB hold 26 KiB
-    /// of chaining values (32 runs with two edges of at most 13 values each), a Merkle path of 64 steps of 40 bytes,
-    /// and the length fields.
+    /// A proof includes a compressed batch in full, so the limit is the maximum batch size plus 32 KiB. The 32 KiB hold
+    /// 26 KiB of BLAKE3 chaining values (32 chunk runs, each with two edges of at most 13 values), a Merkle path of 64
+    /// steps of 40 bytes, and the length fields.
     pub const RECORD_PROOF_BYTES_MAX: usize = BATCH_BYTES_MAX + (32 << 10), "bytes";
 
     /// Maximum number of leaves (batches) in a Merkle tree.

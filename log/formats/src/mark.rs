@@ -1,9 +1,9 @@
-//! The commit mark: 64 bytes at the start of every write group, by which recovery recognizes the partition's own
+//! The commit mark: 64 bytes at the start of every write group. Recovery uses it to recognize the partition's own
 //! writes.
 //!
-//! A write group is one disk write. Its mark records the length of the group, a checksum of its batch headers, which
-//! records were on stable storage at the time, and the incarnation that wrote it. A mark is accepted only if its magic,
-//! checksum, position and *stamp* are all correct.
+//! A write group is one disk write. Its commit mark stores the length of the group, a checksum of the group's batch
+//! headers, the offset up to which the log was synced, and the incarnation that wrote the group. A mark is accepted
+//! only if its magic, checksum, position and *stamp* are all correct.
 //!
 //! ```text
 //!   0       4     8       16         24          28            32            40
@@ -37,8 +37,8 @@ const INCARNATION: usize = 48;
 const FLAGS: usize = 52;
 const TIME: usize = 56;
 
-/// The number of a partition's run, from one recovery to the next. Stale marks beyond the point where recovery
-/// truncated the log have a lower incarnation than the mark at that point.
+/// The number of one run of a partition, from one recovery to the next. If recovery truncates the log, stale marks
+/// after the truncation point have a lower incarnation than the new mark at that point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(u32);
 
@@ -82,7 +82,7 @@ impl MarkFlags {
     pub const OPENING: Self = Self(1);
     /// The partition was closed after this mark, with all earlier data on stable storage.
     pub const CLEAN: Self = Self(2);
-    /// The mark was written while the partition was idle, to record how far the earlier records are synced.
+    /// The mark was written while the partition was idle. It stores the offset up to which the log is synced.
     pub const IDLE: Self = Self(4);
 
     /// Returns the encoded flag bits.
@@ -125,8 +125,8 @@ impl StampKey {
         Self { generation, owner }
     }
 
-    /// Returns an id that distinguishes this generation of the file from all others, for programs that can read the
-    /// file. The id is the stamp of a position that never holds a mark, so it reveals nothing about the key.
+    /// Returns an id that distinguishes this generation of the file from all others. It is meant for programs that can
+    /// read the file. The id is the stamp of a position that never holds a mark, so it reveals nothing about the key.
     #[must_use]
     pub fn name(self) -> u64 {
         self.stamp(FilePosition::new(0), Incarnation::new(0))
@@ -172,8 +172,8 @@ pub enum NotOurs {
     Magic,
     /// The checksum does not match.
     Checksum,
-    /// The mark is intact but belongs at another position. Either the disk misdirected a write, or a record contains
-    /// the mark.
+    /// The mark is intact but belongs at another position. Either the disk misdirected a write, or these bytes are a
+    /// copy of a mark inside a record.
     Position,
     /// The mark is intact but belongs to another file, or to another generation of this file.
     Stamp,
@@ -217,7 +217,8 @@ impl Mark {
         bytes
     }
 
-    /// Decodes the mark at the start of `bytes`, which were read from `position` in the file whose stamp key is `key`.
+    /// Decodes the mark at the start of `bytes`. The bytes were read at `position` in a file, and `key` is that file's
+    /// stamp key.
     ///
     /// # Errors
     /// Returns the reason that the bytes are not a valid mark for this file and position.

@@ -3,10 +3,11 @@
 //!
 //! The shape follows RFC 9162: the left subtree of a tree with *n* leaves is the largest complete tree with fewer than
 //! *n* leaves. A node commits to the *record counts* of both children as well as their hashes, so the tree also maps
-//! offsets to batches. A verifier descends by the counts, and so computes which leaf must hold an offset and which
-//! offsets that leaf covers. The verifier trusts no claim about the position, so a server cannot pass off a proof for
-//! offset 9 as a proof for offset 7. One leaf per record would give the same guarantee with fifty times as many hashes.
-//! One leaf per batch without counts would require trusting the server's mapping from offsets to leaves.
+//! offsets to batches. A verifier uses the counts to descend from the root, and so computes which leaf must hold an
+//! offset and which offsets that leaf covers. The verifier does not take the position from the server, so a server
+//! cannot pass off a proof for offset 9 as a proof for offset 7. One leaf per record would give the same guarantee with
+//! fifty times as many hashes. One leaf per batch without counts would require trusting the server's mapping from
+//! offsets to leaves.
 //!
 //! ```text
 //!              root: 5 batches, 11 records
@@ -18,9 +19,9 @@
 //!   0..3  3..5    5..6  6..8                 8..11   offsets, computed from the counts
 //! ```
 //!
-//! A batch hash is the plain BLAKE3 hash of the stored batch, without padding. It is therefore itself the root of a
-//! tree over 1 KiB chunks, which allows proving a record without the rest of its batch. Leaves and inner nodes are
-//! hashed in BLAKE3's key derivation mode with separate contexts, so leaf, node and batch hashes cannot be confused.
+//! A batch hash is the plain BLAKE3 hash of the stored batch, without padding. BLAKE3 is itself a tree over 1 KiB
+//! chunks, so a record can be proven without the rest of its batch. Leaves and inner nodes are hashed in BLAKE3's key
+//! derivation mode with separate contexts, so leaf, node and batch hashes cannot be confused.
 //!
 //! This module contains only plain values. The `partition_file::tree` module of `pyralog-log` stores the nodes.
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use chrono::{DateTime, SecondsFormat};
 use humantime::{format_duration, parse_duration};
 
-/// The range of times, in microseconds since the Unix epoch, that a plain number may denote: 1973 to 2286. Within this
-/// range the number of digits determines the unit, so seconds are never mistaken for milliseconds.
+/// The range of timestamps that a plain number may denote, in microseconds since the Unix epoch: the years 1973
+/// to 2286. Within this range the number of digits determines the unit, so seconds are never mistaken for milliseconds.
 const PLAIN_US: Range<i64> = 100_000_000_000_000..10_000_000_000_000_000;
 
 /// An absolute or relative point in time, as the user specified it.
@@ -159,7 +159,8 @@ mod tests {
         for text in ["1795341600", "1795341600000", "1795341600000000", "1795341600000000000"] {
             assert_eq!(read(text), Some(us), "{text}");
         }
-        // 2000-01-01 in seconds and in milliseconds, then the Unix epoch, which is 0 in every unit.
+        // The cases are 2000-01-01 in seconds and in milliseconds, followed by the Unix epoch, which is 0 in every
+        // unit.
         assert_eq!(read("946684800"), Some(946_684_800_000_000));
         assert_eq!(read("946684800000"), Some(946_684_800_000_000));
         assert_eq!(read("0"), Some(0));

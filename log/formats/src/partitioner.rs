@@ -5,8 +5,9 @@ use crate::ids::PartitionId;
 /// Returns the partition for a key: `crc32c(key) * partitions / 2^32`.
 ///
 /// This function must never change. Clients in every language must compute the same result, or records with the same
-/// key would go to different partitions. It uses CRC32C because every client already needs that for batches.
-/// Multiplying uses the high bits of the hash, unlike a remainder, and both methods spread keys evenly.
+/// key would go to different partitions. The hash is CRC32C because every client already needs it for batches. The hash
+/// is mapped to a partition by multiplication, which uses its high bits, instead of by a remainder. Both methods spread
+/// keys evenly.
 ///
 /// ```
 /// use pyralog_formats::partitioner::partition_of_key;

@@ -1,9 +1,9 @@
-//! Types of the Pharaoh network: the slots that a core owns, the role of a node, and the blocks from which other
-//! programs generate ids.
+//! Types of the Pharaoh network, which generates ids: the id slots that a core owns, the role of a node, and the id
+//! blocks that other programs lease.
 //!
-//! Ids are unique because a slot has one owner at a time, and an owner's ticks never go backwards. The holder of a
-//! slot, or of a block from a slot, can therefore generate ids without coordination. Slots are not leased yet, so the
-//! operator assigns them and must not give the same slot to two servers of a cluster.
+//! Ids are unique because an id slot has one owner at a time, and the owner's ticks never go backwards. The holder of a
+//! slot, or of a block of ids from a slot, can therefore generate ids without coordination. Slots are not leased yet,
+//! so the operator assigns them and must not give the same slot to two servers of a cluster.
 
 use std::fmt;
 use std::num::ParseIntError;
@@ -54,7 +54,7 @@ impl SlotSet {
         (0..SLOTS).filter_map(Slot::new).filter(|slot| self.contains(*slot))
     }
 
-    /// Splits the set into one part per shard. Each part has slots that are consecutive in this set, and the sizes of
+    /// Splits the set into one part per shard. Each part is a contiguous run of the set's id slots, and the sizes of
     /// the parts differ by at most one.
     ///
     /// # Errors
@@ -144,7 +144,8 @@ impl fmt::Display for ParseSlotsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:?} is not a valid slot or slot range: list slots from 0 to {}, each at most once, as in 0-15,32",
+            "{:?} is not a valid id slot or range of id slots: list slots from 0 to {}, each at \
+             most once, as in 0-15,32",
             self.part,
             SLOTS - 1
         )
@@ -153,7 +154,7 @@ impl fmt::Display for ParseSlotsError {
 
 impl std::error::Error for ParseSlotsError {}
 
-/// The error for having fewer slots than shards. Each shard needs at least one slot.
+/// The error for having fewer id slots than shards. Each shard needs at least one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooFewSlots {
     /// The number of slots.
@@ -217,7 +218,7 @@ pub struct ParseRoleError;
 
 impl fmt::Display for ParseRoleError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a role is pyramid (stores records), obelisk (serves ids) or all")
+        f.write_str("the role must be pyramid (stores records), obelisk (serves ids) or all")
     }
 }
 
@@ -236,11 +237,11 @@ impl FromStr for Role {
     }
 }
 
-/// A range of consecutive ids in one slot. Only the holder of this value may issue them.
+/// A range of consecutive ids in one id slot. Only the holder of this value may issue them.
 ///
 /// The type is deliberately neither `Clone` nor `Copy`, because two holders would issue the same ids. A block never
-/// expires, because its ids are never allocated again. As a result, the time in an id is when the block was leased, not
-/// when the id was issued.
+/// expires, because its ids are never allocated again. The timestamp in an id shows when the block was leased, not when
+/// the id was issued.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Block {
     slot: Slot,
@@ -289,7 +290,7 @@ impl Block {
     pub fn cut(&mut self, count: u32) -> Option<Self> {
         let left = self.count.checked_sub(count)?;
         let first = self.first;
-        // Overflow means that the block is exhausted, so the saturated tick is never used.
+        // The addition overflows only if no ids remain in the block, so the fallback `Tick::MAX` is never issued.
         self.first = first.checked_add(u64::from(count)).unwrap_or(Tick::MAX);
         self.count = left;
         Some(Self { slot: self.slot, first, count })

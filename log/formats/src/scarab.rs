@@ -5,10 +5,11 @@
 //! | milliseconds: 41      | slot: 10  | sequence: 13 |
 //! ```
 //!
-//! The time is in milliseconds since 2025-01-01. Slots are assigned to cores ([`crate::pharaoh`]), and the sequence
-//! distinguishes the ids of one slot within one millisecond. A slot counts in [`Tick`]s, which combine time and
-//! sequence in one 54-bit number, with 8192 ticks per millisecond. A run of n ids is therefore n consecutive ticks, and
-//! a sequence overflow carries into the time instead of the slot. A slot that never repeats a tick never repeats an id.
+//! The timestamp is in milliseconds since 2025-01-01. Id slots are assigned to cores ([`crate::pharaoh`]), and the
+//! sequence number distinguishes the ids of one slot within one millisecond. A slot counts in [`Tick`]s, which combine
+//! timestamp and sequence number in one 54-bit number, with 8192 ticks per millisecond. A run of n ids is therefore n
+//! consecutive ticks, and a sequence overflow carries into the timestamp instead of the slot. A slot that never repeats
+//! a tick never repeats an id.
 //!
 //! As a signed integer, an id is positive until [`SIGNED_UNTIL_UNIX_MS`]. The epoch is a constant, because the ids of a
 //! cluster must stay comparable for its whole lifetime.
@@ -50,7 +51,7 @@ const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
 const _: () = assert!(TIME_BITS + SLOT_BITS + SEQUENCE_BITS == u64::BITS);
 const _: () = assert!(TEXT_LEN * 5 >= 64 && (TEXT_LEN - 1) * 5 < 64);
 
-/// One of the [`SLOTS`] slots of a cluster. Only the owner of a slot may issue its ticks.
+/// One of the [`SLOTS`] id slots of a cluster. Only the owner of a slot may issue its ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u16);
 
@@ -74,8 +75,8 @@ impl fmt::Display for Slot {
     }
 }
 
-/// A position in the id sequence of a slot. It combines the milliseconds since the Scarab epoch and a sequence number
-/// in one number below 2^54.
+/// A position in the id sequence of an id slot. This number is below 2^54, and combines a sequence number with the
+/// milliseconds since the Scarab epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tick(u64);
 
@@ -119,8 +120,8 @@ impl Tick {
 
 /// A Scarab id. Every 64-bit number is a valid id.
 ///
-/// The ids of one slot increase in the order in which they were issued. Ids of different slots are ordered by their
-/// clocks, which need not match the order of events.
+/// The ids of one id slot increase in the order in which they were issued. Ids of different slots are ordered by
+/// timestamps from different clocks, so their order need not match the order of events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ScarabId(u64);
 
@@ -209,15 +210,16 @@ impl fmt::Display for ParseIdError {
 impl std::error::Error for ParseIdError {}
 
 /// Parses the text form or the decimal form. A string of [`TEXT_LEN`] characters is the text form, which is
-/// case-insensitive and accepts Crockford's aliases I, L and O. Any other length is a decimal number. A 13-digit
-/// decimal id would date from the first twenty minutes of 2025, so the ambiguity is harmless.
+/// case-insensitive and accepts Crockford's aliases I, L and O. A string of any other length is a decimal number. A
+/// 13-digit decimal id is therefore read as the text form. This is harmless, because such an id would date from the
+/// first twenty minutes of 2025.
 impl FromStr for ScarabId {
     type Err = ParseIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
         let number = if text.len() == TEXT_LEN {
             text.bytes().try_fold(0_u64, |number, letter| {
-                // Only the first of the 13 digits can cause an overflow, because it has only four bits.
+                // 13 digits encode 65 bits, so the number overflows if the first digit needs more than four bits.
                 Some(number.checked_mul(32)? | value_of(letter)?)
             })
         } else {

@@ -1,9 +1,9 @@
 //! The segment file format. A segment is one file of a partition: a header block, followed by a stream of write groups.
 //!
-//! The header is one 4 KiB block that holds two copies (at bytes 0 and 2048), so that one bad sector does not destroy
-//! the generation. Without the generation, the file's commit marks cannot be distinguished from data left by an earlier
-//! use of the file. A file that is prepared in advance has no base offset. It gets its base offset and its name when
-//! the partition rolls to it.
+//! The header is stored twice in one 4 KiB block (at bytes 0 and 2048), so that one bad sector does not destroy the
+//! file's generation number. Without the generation, the file's commit marks cannot be distinguished from data left by
+//! an earlier use of the file. A file that is prepared in advance has no base offset. It gets its base offset and its
+//! name when the partition rolls to it.
 
 use std::fmt;
 
@@ -100,7 +100,7 @@ impl fmt::Display for FilePosition {
 /// The contents of a segment's header block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// A random number that identifies the current use of the file. It never leaves the node.
+    /// A random number that changes whenever the file is reused for another segment. It never leaves the node.
     pub generation: u64,
     /// The log id.
     pub log: LogId,

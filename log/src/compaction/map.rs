@@ -27,8 +27,8 @@ pub(crate) struct OffsetMap {
 }
 
 impl OffsetMap {
-    /// Creates an empty map that uses at most `bytes_max` bytes, is no larger than `keys` keys need, and has room for
-    /// at least one key. `key` is the random hash key for this run.
+    /// Creates an empty map that is sized for `keys` keys, but uses at most `bytes_max` bytes. It always has room for
+    /// at least one key. `key` is the random hash key for this compaction run.
     pub(crate) fn new(key: [u8; 32], bytes_max: usize, keys: u64) -> Self {
         let keys = usize::try_from(keys).unwrap_or(usize::MAX).max(1);
         let slots = (bytes_max / SLOT_BYTES).min(keys.saturating_mul(4) / 3 + 4).max(4);

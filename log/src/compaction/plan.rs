@@ -8,8 +8,8 @@ use super::CompactionPolicy;
 use crate::ids::{Offset, Timestamp};
 use crate::partition::ClosedSegment;
 
-/// The compaction state of a partition that persists between runs. Below `clean`, every record that is superseded by
-/// another record below `clean` has been removed, except for records that had to be kept.
+/// The compaction state of a partition, which persists between runs. In the part of the log below `clean`, only the
+/// newest record of each key remains, except for records that had to be kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CompactionProgress {
     /// The offset below which records have been compacted.
@@ -42,8 +42,7 @@ pub(crate) struct CompactionInputs<'a> {
     pub(crate) low: Offset,
     /// Segments that start before this offset are skipped, because they are in the object store.
     pub(crate) from: Offset,
-    /// Segments that end after this offset are skipped, because the data from here on is not on stable storage or is
-    /// corrupt.
+    /// Segments that end after this offset are skipped, because the data from this offset on is unsynced or corrupt.
     pub(crate) until: Offset,
     /// The progress of earlier runs.
     pub(crate) progress: CompactionProgress,
@@ -95,8 +94,9 @@ pub(crate) fn work(policy: &CompactionPolicy, facts: &CompactionInputs<'_>) -> C
     }
 }
 
-/// Returns the plan, or `None` if a run is not yet worthwhile. That is the case if the dirty part is small relative to
-/// the clean part, and no tombstone has waited for twice its retention time.
+/// Returns the plan, or `None` if a run is not yet worthwhile. A run is worthwhile if the dirty part has reached the
+/// policy's percentage. It is also worthwhile if a tombstone has expired and the last run ended at least one tombstone
+/// retention period ago.
 pub(crate) fn plan(
     policy: &CompactionPolicy,
     facts: &CompactionInputs<'_>,

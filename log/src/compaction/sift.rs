@@ -3,8 +3,9 @@
 //! A record is removed if the map has a newer record for its key. A tombstone is removed if it has expired, the map
 //! lists it as the newest record for its key, and no older value for the key is kept. The batches of the compacted
 //! prefix are processed once each, in order from the start. When a tombstone is reached, every older record with its
-//! key has therefore been checked in this run against the same map. The removed records are permanently gone before the
-//! tombstone is, and the keys of records that had to be kept are tracked as *lingering*.
+//! key has therefore been checked in this run against the same map. Older records that are removed are permanently
+//! deleted before the tombstone is. If an older value had to be kept, its key is tracked as *lingering*, and the
+//! tombstone is kept too.
 
 use hashbrown::HashSet;
 
@@ -21,7 +22,8 @@ pub(crate) struct CompactionFilter<'a> {
     end: Offset,
     /// Tombstones that were appended before this time may be removed.
     expires: Timestamp,
-    /// The base offsets of the batches that producer sessions still track. Each of these batches must keep one record.
+    /// The base offsets of the batches that producer sessions still track. Compaction must keep at least one record of
+    /// each.
     remembered: &'a HashSet<Offset>,
     transactions: &'a Transactions,
     lingering: LingeringKeys,
@@ -146,7 +148,8 @@ impl<'a> CompactionFilter<'a> {
         }
     }
 
-    /// Returns whether a record must be kept because of its own key and value, and updates the counts.
+    /// Returns whether a record must be kept, judging only by its own key and value. Updates the counts of removed
+    /// records.
     fn should_keep_record(&mut self, header: &BatchHeader, row: &RecordView<'_>) -> bool {
         let Some(key) = row.key.filter(|_| row.offset < self.end) else { return true };
         let hash = self.map.hash(key);
@@ -181,7 +184,8 @@ impl<'a> CompactionFilter<'a> {
         }
     }
 
-    /// Tracks a keyed record that is kept. If it is a superseded value, its key becomes lingering.
+    /// Tracks a kept record that has a key. If the record is a superseded value, its key is marked as lingering, so
+    /// that the key's tombstone is not removed.
     fn note_kept(&mut self, header: &BatchHeader, row: &RecordView<'_>, hash: KeyHash) {
         if row.value.is_none() {
             self.note_tombstone(header);

@@ -5,9 +5,10 @@
 //! falls back to scanning the segment.
 //!
 //! The high bits of the hash divide the table into 256 shards. Each shard grows independently, so an insertion moves at
-//! most 1/256 of the table, and each is sorted separately when the table is written to a file. A full table drops the
-//! upper half of the shards that it covers, which does not depend on the order of the keys. If a segment has more keys
-//! than fit, its file is built in several passes, each starting at the first shard that the previous pass dropped.
+//! most 1/256 of the table. Each shard is also sorted separately when the table is written to a file. When the table is
+//! full, it drops the upper half of the shards that it covers, so the keys that remain do not depend on insertion
+//! order. If a segment has more keys than fit, its file is built in several passes, each starting at the first shard
+//! that the previous pass dropped.
 
 use std::ops::Range;
 
@@ -30,8 +31,8 @@ pub(crate) enum KeyTableLookup {
     Unknown,
 }
 
-/// The key table of one segment. Invariant: each covered shard has the latest offset of every key that hashes to it,
-/// among the records from `segment` to `end` except those in `unread`.
+/// The key table of one segment. Invariant: each covered shard has the latest offset of every key that hashes to that
+/// shard. This holds for the records in `segment..end`, except those in `unread`.
 #[derive(Debug)]
 pub(crate) struct KeyTable {
     segment: Offset,

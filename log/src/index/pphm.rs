@@ -8,8 +8,8 @@
 //!
 //! A perfect hash function maps an absent key to the slot of some present key, so each slot must identify its key. With
 //! [`Mode::Exact`], a slot stores the whole key, and absent keys are never found. With [`Mode::Fingerprint`], a slot
-//! stores the 64-bit hash. An absent key then matches a given key once in 2^64 lookups, so the caller must check the
-//! data that the value points to.
+//! stores the 64-bit hash. An absent key then matches a given stored key with probability 2^-64, so the caller must
+//! check the data that the value points to.
 //!
 //! ```text
 //! header 64 | partition 0 | partition 1 | ... | directory, 16 per partition | trailer 48
@@ -18,12 +18,12 @@
 //!            exact mode has, instead of hashes, the ends of the keys, 4 per key, and the keys at the end
 //! ```
 //!
-//! **Bytes per key.** Each key needs 0.5 bytes of pilots, and either an 8-byte hash or 4 bytes plus the key. Its value
-//! takes as many bytes as the largest difference between values in the partition. The head and directory entry add 32
-//! bytes per partition of 512 to 1024 keys, or at most 0.07 per key. The total is 8.57 bytes plus the value in
-//! fingerprint mode, and 4.57 plus the value and the key in exact mode. The offsets of a segment with 16 million
-//! records take 3 bytes, which gives **11.6 bytes per key**. The 2 to 4 bits per key in papers on perfect hashing count
-//! only the pilots.
+//! **Bytes per key.** Each key needs 0.5 bytes of pilots. It also needs an 8-byte hash in fingerprint mode, or 4 bytes
+//! plus the key in exact mode. Its value takes as many bytes as are needed for the largest difference between two
+//! values in the partition. The partition header and directory entry add 32 bytes per partition of 512 to 1024 keys, or
+//! at most 0.07 bytes per key. The total is 8.57 bytes plus the value in fingerprint mode, and 4.57 plus the value and
+//! the key in exact mode. In a segment with 16 million records, an offset takes 3 bytes, which gives **11.6 bytes per
+//! key**. Papers on perfect hashing report 2 to 4 bits per key because they count only the pilots.
 //!
 //! The file depends only on the entries and the options, not on arrival order, time, memory or host. Reading one
 //! partition requires the 64-byte header, the directory and that partition, each of which has an XXH3-64 checksum. The
@@ -31,10 +31,10 @@
 //! allocation larger than the file.
 //!
 //! The crates `ptr_hash`, `boomphf` and `ph` were rejected. They provide only the hash function, and they bring in
-//! rayon, random seeds, and serialization formats that are tied to a crate version and decoded without validation
-//! (`epserde` maps memory, and `serde` rebuilds private fields). The function here is a hundred lines, and the format
-//! is the important part. `RecSplit` was also rejected: it halves the pilot bits at ten times the work, which saves
-//! only 2% of a file with hashes.
+//! rayon and random seeds. Their serialization formats are tied to a crate version and are decoded without validation
+//! (`epserde` maps memory, and `serde` rebuilds private fields). The hash function here is only a hundred lines, and
+//! the file format is the important part. `RecSplit` was also rejected: it halves the pilot bits at ten times the
+//! work, which saves only 2% of a file in fingerprint mode.
 
 mod blob;
 mod builder;
@@ -52,8 +52,8 @@ pub use writer::{BuildError, Entry, Writer};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The target number of keys per partition. The partition count is chosen so that the average is between half of this
-/// and this value.
+/// The target number of keys per partition. The partition count is chosen so that the average partition has 50% to 100%
+/// of this number.
 ///
 /// With 1024 keys, a lookup reads one 12 KiB partition of offsets, which costs about as much as reading one block. The
 /// partition's hash function can be built within the time slice of a background task.
@@ -61,16 +61,16 @@ pub const PARTITION_KEYS: u64 = 1024;
 
 /// The maximum number of keys in a partition.
 ///
-/// 4096 is four times the target, or ninety standard deviations above it, so more keys cannot occur by chance. A larger
-/// partition may also need pilots of more than 16 bits.
+/// 4096 is four times the target, or ninety standard deviations above it, so a partition cannot exceed this limit by
+/// chance. A larger partition may also need pilots of more than 16 bits.
 pub const PARTITION_KEYS_MAX: usize = 4096;
 
 /// The maximum number of hash bits that select a partition. 2^20 partitions hold a billion keys and need a 16 MiB
 /// directory.
 pub const PARTITION_BITS_MAX: u8 = 20;
 
-/// The maximum number of seeds to try, for the file and for each partition's function, before a build fails. One build
-/// in a million needs a second seed, so sixteen consecutive failures indicate a bug.
+/// The maximum number of seeds to try before a build fails. It applies to the file's seed and to each partition's hash
+/// function. One build in a million needs a second seed, so sixteen consecutive failures indicate a bug.
 pub const ATTEMPTS_MAX: u32 = 16;
 
 /// Returns the primary hash of a key, from which its partition and slot are computed.

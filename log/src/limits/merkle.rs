@@ -20,17 +20,19 @@ declare_limits! {
 
     /// Bytes that accumulate before they are sent to a thread for hashing, unless a checkpoint is due.
     ///
-    /// 4 MiB are hashed in one job, in 3 ms at 1.4 GB/s. A round trip costs the core the same time regardless of its
-    /// size.
+    /// One job hashes 4 MiB, which takes 3 ms at 1.4 GB/s. The round trip to the thread costs the core the same time
+    /// regardless of the job's size.
     pub const MERKLE_TRIP_BYTES: u64 = 4 << 20, "bytes";
 
     /// Extra tail cache memory that a partition may use, beyond its share, for data that is not hashed yet.
     ///
     /// 16 MiB hold one hashing job in flight and one that is accumulating, in buffers that may be half empty. Older
-    /// unhashed data is evicted and read back from the file. Under memory pressure, all of it is evicted.
+    /// unhashed data is evicted, and is read back from the file for hashing. Under memory pressure, all unhashed data
+    /// is evicted.
     pub const MERKLE_KEPT_BYTES: u64 = 4 * MERKLE_TRIP_BYTES, "bytes";
 
-    /// Maximum number of nodes kept in memory before they are written to their file without waiting for a checkpoint.
+    /// Maximum number of Merkle nodes buffered in memory. At this limit, they are written to the node file without
+    /// waiting for a checkpoint.
     ///
     /// 2^16 nodes take 2.5 MiB and cover 32,768 batches.
     pub const MERKLE_PENDING_NODES_MAX: usize = 1 << 16, "nodes";

@@ -10,7 +10,7 @@ declare_limits! {
 
     /// Smallest configurable segment size.
     ///
-    /// Below 1 MiB, the header, preparation and index of a segment cost more than its data.
+    /// In a segment below 1 MiB, the header, the index and preparing the file cost more than the data.
     pub const SEGMENT_BYTES_MIN: u64 = 1 << 20, "bytes";
 
     /// Default size at which a partition rolls to a new segment.
@@ -35,23 +35,23 @@ declare_limits! {
 
     /// Initial capacity of a write group's buffer while recent groups are small.
     ///
-    /// 64 KiB hold 64 records of 1 KiB, which is more than arrives during one 100 us sync unless the load is high. A
-    /// thousand partitions with light traffic then use 64 MiB.
+    /// 64 KiB hold 64 records of 1 KiB. Unless the load is high, fewer records arrive during one 100 us sync. With this
+    /// size, a thousand partitions with light traffic use 64 MiB.
     pub const GATHER_SMALL_BYTES: usize = 64 << 10, "bytes";
 
     /// Capacity of a write group's buffer under load. This is the maximum group size, unless a single append is larger.
     ///
-    /// A measured synced write of 1 MiB takes 420 us at 2.2 GB/s. 2 MiB hold two batches of a thousand 1 KiB records,
+    /// A synced write of 1 MiB was measured at 420 us (2.2 GB/s). 2 MiB hold two batches of a thousand 1 KiB records,
     /// and are still acknowledged within a millisecond.
     pub const GATHER_LARGE_BYTES: usize = 2 << 20, "bytes";
 
-    /// Maximum bytes queued after the write group in flight, for appends that wait for the disk. Further appends
-    /// receive `Busy`.
+    /// Maximum number of bytes that may be queued while a write group is in flight. It applies to appends that wait for
+    /// the disk. Further appends receive `Busy`.
     ///
-    /// 16 MiB is one append of the maximum size, or 7 ms of a 2.2 GB/s disk. A longer queue would only add latency.
+    /// 16 MiB is one append of the maximum size, or 7 ms of writing at 2.2 GB/s. A longer queue would only add latency.
     pub const GATHERED_BYTES_MAX: usize = 16 << 20, "bytes";
 
-    /// Default fraction of a host's memory, as a divisor, for records that are acknowledged at `memory` durability and
+    /// Default share of a host's memory (1/N, given as N) for records that are acknowledged at `memory` durability but
     /// not yet written.
     ///
     /// 1/8 is within the range that the kernel allows for dirty pages in the page cache, which is 1/10 to 1/5.
@@ -59,7 +59,8 @@ declare_limits! {
 
     /// Default maximum memory per host for records that are acknowledged but not yet written.
     ///
-    /// A shutdown must write these records. 8 GiB take about 16 s on a 0.5 GB/s disk, and service managers wait 90 s.
+    /// A shutdown must write all unwritten records. 8 GiB take about 16 s on a 0.5 GB/s disk, and service managers wait
+    /// 90 s.
     pub const UNWRITTEN_BYTES_MAX: u64 = 8 << 30, "bytes";
 
     /// Memory for acknowledged but unwritten records in a partition that is opened without a server.
@@ -95,10 +96,11 @@ declare_limits! {
     /// After 30 s, consumers that follow the tail have long since read it.
     pub const TAIL_IDLE_AFTER: Duration = Duration::from_secs(30), "ms";
 
-    /// Size of batches after which a segment that is written in one pass starts a new write group.
+    /// Target size of a write group when a whole segment is written in one pass. A new group starts once the batches
+    /// reach this size.
     ///
-    /// 1 MiB is one write at full speed. It is also the most that a reader skips to find the next group after losing
-    /// its position.
+    /// 1 MiB is enough for a write to run at full speed. It is also the most that a reader must skip to find the next
+    /// write group after losing its position.
     pub const SEGMENT_WRITER_GROUP_BYTES: usize = 1 << 20, "bytes";
 
     /// Maximum size of a single read from a file.
@@ -108,12 +110,13 @@ declare_limits! {
 
     /// Maximum size of a single file read for a fetch, unless one batch is larger.
     ///
-    /// 8 MiB minus one block holds several batches of the default size, so little is discarded when a read ends within
-    /// a batch, and the fixed cost of a transfer is small relative to its size. Verifying it takes as long as one batch
-    /// of the maximum size. With block alignment added, it is a power of two, which is the size of direct I/O buffers.
+    /// 8 MiB minus one block holds several batches of the default size. Little is therefore discarded when a read ends
+    /// within a batch, and the fixed cost of a transfer is relatively small. Verifying one read takes as long as
+    /// verifying one batch of the maximum size. One block is subtracted so that the read, extended to block boundaries,
+    /// fits in a direct I/O buffer, whose size is a power of two.
     pub const FETCH_READ_BYTES_MAX: usize = (8 << 20) - 4096, "bytes";
 
-    /// Fraction of a core's fetch memory budget, as a divisor, that read-ahead blocks may use in total.
+    /// The share of a core's fetch memory budget (1/N, given as N) that read-ahead blocks may use in total.
     ///
     /// A quarter holds four blocks of the largest read size, and leaves three quarters for requested data.
     pub const AHEAD_SHARE: u64 = 4, "divisor";
@@ -125,7 +128,7 @@ declare_limits! {
 
     /// Maximum number of read positions that a core tracks to detect sequential file readers.
     ///
-    /// 64 is more than the number of read-ahead blocks, because a reader may return later.
+    /// 64 exceeds the number of read-ahead blocks, so that a reader that pauses is still recognized when it continues.
     pub const SEQUENTIAL_READERS_MAX: usize = 64, "readers";
 
     /// Stream bytes between two entries of a sparse index.
@@ -159,22 +162,24 @@ declare_limits! {
     /// At 50 percent, each appended byte costs two bytes of reads and one byte of rewrites in steady state.
     pub const COMPACTION_DIRTY_PERCENT_DEFAULT: u32 = 50, "percent";
 
-    /// Maximum number of keys for which a compaction run tracks that a superseded value was kept. Beyond this number,
-    /// no tombstone is removed.
+    /// Maximum number of lingering keys in a compaction run: keys for which a superseded value had to be kept. If there
+    /// are more, the run removes no tombstones.
     ///
-    /// 131072 allows one key for every batch that any producer session tracks, and as many again for segments. This
-    /// takes 3 MiB.
+    /// 131072 allows one lingering key for every batch that any producer session tracks, and as many again for the last
+    /// records of segments. This takes 3 MiB.
     pub const COMPACTION_LINGERING_MAX: usize = 2 * SESSIONS_MAX * SESSION_WINDOW_BATCHES, "keys";
 
     /// Bytes of records that replicas compare in one message.
     ///
-    /// With 256 MiB, a gigabyte takes four messages, and each is answered within half a minute at the scrubbing rate.
+    /// With 256 MiB, comparing a gigabyte takes four messages. At the scrubbing rate, each message is answered within
+    /// half a minute.
     pub const COMPARED_BYTES: u64 = 256 << 20, "bytes";
 
-    /// Maximum number of records that replicas compare individually in one message, not counting the last batch.
+    /// Maximum number of per-record checksums in one message when replicas compare their logs. The last batch may
+    /// exceed this limit.
     ///
-    /// 2^18 records have 3 MiB of checksums, which stays below the maximum payload size even with the largest batch
-    /// added.
+    /// 2^18 records have 3 MiB of checksums. This stays below the maximum payload size even if the checksums of the
+    /// largest batch are added.
     pub const COMPARED_RECORDS_MAX: usize = 1 << 18, "records";
 
     /// Maximum time that a written record stays unsynced in a log whose durability is below `synced`.
@@ -186,12 +191,11 @@ declare_limits! {
     /// takes most of a second. Many small syncs also preserve more of the disk's throughput.
     pub const UNSYNCED_BYTES_MAX: u64 = 16 << 20, "bytes";
 
-    /// Time without appends after which a partition writes an idle mark, to record that its last write group was
+    /// Idle time after which a partition writes an idle commit mark. The mark shows that the last write group was
     /// synced.
     pub const IDLE_MARK_AFTER: Duration = Duration::from_secs(1), "ms";
 
-    /// Time that a partition waits before it retries after running out of disk space. An operator usually has to free
-    /// the space.
+    /// The delay before a partition retries after running out of disk space. An operator usually has to free the space.
     pub const NO_SPACE_RETRY_AFTER: Duration = Duration::from_secs(1), "ms";
 
     /// Maximum number of files of deleted segments that are kept for reuse.
@@ -204,7 +208,7 @@ declare_limits! {
     /// 8 GiB is eight segments of the default size, which a server fills in ten seconds at full speed.
     pub const RECYCLED_BYTES_MAX: u64 = 8 << 30, "bytes";
 
-    /// Fraction of a disk's free space, as a divisor, that recycled segment files may use. Other programs also need
+    /// The share of a disk's free space (1/N, given as N) that recycled segment files may use. Other programs also need
     /// that space.
     pub const RECYCLED_SHARE_OF_FREE: u64 = 8, "divisor";
 
@@ -224,7 +228,7 @@ declare_limits! {
     /// Maximum preallocation step. Allocating 64 MiB takes a few milliseconds.
     pub const PREALLOCATE_STEP_MAX: u64 = 64 << 20, "bytes";
 
-    /// Write group size below which initializing file blocks ahead of the writes is worthwhile.
+    /// Initializing file blocks ahead of the writer is worthwhile only for write groups below this size.
     ///
     /// In measurements, a synced 4 KiB write is twice as fast on initialized blocks, and a 1 MiB write gains nothing.
     /// 256 KiB is between the two.
@@ -239,8 +243,8 @@ declare_limits! {
     /// appends.
     pub const INITIALISE_BYTES_MAX: u64 = 16 << 20, "bytes";
 
-    /// Stream bytes after which a new recovery checkpoint is written. This bounds the data that recovery must scan
-    /// again.
+    /// The number of bytes written to the log after which a new recovery checkpoint is written. This bounds the data
+    /// that recovery must scan again.
     pub const CHECKPOINT_BYTES: u64 = 256 << 20, "bytes";
 
     /// Maximum number of closed segments per partition whose file and index stay open for readers. Few readers lag far
@@ -249,14 +253,14 @@ declare_limits! {
 
     /// Default maximum number of key hashes per segment that a key index holds in memory.
     ///
-    /// 2^20 keys at 20 to 39 bytes each take at most 41 MiB. That applies separately to the active segment, to the
-    /// previous segment until its index is written, and to a segment that is being reindexed. A segment with more keys
-    /// is read again for each further 2^20 keys after it is closed. Until then, a lookup of a key that did not fit
-    /// scans the segment.
+    /// 2^20 keys at 20 to 39 bytes each take at most 41 MiB. The limit applies separately to the active segment, to the
+    /// previous segment until its index is written, and to a segment that is being reindexed. After a segment with more
+    /// keys is closed, it is read once more for each further 2^20 keys. Until its index is complete, a lookup of a key
+    /// that did not fit scans the segment.
     pub const KEY_INDEX_KEYS_DEFAULT: usize = 1 << 20, "keys";
 
-    /// Maximum bytes of unindexed records that accumulate before the key index reads them. A lookup first reads any
-    /// remainder.
+    /// Maximum bytes of unindexed records that accumulate before the key index reads them. A lookup first indexes any
+    /// records that are still unindexed.
     ///
     /// 256 KiB is a few thousand records of 100 bytes, and delays a lookup by half a millisecond.
     pub const KEY_INDEX_LAG_BYTES: u64 = 256 << 10, "bytes";
@@ -281,10 +285,11 @@ declare_limits! {
     pub const EPOCHS_MAX: usize = 4096, "epochs";
 
     /// Minimum memory budget of an in-memory log, equal to sixteen of the smallest buffers. An append may use at most a
-    /// quarter of the budget, so that it never evicts itself.
+    /// quarter of the budget, so that it never causes its own records to be evicted.
     pub const MEMORY_BYTES_MIN: u64 = 1 << 20, "bytes";
 
-    /// Maximum size of a small file that is read: a checkpoint, an index or a list of corrupt ranges.
+    /// Maximum size that is accepted when reading a small file: a recovery checkpoint, an index or a list of corrupt
+    /// ranges.
     ///
     /// 64 MiB is enough for the index of the largest segment (24 MiB) and for a full session table (3 MiB).
     pub const SMALL_FILE_BYTES_MAX: usize = 64 << 20, "bytes";

@@ -8,7 +8,8 @@ declare_limits! {
     /// The tiering limits, in the order in which they are printed.
     pub(super) list TIER;
 
-    /// Size of the blocks in which objects are read and cached, adjusted for the batch at the block boundary.
+    /// Nominal size of the blocks in which objects are read and cached. Actual block boundaries are moved to batch
+    /// boundaries.
     ///
     /// With 1 MiB, an object store with 30 ms latency delivers 33 MB/s per read in flight, and a point read fetches a
     /// thousandth of a default segment.
@@ -36,7 +37,8 @@ declare_limits! {
 
     /// Timeout for writing and completing an object.
     ///
-    /// 45 min is longer than the object store client retries sending the last parts and then completing the upload.
+    /// 45 min is longer than the object store client spends on sending the last parts and completing the upload,
+    /// including retries.
     pub const REMOTE_UPLOAD_WAIT: Duration = Duration::from_mins(45), "ms";
 
     /// Timeout for a reader's request to the object store. After it expires, the reader gets an error that the store is
@@ -55,7 +57,7 @@ declare_limits! {
     /// With 5 min, uploads resume promptly even after the store was unavailable all night.
     pub const TIER_PAUSE_MAX: Duration = Duration::from_mins(5), "ms";
 
-    /// Minimum age, by the object store's clock, at which an object that no manifest lists is deleted.
+    /// An object that no manifest lists is deleted only once it has reached this age, by the object store's clock.
     ///
     /// 1 h allows for clock differences of several minutes, and for the delay between sending an object's bytes and
     /// completing the upload.

@@ -1,9 +1,10 @@
 //! The root of a closed segment: the Merkle node over the segment's batches, and the small file that stores it.
 //!
-//! The file is written next to the segment once the batches are in a published tree. It lets the scrubber and `inspect`
-//! check, without the tree, that the segment still has the records from which the tree was built. It is not a proof,
-//! because anyone who can change the segment can also change this file. The signed checkpoint is the proof: if a root
-//! does not match its segment, the nodes that lead to the checkpoint show which of the two is wrong.
+//! The root file is written next to the segment once the segment's batches are in a published tree. The scrubber and
+//! `inspect` use it to check, without reading the tree, that the segment still has the records from which the tree was
+//! built. The file is not a proof, because anyone who can change the segment can also change this file. The signed
+//! checkpoint is the proof: if a root does not match its segment, the nodes that lead to the checkpoint show which of
+//! the two is wrong.
 
 use std::ops::Range;
 

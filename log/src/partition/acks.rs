@@ -15,8 +15,8 @@ impl PartitionStateMachine {
         }
     }
 
-    /// Records the leader's report that every replica that is not lagging has all records below `offset`. The offset
-    /// may be lower than in an earlier report. Returns whether append results are ready for delivery.
+    /// Stores the offset below which, according to the leader, all in-sync replicas have every record. `offset` may be
+    /// lower than in an earlier call. Returns whether append results are ready for delivery.
     pub(crate) fn set_fully_replicated_offset(&mut self, offset: Offset) -> bool {
         self.everywhere_until = offset;
         self.acknowledge_ready_appends();

@@ -15,7 +15,7 @@ use crate::limits::UNWRITTEN_BYTES_DEFAULT;
 use crate::partition_file::ReadAhead;
 use crate::sessions::SessionError;
 
-/// An opaque value with which the caller matches an append to its result. The partition does not interpret it.
+/// An opaque value that the caller uses to match an append to its result. The partition does not interpret it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64, pub u64);
 
@@ -111,7 +111,7 @@ pub enum AppendError {
         /// The current epoch of the session.
         epoch: u32,
     },
-    /// The append is a duplicate that is too old for its original offsets to be known.
+    /// The append is a duplicate, but is so old that the offsets of the original are no longer known.
     DuplicateTooOld {
         /// The next expected sequence number.
         expected: u64,
@@ -133,8 +133,8 @@ pub enum AppendError {
         /// The requested durability level.
         requested: Durability,
     },
-    /// A log with proofs accepts neither transactions nor offset gaps, because its proofs cover all records, including
-    /// aborted records.
+    /// The log has proofs, so it accepts neither transactions nor offset gaps. Its proofs would cover all records,
+    /// including aborted ones.
     Proven,
     /// The partition has reached its limit of tracked offset ranges for aborted transactions.
     TooManyTransactions,
@@ -147,7 +147,7 @@ pub enum AppendError {
     /// soon as space is available.
     NoSpace(StorageFault),
     /// A write or sync failed, so the state on disk is unknown. Nothing is acknowledged until the partition is
-    /// reopened. The append may or may not be in the log after that.
+    /// reopened. The reopened log may or may not contain the append.
     Poisoned(StorageFault),
     /// The partition is closed or closing. A pending append may or may not be in the log afterwards.
     Closed,
@@ -245,8 +245,8 @@ pub enum ImmediateAppendResult {
 
 /// The receiver for the results of pending appends.
 pub trait Completions {
-    /// Reports that the append with `ticket` has reached its durability level, or never will. The partition's own task
-    /// calls this on the owning core, never from within `Partition::append`.
+    /// Reports that the append with `ticket` has reached its durability level, or never will. This method is called by
+    /// the partition's own task on the owning core, never from within `Partition::append`.
     fn completed(&self, ticket: Ticket, outcome: Result<Appended, AppendError>);
 
     /// Reports the size and duration of a write group's disk write, for histograms.
@@ -272,8 +272,8 @@ pub trait Completions {
         Rc::new(ReadAhead::new(Budget::new(0)))
     }
 
-    /// Returns whether the core's buffers exceed their memory target. If so, a partition caches almost nothing of a
-    /// write group after writing it, and readers at the end of the log read from the file.
+    /// Returns whether the core's buffers exceed their memory target. If so, a partition keeps almost nothing in its
+    /// tail cache after a write, and readers at the end of the log read from the file.
     fn is_short(&self) -> bool {
         false
     }

@@ -28,7 +28,7 @@ const SESSION: usize = 104;
 struct AppendSummary {
     batches: u64,
     records: u64,
-    /// The number of offsets that get no record, because sealed batches specify later offsets.
+    /// The number of offsets that the append skips, because its sealed batches specify later offsets.
     skipped: u64,
     /// The number of batches that are already in the log.
     repeats: u64,
@@ -127,7 +127,8 @@ impl PartitionStateMachine {
             .check_append_headers(&first, rest)
         {
             Ok(survey) => survey,
-            // A corrupt header can cause any error, so report a verification failure in preference to that error.
+            // A corrupt header can cause any error. If verification fails too, report that failure instead, because it
+            // is the real cause.
             Err(error) => return Err(verify(&first, rest).err().map_or(error, AppendError::from)),
         };
         // The condition comes after the duplicate check, because the original has moved the end.
@@ -212,8 +213,8 @@ impl PartitionStateMachine {
         if is_full { Err(AppendError::Busy) } else { Ok(()) }
     }
 
-    /// Returns the maximum size of an append. For an in-memory log, this is at most a quarter of the budget, so that an
-    /// append never evicts itself.
+    /// Returns the maximum size of an append. For an in-memory log, this is at most a quarter of the memory budget, so
+    /// that an append never causes its own records to be evicted.
     fn append_bytes_max(&self) -> usize {
         let quarter = self.settings.memory.map_or(u64::MAX, |(bytes_max, _)| bytes_max / 4);
         usize::try_from(quarter).unwrap_or(usize::MAX).min(APPEND_BYTES_MAX)
@@ -278,10 +279,11 @@ impl PartitionStateMachine {
         Ok(())
     }
 
-    /// Keeps records of an aborted transaction out of the next one, and records of the next one from counting as duplicates.
+    /// Guards against delayed requests of an aborted transaction. Their records must not join the next transaction, and
+    /// must not make the next transaction's records look like duplicates.
     ///
-    /// librdkafka reuses the sequence numbers of requests that timed out before an abort, and those requests may still
-    /// arrive. Each error here makes the producer abort and obtain a new epoch.
+    /// After an abort, librdkafka reuses the sequence numbers of requests that timed out, although those requests may
+    /// still arrive. Each error that this function returns makes the producer abort and obtain a new epoch.
     fn reject_late_requests(
         &mut self,
         session: &Session,
@@ -289,7 +291,8 @@ impl PartitionStateMachine {
         verdict: Result<SequenceVerdict, SessionError>,
     ) -> Result<(), AppendError> {
         let is_valid = match verdict {
-            // Records of an earlier epoch arrived after their marker, and this transaction's commit would include them.
+            // If a transaction is already open, records of an earlier epoch arrived after their marker. Reject this
+            // batch, or its commit would include those records.
             Ok(SequenceVerdict::New) if session.first_sequence == 0 => {
                 let is_open = self.transactions.is_open(session.id);
                 return if is_open { Err(AppendError::UnknownSession) } else { Ok(()) };
@@ -300,8 +303,8 @@ impl PartitionStateMachine {
             {
                 self.transactions.is_in_open(session.id, base_offset)
             }
-            // Two batches have these sequence numbers. The late batch may be followed by another with exactly the next
-            // expected number.
+            // Two different batches have these sequence numbers, so one of them was delayed. Another delayed batch may
+            // follow with exactly the next expected number, so the open transaction must accept no more records.
             Ok(SequenceVerdict::Repeat { .. }) | Err(SessionError::TooOld { .. }) => {
                 self.transactions.contest(session.id);
                 false
@@ -346,8 +349,8 @@ impl PartitionStateMachine {
         Ok(())
     }
 
-    /// Rejects a transactional batch unless the partition can hide it from readers. A marker is exempt from the limit
-    /// on transactions, because readers are waiting for it.
+    /// Rejects a transactional batch unless the partition can hide it from readers. A transaction marker is exempt from
+    /// the limit on transactions, because readers are waiting for the marker.
     fn admit_transaction(&self, header: &BatchHeader) -> Result<(), AppendError> {
         if header.session.is_none() {
             return Err(BatchError::Sessionless.into());
@@ -381,8 +384,8 @@ impl PartitionStateMachine {
         self.stats.duplicates += u64::from(appended.duplicate);
         self.stats.refused += u64::from(!appended.duplicate);
         if self.acknowledged(acks, level) >= appended.next_offset {
-            // The original may have requested more than `memory` and may not be written yet. Its write group now counts
-            // as acknowledged.
+            // The original may have requested a level above `memory`, and may not be written yet. Acknowledging the
+            // duplicate also acknowledges the original, so mark its write group.
             self.mark_pending_as_acknowledged(appended.next_offset);
             return repeat
                 .result()
@@ -494,8 +497,8 @@ impl PartitionStateMachine {
         self.end = end;
     }
 
-    /// Updates the last write group with the durability level that its last `len` bytes require, and whether they count
-    /// as acknowledged.
+    /// Updates the last write group after `len` bytes were appended to it at `level`: raises the group's durability
+    /// level if needed, and notes whether the group now counts as acknowledged.
     pub(super) fn record_group_durability(&mut self, len: usize, level: Durability) {
         let log_level = self.settings.durability;
         if let Some(group) = self.queue.record_append(len, level) {

@@ -67,9 +67,9 @@ pub struct PartitionConfig {
     pub life: SegmentLifecycle,
     /// The settings for moving segments to the object store, if the partition has one.
     pub tiering: Tiering,
-    /// Whether the partition is, or will become, one of several replicas. If so, it waits to follow a leader or to
-    /// become the leader, even when it is opened for the first time. Otherwise it does so only after it has sealed an
-    /// epoch.
+    /// Whether the partition is, or will become, one of several replicas. If true, the partition stays idle until it
+    /// follows a leader or becomes the leader, even when it is opened for the first time. If false, it waits in this
+    /// way only after it has sealed an epoch.
     pub is_replica: bool,
     /// Whether the records are stored on disk or only in memory.
     pub storage: Storage,
@@ -221,9 +221,9 @@ impl fmt::Display for OpenError {
             }
             Self::Manifest { path, error } => write!(
                 formatter,
-                "{}: {error}, in both of its copies. Restore the partition from a backup. \
-                 Alternatively, if the log was never tiered, move the file away, but records that \
-                 retention removed recently may then reappear",
+                "{}: {error}, in both copies of the manifest. Restore the partition from a \
+                 backup. Alternatively, if the log was never tiered, move the file away, but \
+                 records that retention removed recently may then reappear",
                 path.display()
             ),
             Self::Changed { segment } => {

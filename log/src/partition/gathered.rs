@@ -1,12 +1,12 @@
 //! The queue of write groups that accumulate while a write is in flight, and its size limits.
 //!
-//! Bytes whose producers wait for the disk have a per-partition limit, because queuing more would only add latency. No
-//! producer waits for bytes that were acknowledged at `memory` durability, so a burst of those may use the core's
-//! memory budget, which its partitions share.
+//! If producers wait for the disk, their queued bytes have a per-partition limit, because queuing more would only add
+//! latency. Bytes that were acknowledged at `memory` durability have no waiting producer. A burst of those bytes may
+//! therefore use the core's memory budget, which all partitions on the core share.
 //!
-//! Readers of a log with `memory` durability can see the queued groups. They receive copies, because a queued group has
-//! yet to get its commit mark and the bytes before that mark. After a group is written, the tail serves readers from
-//! the group's own buffer.
+//! Readers of a log with `memory` durability can see the queued write groups. These readers receive copies, because the
+//! buffer of a queued group is still modified: its commit mark and the bytes before the mark are filled in later. After
+//! a group is written, the tail serves readers from the group's own buffer.
 
 use std::collections::{VecDeque, vec_deque};
 
@@ -52,7 +52,8 @@ impl WriteGroupQueue {
         !fits && !self.held.may_share(buffer, UNWRITTEN_BYTES_MIN)
     }
 
-    /// Adds a file-backed group whose first append has `level`. Returns `None` if the budget cannot provide the memory.
+    /// Queues a write group that will be written to a file. `level` is the durability of its first append. Returns
+    /// `None` if the core's budget cannot provide the memory.
     pub(super) fn push_for_file(&mut self, group: WriteGroup, level: Durability) -> Option<()> {
         let bytes = group.capacity() as u64;
         if level > Durability::Memory {
@@ -108,8 +109,8 @@ impl WriteGroupQueue {
         Some(group)
     }
 
-    /// Removes and returns all groups, which will stay in memory permanently. Their memory remains charged to the
-    /// budget.
+    /// Removes and returns all write groups, for a caller that will keep them in memory permanently. Their memory
+    /// remains charged to the budget.
     pub(super) fn take_all_keeping_reservation(&mut self) -> VecDeque<WriteGroup> {
         self.awaited = 0;
         std::mem::take(&mut self.groups)

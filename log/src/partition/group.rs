@@ -6,9 +6,9 @@
 //!   | before: the carry     | 64   |
 //! ```
 //!
-//! A write covers whole blocks, so the block in which the previous group ended is rewritten with the same leading bytes
-//! (the carry). The carry is copied in when the group is finished, because the previous group may not have its commit
-//! mark before then. A group of an in-memory log has neither a carry nor a mark.
+//! A write covers whole blocks, so it rewrites the block in which the previous group ended. The previous group's bytes
+//! in that block are the *carry*. The carry is copied in only when this group is finished, because the previous group
+//! may not have its commit mark before then. A group of an in-memory log has neither a carry nor a mark.
 
 use std::ops::Range;
 
@@ -73,7 +73,7 @@ impl WriteGroup {
         Self::new(buffer, lead, head, place, base)
     }
 
-    /// Creates an empty group for an in-memory log that starts at offset `base`.
+    /// Creates an empty write group that starts at offset `base`, for an in-memory log.
     pub(crate) fn for_memory(base: Offset, capacity: usize) -> Self {
         let place = GroupPosition { segment: Offset::ZERO, position: FilePosition::STREAM_START };
         Self::new(BufferMut::heap(capacity), 0, 0, place, base)
@@ -156,7 +156,11 @@ impl WriteGroup {
 
     /// Returns the bytes to write: `carry`, then `mark`, the batches, and zeros up to the block boundary.
     pub(crate) fn finish(mut self, carry: &[u8], mark: &[u8; MARK_BYTES]) -> FinishedWriteGroup {
-        assert_eq!(carry.len(), self.lead, "the carry must be the partial block before the group");
+        assert_eq!(
+            carry.len(),
+            self.lead,
+            "the carried-over bytes must be the partial block before the write group"
+        );
         let body = self.head..self.buffer.len();
         let bytes = self.buffer.as_mut_slice();
         bytes[..self.lead].copy_from_slice(carry);

@@ -54,8 +54,8 @@ impl PartitionStateMachine {
     }
 
     /// Returns the time since the newest record of the oldest write group arrived. The monotonic clock is used because
-    /// append times may be inaccurate. This works because in-memory records never outlive the process, so the process
-    /// saw each one arrive.
+    /// append times may be inaccurate. Every record has a monotonic arrival time, because in-memory records never
+    /// outlive the process.
     fn age(&self, now: ClockReadings) -> Option<Duration> {
         let gathering = self.queue.front().map(|group| group.arrived);
         let oldest = self.tail.oldest_arrival().or(gathering)?;

@@ -69,9 +69,9 @@ pub struct TreeStatus {
     pub memory_bytes: u64,
     /// The number of bytes that were read from files for hashing, because they had been evicted from memory.
     pub file_bytes: u64,
-    /// Whether the node has determined its newest checkpoint: it has read the checkpoint, or found that none exists or
-    /// that it is lost. In a replicated partition, this replica must also be the leader and have a checkpoint that
-    /// extends the checkpoints of earlier leaders.
+    /// Whether the node knows its newest checkpoint, or knows that none exists or that it is lost. In a replicated
+    /// partition, this replica must also be the leader and have a checkpoint that extends the checkpoints of earlier
+    /// leaders.
     pub is_open: bool,
     /// The newest checkpoint. Every record that it covers can be proven. In a replicated partition, a majority of the
     /// replicas stores it.
@@ -83,8 +83,8 @@ pub struct TreeStatus {
     pub fault: Option<TreeFault>,
 }
 
-/// The reason why a Merkle tree has stopped growing. A stopped tree serves no incorrect proofs: published records
-/// remain provable, no leaves are added, and retention stops deleting records because they may be evidence.
+/// The reason why a Merkle tree has stopped growing. A stopped tree serves no incorrect proofs. Published records
+/// remain provable, and no leaves are added. Retention stops deleting records, because they may be evidence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TreeFault {
@@ -154,7 +154,7 @@ impl fmt::Display for TreeFault {
             Self::Differs { end, expected, found } => write!(
                 formatter,
                 "the records below offset {end} have the root hash {found}, but {expected} was \
-                 published: they were altered"
+                 published: the records were altered"
             ),
             Self::Unreadable { from } => {
                 write!(

@@ -18,8 +18,8 @@ use crate::recovery::CorruptRange;
 pub(crate) enum ReadView {
     /// Records below the commit point, excluding aborted transactions. Clients use this view.
     Committed,
-    /// All records up to the end of the log. Replication uses this view, because records are committed only after other
-    /// replicas have them.
+    /// All records up to the end of the log, including uncommitted ones. Replication uses this view, because records
+    /// are committed only after other replicas have them.
     Appended,
 }
 
@@ -123,8 +123,8 @@ impl PartitionStateMachine {
         if let (Some((_, next)), ReadView::Appended) = (found, view)
             && next > self.written
         {
-            // A follower now has these records. If the leader rolled them back on a full disk, it would issue their
-            // offsets twice.
+            // A follower is about to get these records, so treat them as acknowledged. If the leader rolled them back
+            // on a full disk, it would issue their offsets twice.
             self.mark_pending_as_acknowledged(next);
         }
         self.stats.tail_reads += u64::from(found.is_some());
@@ -214,7 +214,8 @@ impl PartitionStateMachine {
         };
         let from_high = self.tail.bytes_from(high.min(self.tail.end())).unwrap_or(0);
         let bytes = from_offset - from_high + self.queue.bytes_from(offset);
-        // A partially committed write group also has readable records, so the result is at least 1.
+        // The count is by whole write groups, so it may be zero if the only readable records are in a partially
+        // committed group. Return at least 1.
         (bytes - self.queue.bytes_from(high)).max(1)
     }
 
@@ -238,8 +239,9 @@ impl PartitionStateMachine {
         self.tail.first_created(time).or_else(|| self.queue.first_created(time))
     }
 
-    /// Records corruption that a reader found. The entry is not persisted, because recovery will find the corruption
-    /// again. It replaces earlier entries that it covers, unless they have a byte range that readers skip.
+    /// Adds a corrupt range that a reader found. The entry is not persisted, because recovery will find the corruption
+    /// again. The new entry replaces earlier entries that it covers, except those with a byte range for readers to
+    /// skip.
     pub(crate) fn note_damage(&mut self, damage: CorruptRange) {
         let covers = |known: &CorruptRange| {
             known.segment == damage.segment
@@ -270,8 +272,8 @@ impl PartitionStateMachine {
         }
     }
 
-    /// Removes and returns the corruption entries of a segment whose file was deleted because its records are now read
-    /// from elsewhere.
+    /// Removes and returns the corruption entries of a segment. It is called when the segment's file has been deleted
+    /// and its records are read from elsewhere.
     pub(crate) fn take_damages(&mut self, segment: Offset) -> Vec<CorruptRange> {
         self.damages.extract_if(.., |damage| damage.segment == segment).collect()
     }

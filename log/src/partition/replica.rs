@@ -1,8 +1,8 @@
 //! The state of a partition that has replicas on other nodes. In each epoch, one replica is the leader and accepts
 //! client appends. The followers copy its batches unchanged, so all replicas have the same bytes at the same offsets.
 //!
-//! The leader is elected elsewhere. Each replica enforces these rules locally: it accepts records from one leader at a
-//! time, never from the leader of a past epoch, and never with a gap. It never truncates a committed record.
+//! This module does not elect the leader. Each replica enforces these rules locally: it accepts records from one leader
+//! at a time, never from the leader of a past epoch, and never with a gap. It never truncates a committed record.
 
 use std::fmt;
 use std::ops::Range;
@@ -56,9 +56,9 @@ pub struct History {
 }
 
 impl History {
-    /// Returns the offset below which both logs have the same records. A leader starts its epoch after all of its
-    /// records, and its followers copy those records first. Two logs that have the same epoch with the same start
-    /// offset are therefore identical until that epoch ends in either log.
+    /// Returns the offset below which both logs have the same records. A leader's epoch starts at the end of its log,
+    /// and its followers copy all earlier records first. If two logs have the same epoch with the same start offset,
+    /// they are therefore identical up to where that epoch ends in either log.
     #[must_use]
     pub fn common_end(&self, other: &Self) -> Offset {
         let is_shared = |epoch: &&EpochStart| other.epochs.contains(epoch);
@@ -66,8 +66,9 @@ impl History {
         self.end_of(shared).min(other.end_of(shared))
     }
 
-    /// Returns the key by which the next leader is elected: the newest epoch whose start this log has reached, and the
-    /// log's end offset. If enough replicas are compared, the one with the highest rank has every committed record.
+    /// Returns the rank by which the next leader is elected. It consists of the newest epoch whose start offset this
+    /// log has reached, and the log's end offset. If enough replicas are compared, the one with the highest rank has
+    /// every committed record.
     #[must_use]
     pub fn rank(&self) -> (Epoch, Offset) {
         let reached = self.epochs.iter().rev().find(|epoch| epoch.start <= self.end);
@@ -82,7 +83,7 @@ impl History {
     }
 }
 
-/// The reason why a replica rejected or failed a request from a leader or from the coordinator that elects one.
+/// The reason why a replica rejected or failed a request from a leader or from the election coordinator.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ReplicaError {
@@ -140,8 +141,8 @@ impl fmt::Display for ReplicaError {
             }
             Self::Final { agreed, committed } => write!(
                 formatter,
-                "the leader's log matches only up to offset {agreed}, but records up to \
-                 {committed} are committed: choose another leader"
+                "the leader's log matches this replica's only up to offset {agreed}, but records \
+                 up to {committed} are committed: choose another leader"
             ),
             Self::UnknownObjects => formatter.write_str(
                 "the replica has not yet received the list of objects in the object store",
@@ -223,8 +224,8 @@ impl PartitionStateMachine {
     /// Switches to `role` in `epoch`. Unless the new role is leader, uncommitted appends fail with an unknown outcome:
     /// the next leader may or may not have them.
     pub(crate) fn enter(&mut self, role: Role, epoch: Epoch) {
-        // The previous leader may have reported a commit point beyond the end of this log. Records that arrive at those
-        // offsets from now on are not committed.
+        // The previous leader may have reported a commit point beyond the end of this log. Lower the commit point,
+        // because records that arrive at those offsets from now on are not committed.
         let known = if self.role == Role::Alone { self.committed() } else { self.end };
         self.final_until = self.final_until.min(known);
         if role != Role::Leader {
@@ -242,7 +243,7 @@ impl PartitionStateMachine {
         self.joined.get(at).filter(|append| append.start < offset).cloned()
     }
 
-    /// Fails all waiting appends, also committed ones that still wait for this replica's disk.
+    /// Fails all waiting appends, including committed ones that still wait for this replica's disk.
     pub(crate) fn abandon_appends(&mut self) {
         self.fail_appends_above(Offset::ZERO, AppendError::NotLeader);
     }
@@ -304,7 +305,8 @@ impl PartitionStateMachine {
         for batch in Items::new(batches).batches() {
             let batch = batch.and_then(Batch::verify).map_err(AppendError::Invalid)?;
             let (from, next) = (batch.header().covered_from(), batch.header().next_offset());
-            // Compaction on the leader may have removed records before this batch that this replica still has.
+            // This log may end inside the gap before the batch, because the leader may have compacted away records that
+            // this replica still has.
             let is_gap = (from..=batch.header().owner.base_offset).contains(&self.end);
             let from = if offsets.is_none() && is_gap { self.end } else { from };
             let (first, end) = offsets.unwrap_or((from, from));

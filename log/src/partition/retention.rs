@@ -5,8 +5,8 @@ use crate::ids::{Offset, Timestamp};
 use crate::retention::{RetainedSegment, age_of};
 
 impl PartitionStateMachine {
-    /// Requests a roll of the active segment if its records are old enough. Returns the segment's base offset in that
-    /// case.
+    /// Requests a roll of the active segment if its records are old enough. Returns the segment's base offset if a roll
+    /// is due.
     pub(crate) fn roll_if_older(&mut self, now: Timestamp) -> Option<Offset> {
         let due = match (self.settings.life.roll_age(), self.head.times) {
             (Some(age), Some(times)) => age_of(times.first, now) > age,
@@ -35,8 +35,8 @@ impl PartitionStateMachine {
         self.upcoming.front().map(|head| head.segment)
     }
 
-    /// Returns whether `segment` is still the active segment and is due to be closed. The check is per segment because,
-    /// under load, further rolls may always be pending.
+    /// Returns whether `segment` is still the active segment and is due to be closed. The check is for one specific
+    /// segment because, under load, some roll may be pending at all times.
     pub(crate) fn is_rolling(&self, segment: Offset) -> bool {
         self.head.segment == segment && (self.roll_wanted || !self.upcoming.is_empty())
     }
@@ -59,8 +59,8 @@ impl PartitionStateMachine {
         self.settings.life.retention.required_low_watermark(closed, head, until, now)
     }
 
-    /// Returns whether a closed segment is entirely below the low watermark. This happens if it was the active segment
-    /// when the log was truncated past its last record.
+    /// Returns whether a closed segment is entirely below the low watermark. This happens if the low watermark was
+    /// raised past the segment's last record while the segment was still active.
     pub(crate) fn has_segment_below_low(&self) -> bool {
         self.closed.first().is_some_and(|oldest| oldest.end <= self.low)
     }
@@ -75,7 +75,8 @@ impl PartitionStateMachine {
     /// entirely below it. The caller must delete their files.
     ///
     /// # Panics
-    /// Panics if the log is not synced up to `low`, because offsets below the low watermark must never be issued again.
+    /// Panics if the log is not synced up to `low`. A crash could then shorten the log, and offsets below the low
+    /// watermark would be issued again.
     pub(crate) fn raise_low(&mut self, low: Offset) -> Vec<ClosedSegment> {
         assert!(
             low <= self.synced,

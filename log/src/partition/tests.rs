@@ -30,9 +30,10 @@ fn done(answers: &[AppendOutcome]) -> Vec<u64> {
     answers.iter().map(|(ticket, outcome)| if outcome.is_ok() { ticket.0 } else { 0 }).collect()
 }
 
-/// Runs random combinations of all operations: appends at every durability level, with and without producer sessions;
-/// writes that succeed, find the disk full, fail, or are interrupted by a kill or a power failure; concurrent syncs
-/// that succeed or fail; rolls into recycled files; and reads. [`PartitionSimulation`] contains and documents the checks.
+/// Runs random combinations of all operations. Appends use every durability level, with and without producer sessions.
+/// Writes succeed, find the disk full, fail, or are interrupted by a kill or a power failure. Concurrent syncs succeed
+/// or fail. There are also reads, and rolls into recycled files. [`PartitionSimulation`] contains and documents the
+/// checks.
 #[test]
 fn nothing_acknowledged_is_lost_and_nothing_refused_appears() {
     fn property(level: u8, steps: Vec<(u8, u16, u8)>) {

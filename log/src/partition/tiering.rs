@@ -19,8 +19,8 @@ pub struct Tiering {
 }
 
 impl PartitionStateMachine {
-    /// Redirects reads of the records below `local` to `stored`, the segments in the object store in order of base
-    /// offset. Returns the segments that served those records until now.
+    /// Redirects reads of the records below `local` to the object store. `stored` lists the segments in the store, in
+    /// order of base offset. Returns the segments that served those records until now.
     pub(crate) fn redirect_reads_to_store(
         &mut self,
         local: Offset,

@@ -15,7 +15,7 @@ pub enum TruncateError {
     OutOfRange {
         /// The first readable offset.
         low: Offset,
-        /// The offset after the last readable record, which is the highest offset that the log can be truncated to.
+        /// The offset after the last readable record. Records can be deleted at most up to this offset.
         high: Offset,
     },
     /// The records to delete are not on stable storage and cannot be synced.

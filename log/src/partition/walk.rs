@@ -2,9 +2,10 @@
 //!
 //! A disk may return misdirected data, or stale data after a lost write. Such data can consist of whole write groups
 //! with valid checksums, so the walk also checks that each item belongs at its position. The start offset is known, and
-//! each batch must continue where the previous one ended. A mark's stamp must match this file and this position, its
-//! incarnation must be the one that wrote there, and its write group must end where the mark specifies. If a walk
-//! starts inside a write group, the batches before the first mark are checked by their offsets only.
+//! each batch must continue where the previous one ended. A commit mark must have the stamp for this file and position,
+//! and must come from the incarnation that last wrote at this position. Its write group must end where the mark
+//! specifies. If a walk starts inside a write group, the batches before the first mark are checked by their offsets
+//! only.
 //!
 //! The input is a list of contiguous pieces: one piece from a file, or the cached blocks of an object. The reader gets
 //! a slice of each piece, so nothing is copied as long as pieces end at batch boundaries.
@@ -53,7 +54,8 @@ pub(crate) enum WalkOutcome {
     /// No matching record exists below the limit.
     Nothing,
     /// The data is corrupt or misplaced. The first field is the position and offset of the first missing record. The
-    /// second is the end of the corruption, if it is limited to one batch with a valid header.
+    /// second field is the end of the corruption. It is known only if the corruption is limited to one batch with a
+    /// valid header.
     Damaged(IndexScanStart, Option<IndexScanStart>),
 }
 
@@ -67,11 +69,12 @@ pub(crate) struct SegmentWalk {
     known: WalkContext,
     position: FilePosition,
     expected: Offset,
-    /// The end of the write group of the last commit mark, once the walk has seen a mark.
+    /// The position at which the current write group ends, or `None` until the walk has seen a commit mark.
     group_end: Option<FilePosition>,
     /// The incarnation of the last commit mark, once the walk has seen a mark.
     incarnation: Option<Incarnation>,
-    /// The position and length of the last request for more bytes. If the same request recurs, the file ends there.
+    /// The position and length of the last request for more bytes. If the walk makes the same request twice, the file
+    /// has ended.
     needed: Option<(FilePosition, usize)>,
     /// The number of bytes selected for the reader from earlier pieces.
     taken: usize,
@@ -106,8 +109,8 @@ impl SegmentWalk {
         }
     }
 
-    /// Returns a copy of the walk that also verifies the bodies of the selected batches, which takes a thousand times
-    /// as long. The result is the same unless a body is corrupt.
+    /// Returns a copy of the walk that also verifies the bodies of the selected batches. That walk takes a thousand
+    /// times as long, and has the same result unless a body is corrupt.
     pub(crate) fn verifying(&self) -> Self {
         Self { verifies: true, ..self.clone() }
     }
@@ -190,8 +193,8 @@ impl SegmentWalk {
                 if end > bytes.len() {
                     break self.need(len);
                 }
-                // Checksumming is faster than the disk, so a corrupt body and its range are detected here instead of by
-                // every client.
+                // Verify the body here, so that a corrupt batch and its range are detected once instead of by every
+                // client. This is affordable because checksumming is faster than the disk.
                 if self.verifies && Batch::parse(&rest[..len]).and_then(Batch::verify).is_err() {
                     let position = self.position.plus(len as u64);
                     break self.damaged(Some(IndexScanStart { position, offset: next }));

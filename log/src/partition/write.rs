@@ -100,8 +100,8 @@ impl PartitionStateMachine {
             if segment == self.head.segment {
                 return Some(self.write_group());
             }
-            // The commit marks of the next segment imply that this segment is entirely on stable storage, so sync it
-            // first.
+            // Sync this segment before rolling. Recovery takes the commit marks of the next segment as proof that this
+            // segment is entirely on stable storage.
             if self.syncing.is_some() {
                 return None;
             }
@@ -165,7 +165,10 @@ impl PartitionStateMachine {
     }
 
     fn start_sync(&mut self) -> WriterOperation {
-        assert!(self.syncing.is_none() && self.synced < self.written, "nothing to sync");
+        assert!(
+            self.syncing.is_none() && self.synced < self.written,
+            "a sync requires unsynced records and no other sync in flight"
+        );
         let SegmentWriteHead { segment, position, .. } = self.head;
         self.syncing = Some((self.written, GroupPosition { segment, position }));
         self.unsynced_since = None;
@@ -269,9 +272,9 @@ impl PartitionStateMachine {
         assert!(self.flight.is_none(), "only one write group may be in flight");
         assert_eq!(
             group.place.position, self.head.position,
-            "write groups are contiguous in the file"
+            "write groups must be contiguous in the file"
         );
-        assert_eq!(group.base, self.written, "groups are written in order");
+        assert_eq!(group.base, self.written, "write groups must be written in order");
         let mode = match level {
             Durability::Memory | Durability::Written => WriteMode::Plain,
             Durability::Synced if self.synced == self.written => WriteMode::Synced,
@@ -331,7 +334,7 @@ impl PartitionStateMachine {
     #[inline(never)] // `perf/instructions` finds this function by its name.
     pub(crate) fn written(&mut self, now: ClockReadings) {
         let flight = self.flight.take().expect("a write was in flight");
-        assert_eq!(flight.base, self.written, "groups are written in order");
+        assert_eq!(flight.base, self.written, "write groups must be written in order");
         let len = flight.write.buffer.len();
         let in_block = flight.end_position.in_block();
         let from_start = flight.end_position.since(flight.write.position);
@@ -355,8 +358,9 @@ impl PartitionStateMachine {
                 let GroupPosition { segment, .. } = flight.place;
                 let place = GroupPosition { segment, position: flight.end_position };
                 if let Some(syncing) = &mut self.syncing {
-                    // A concurrent sync started first. If it fails, the bytes that it covers are not on stable storage,
-                    // even though this write succeeded. The records count as synced only when both have succeeded.
+                    // An earlier sync is still in flight. If it fails, the bytes that it covers are not on stable
+                    // storage, even though this write succeeded. The records of this write therefore count as synced
+                    // only when that sync has succeeded too.
                     *syncing = (self.written, place);
                 } else {
                     (self.synced, self.synced_position) = (self.written, place.position);
@@ -385,7 +389,7 @@ impl PartitionStateMachine {
     /// the caller writes to a file.
     pub(crate) fn rolled(&mut self, generation: u64, key: StampKey) -> (ClosedSegment, Index) {
         let head = self.upcoming.pop_front().expect("a roll was requested");
-        assert_eq!(self.synced, self.written, "the previous segment is synced");
+        assert_eq!(self.synced, self.written, "the previous segment must be synced before a roll");
         assert!(self.flight.is_none() && self.syncing.is_none(), "no write or sync is in flight");
         let before = std::mem::replace(&mut self.head, head);
         let closed = ClosedSegment {
@@ -403,9 +407,9 @@ impl PartitionStateMachine {
         (closed, before.index)
     }
 
-    /// Handles a write or roll that failed because the disk is full or the file may not grow. Returns the records that
-    /// are lost although they may have been acknowledged. The range is empty unless the partition is closing, in which
-    /// case it does not retry.
+    /// Handles a write or roll that failed because the disk is full or the file has reached its size limit. Returns the
+    /// range of records that are lost although they may have been acknowledged. Records are lost only if the partition
+    /// is closing, because a closing partition does not retry.
     pub(crate) fn handle_no_space(
         &mut self,
         fault: StorageFault,
@@ -415,7 +419,7 @@ impl PartitionStateMachine {
         let mark_alone = self.flight.as_ref().is_some_and(|flight| flight.base == flight.end);
         let owed = self.acknowledged_unwritten();
         if self.phase == PartitionPhase::Open && self.flight.is_none() && self.queue.is_empty() {
-            // No append waits for this roll, and the task that requested it will request it again.
+            // No append waits for this roll, so cancel it. The task that requested the roll will request it again.
             self.upcoming.clear();
             return none;
         }
@@ -473,9 +477,9 @@ impl PartitionStateMachine {
         self.fail_appends_above(self.end, AppendError::NoSpace(fault));
     }
 
-    /// Handles a failed write or sync. From now on no append is acknowledged, and nothing is written that would record
-    /// the earlier data as synced. Returns the records that will never be written although they may have been
-    /// acknowledged. They stay readable until the partition is closed.
+    /// Handles a failed write or sync. From now on no append is acknowledged, and nothing is written that would declare
+    /// the earlier data synced. Returns the range of records that will never be written although they may have been
+    /// acknowledged. These records stay readable until the partition is closed.
     pub(crate) fn poison(&mut self, fault: StorageFault) -> Range<Offset> {
         if self.phase == PartitionPhase::Closed {
             return self.written..self.written;

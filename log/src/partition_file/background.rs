@@ -216,8 +216,8 @@ pub(super) fn encode_index_and_checkpoint(
     files: &PartitionFiles,
 ) -> (Option<(String, Vec<u8>)>, Vec<u8>) {
     let machine = shell.machine.borrow();
-    // `finish_segment` may write a checkpoint after the last checkpoint of a closed partition, so both must record the
-    // same `clean` flag.
+    // `finish_segment` may write another checkpoint after a closed partition's final one, so both must have the same
+    // `clean` flag.
     let clean = machine.phase() == PartitionPhase::Closed && machine.is_clean();
     let (position, offset) = machine.synced_end();
     let head = machine.head();

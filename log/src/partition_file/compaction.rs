@@ -1,13 +1,13 @@
 //! Runs compaction: reads closed segments, writes the surviving records to a new segment, and swaps that segment in.
 //!
-//! A swap may be interrupted at any step. First, the new segment is written and synced under a temporary name that
-//! recovery discards. Then the manifest records the swap, the file is renamed, and the old segments are deleted.
-//! Finally, a recovery checkpoint records the new segment, and the swap is removed from the manifest. Readers that have
-//! an old file open continue to read it, because a file in use is not recycled. A read that fails because its segment
-//! was deleted is retried.
+//! A swap may be interrupted at any step. First, the new segment is written and synced under a temporary name, which
+//! recovery discards. Then the swap is added to the manifest, the file is renamed, and the old segments are deleted.
+//! Finally, a recovery checkpoint that lists the new segment is written, and the swap is removed from the manifest.
+//! Readers that have an old file open continue to read it, because a file in use is not recycled. A read that fails
+//! because its segment was deleted is retried.
 //!
-//! Compaction reads only files. The tail may still hold records that an earlier run removed, and writing them again
-//! would undo that run.
+//! Compaction reads from files, never from the tail cache. The tail may still hold records that an earlier run removed,
+//! and writing them again would undo that run.
 
 mod swap;
 
@@ -62,8 +62,8 @@ impl std::fmt::Display for CompactError {
             Self::Io(error) => error.fmt(formatter),
             Self::NoSpace { needed, free } => write!(
                 formatter,
-                "not compacted: the disk has {free} bytes free, but {needed} are needed; free \
-                 some space, and the next run will continue"
+                "compaction stopped: the disk has {free} bytes free, but {needed} are needed; \
+                 free some space, and the next run will continue"
             ),
         }
     }
@@ -129,8 +129,8 @@ struct CompactionRun<'a> {
 pub struct RecordCount {
     /// The number of records.
     pub records: u64,
-    /// Whether `records` is exact. Otherwise it is an upper bound, because no compaction run has counted the records
-    /// since the low watermark last moved.
+    /// Whether `records` is exact. If no compaction run has counted the records since the low watermark last moved,
+    /// `records` is only an upper bound.
     pub is_exact: bool,
 }
 
@@ -294,8 +294,8 @@ impl CompactionRun<'_> {
     }
 
     /// Builds a map from the keys of the dirty range to their newest offsets, for as many keys as fit in memory.
-    /// Returns the map and the end of the range that it covers. Expired tombstones of the clean range may use at most
-    /// half of the map.
+    /// Returns the map and the end of the range that it covers. If the plan removes expired tombstones, those in the
+    /// clean range are added too, but may use at most half of the map.
     async fn build_offset_map(
         &mut self,
         plan: &CompactionPlan,

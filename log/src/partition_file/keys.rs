@@ -1,16 +1,16 @@
 //! The key index, which finds the latest record of a key without a scan.
 //!
-//! A task in the background class builds the index by following the high watermark like any other reader. Appends are
-//! therefore unaffected, and the index contains only visible records. The task records the latest offset of each key of
-//! the current segment in a [`KeyTable`]. Once the task has moved past a segment and that segment is closed, the table
-//! is written to the file `<base offset>.keys`, a map keyed by fingerprint ([`crate::index::pphm`]). A lookup first
-//! indexes the records that the task has not reached, then searches the tables and files, newest first.
+//! A background-priority task builds the index by following the high watermark like any other reader. Appends are
+//! therefore unaffected, and the index contains only visible records. For the current segment, the task stores the
+//! latest offset of each key in a [`KeyTable`]. Once the task has moved past a segment and that segment is closed, the
+//! table is written to the file `<base offset>.keys`, a map keyed by fingerprint ([`crate::index::pphm`]). A lookup
+//! first indexes the records that the task has not reached, then searches the tables and files, newest first.
 //!
 //! Every hit is verified: if the record at that offset has another key, the segment is scanned. A miss is trusted if
-//! the index bytes pass their checksum and the file's tag matches the segment, its generation and its end. A segment
-//! without a valid index file is scanned, the scan is counted, and the task rebuilds the index. A segment with
-//! unreadable records has no index. A lookup that does not find the key after those records reports the corruption,
-//! because the key may be among them.
+//! the index bytes pass their checksum and the file's tag matches the segment, its generation and its end. If a segment
+//! has no valid index file, the lookup scans the segment and counts the scan in the statistics, and the task rebuilds
+//! the index. A segment with unreadable records has no index. If a lookup does not find the key in the records that
+//! follow the unreadable ones, it reports the corruption, because the key may be in the unreadable records.
 //!
 //! Indexing keys at append time was rejected: it would decompress and decode every batch on the append path, and would
 //! have to roll back the index when a full disk rolls back appends.
@@ -152,7 +152,8 @@ impl PartitionKeyIndex {
         Rc::clone(self.tables.borrow().back().expect("the key index always has a table"))
     }
 
-    /// Returns the offset up to which visible records are in the tables, or in segments older than the tables.
+    /// Returns the offset up to which visible records have been indexed. They are in the tables, or in segments older
+    /// than the tables.
     fn end(&self) -> Offset {
         self.open_table().borrow().end()
     }
@@ -187,8 +188,8 @@ impl PartitionKeyIndex {
         self.without.borrow_mut().remove(&segment);
     }
 
-    /// Schedules another check of a segment's index file, if that can help. If this returns `true`, the caller must
-    /// wake the indexing task.
+    /// Schedules another check of a segment's index file, unless the first check is still to come or the segment cannot
+    /// be indexed. If this returns `true`, the caller must wake the indexing task.
     fn check_again(&self, segment: Offset) -> bool {
         let (first, end) = self.checked.get();
         let is_hopeless = self.without.borrow().contains(&segment);
@@ -243,9 +244,9 @@ impl Partition {
     }
 
     /// Returns the latest visible record with this key, which may be a tombstone, or `None` if the key has no record.
-    /// Records in Arrow batches have no keys. A lookup costs one read per segment searched, three more for each index
-    /// file that is not open, and one for the record. A segment without an index is scanned, and the scan is counted.
-    /// The future may be dropped at any time.
+    /// Records in Arrow batches have no keys. A lookup costs one read per segment searched, three more reads for each
+    /// index file that is not open, and one read for the record. A segment without an index is scanned, and the scan is
+    /// counted in the statistics. The future may be dropped at any time.
     ///
     /// # Errors
     /// Returns [`ReadError::NoKeyIndex`] if the index is disabled, and [`ReadError::Damaged`] if unreadable records may
@@ -253,9 +254,9 @@ impl Partition {
     pub async fn latest_by_key(&self, key: &[u8]) -> Result<Option<LatestKeyRecord>, ReadError> {
         let keys = self.keys()?;
         keys.count(|stats| stats.lookups += 1);
-        // Retention and compaction remove records during the search. Compaction removes a record when its key has a
-        // newer one. If the newer record was appended after the search started, the search misses both, so it must be
-        // retried.
+        // Retention and compaction may remove records during the search. For example, a newer record for the key is
+        // appended after the search starts, and compaction then removes the older one. The search misses both, so retry
+        // if any records were removed.
         let removed = || (self.watermarks().low, self.compaction_stats().replaced_segments);
         loop {
             let before = removed();
@@ -475,8 +476,8 @@ impl Partition {
     }
 }
 
-/// Removes the keys that an in-memory log has evicted. If the table is still nearly full, it drops half of its shards
-/// at once, because it would soon be full again.
+/// Removes the keys of records that an in-memory log has evicted. If the table is still nearly full, also drops half of
+/// its shards, because the table would otherwise soon be full again.
 fn make_room(table: &mut KeyTable, low: Offset) {
     let before = table.len();
     table.forget_below(low);

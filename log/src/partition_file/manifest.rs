@@ -10,8 +10,8 @@ use pyralog_runtime::{IoError, spawn_durable};
 use crate::manifest::{MANIFEST_NAME, Manifest};
 use crate::manifest_file;
 
-/// The manifest of an open partition. The state that it exposes is always on disk. A failed change may also be on disk,
-/// but takes effect only if it is repeated or recovery finds it.
+/// The manifest of an open partition. The state that it exposes is always on disk. A change that failed may have
+/// reached the disk too, but it takes effect only if it is repeated or if recovery reads it.
 pub(crate) struct ManifestStore {
     path: PathBuf,
     manifest: Rc<RefCell<Manifest>>,
@@ -32,8 +32,8 @@ impl ManifestStore {
 
     /// Applies `change` after all earlier updates, and resolves when the result is durable. `change` must handle any
     /// state that those updates leave. If the future is dropped, the change is either not applied or completes in the
-    /// background. A write in progress always finishes before the next update starts, so that it cannot overwrite that
-    /// update.
+    /// background. A write in progress always finishes before the next update starts, so an older write cannot
+    /// overwrite a newer update.
     ///
     /// # Errors
     /// Fails if the manifest cannot be written. The previous state then stays in effect until the partition is

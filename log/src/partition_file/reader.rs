@@ -3,8 +3,8 @@
 //! A read has these steps, in the order in which they appear in this file:
 //!
 //! 1. The state machine locates the records. If they are in memory, the read is complete.
-//! 2. Bytes of the segment are loaded from the disk or the object store until the headers show that the requested
-//!    records are included.
+//! 2. Bytes of the segment are loaded from the disk or the object store, until the batch headers show that the loaded
+//!    bytes include the requested records.
 //! 3. If the reader is sequential, its next read starts now, to keep the disk busy ([`ahead`]).
 //! 4. Checksums are verified, and the reader gets slices of the loaded bytes.
 
@@ -145,8 +145,8 @@ impl Partition {
     }
 
     /// Returns the location of the record at `from` in its segment file, or `None` if the record does not exist or is
-    /// not in a local file. The file's content up to `end` does not change until the file is deleted or recycled. A
-    /// recycled file has a different key.
+    /// not in a local file. The file's content up to `end` does not change until the file is deleted or recycled.
+    /// Recycling changes the file's stamp key.
     ///
     /// # Errors
     /// Fails if the file cannot be opened.
@@ -222,8 +222,8 @@ impl PartitionShell {
         }
     }
 
-    /// Reads the batches that match `target` from the plan's segment. The read is empty if the target is a time that no
-    /// record in the segment matches. If `reader` is sequential, its next block is read ahead.
+    /// Reads the batches that match `target` from the plan's segment. The read is empty if the target is a timestamp
+    /// that no record in the segment matches. If `reader` is sequential, its next block is read ahead.
     pub(super) async fn read_file(
         &self,
         files: &PartitionFiles,
@@ -249,8 +249,8 @@ impl PartitionShell {
             if let (Some(reader), Some(end)) = (&reader, loaded.end)
                 && reader.begin_next(end)
             {
-                // The read-ahead is submitted to the kernel only when the core next polls its rings. Yield now, because
-                // verification occupies the core for a millisecond.
+                // The read-ahead is submitted to the kernel only when the core next polls its rings. Yield so that this
+                // happens now, because the verification that follows occupies the core for a millisecond.
                 yield_now().await;
             }
             let (slices, offsets) = match loaded.walk.verifying().walk_pieces(&loaded.pieces) {
@@ -264,7 +264,8 @@ impl PartitionShell {
                 WalkOutcome::Nothing if matches!(target, ReadTarget::Time(_)) => {
                     (Vec::new(), plan.limit..plan.limit)
                 }
-                // The object store may have replaced a corrupt file since the block was read ahead.
+                // The block was read ahead, and a corrupt file may since have been replaced by its copy in the object
+                // store, so read again.
                 _ if is_ahead => continue,
                 _ if loaded.segment.handle.should_retry_read(&mut is_again) => continue,
                 WalkOutcome::Damaged(at, end) => return Err(self.damaged(&loaded, at, end)),
@@ -351,8 +352,8 @@ impl PartitionShell {
         WalkContext { key, opening: opening_of(files, plan), holes }
     }
 
-    /// Records and logs the corruption that a walk found. The corrupt range is either one batch, or extends to the next
-    /// index entry that is visible to readers.
+    /// Stores and logs the corrupt range that a walk found. The range is either one batch, or extends to the next index
+    /// entry that is visible to readers.
     fn damaged(
         &self,
         loaded: &LoadedBlock,
@@ -393,9 +394,9 @@ fn damaged(offsets: Range<Offset>) -> ReadError {
     ReadError::Damaged { offsets }
 }
 
-/// Drops the cached handle of a closed segment whose idle file could not be reopened because another file now has its
-/// name. Returns whether it did so. The caller then opens the file by name again, because it may be a restored copy of
-/// the same segment.
+/// Handles a closed segment whose idle file could not be reopened because another file now has its name. Drops the
+/// segment's cached handle, and returns whether it did. The caller then opens the new file by name, because that file
+/// may be a restored copy of the same segment.
 fn drop_stale_handle(files: &PartitionFiles, plan: &FilePlan, error: &ReadError) -> bool {
     let is_lost = matches!(error, ReadError::Io(error) if error.operation() == REOPEN);
     is_lost && plan.closed.is_some() && files.readers.forget(plan.segment)

@@ -1,9 +1,9 @@
 //! The replica operations of a partition: epochs, the leader's batches, the commit point, and truncation.
 //!
 //! Three facts are stored in the manifest before they take effect: the highest sealed epoch, the start offset of each
-//! epoch, and a pending truncation. Recovery performs the truncation, because it must be able to finish an interrupted
-//! one anyway: the manifest records the new end, and the partition is closed and reopened. Only a former leader or its
-//! followers have records to truncate after a failover, so no client waits for this.
+//! epoch, and a pending truncation. To truncate, the new end is stored in the manifest, and the partition is closed and
+//! reopened. Recovery then performs the truncation, because it must be able to finish an interrupted one anyway. No
+//! client waits for this, because after a failover only a former leader or its followers have records to truncate.
 
 use std::rc::Rc;
 
@@ -51,8 +51,8 @@ impl Partition {
     }
 
     /// Returns the durability level that replicas must reach before the leader advances the commit point: the log's
-    /// level, or a higher one that a pending append requested. Records from before the leader's epoch must be synced,
-    /// because appends to earlier leaders may have requested that.
+    /// level, or a higher one that a pending append requested. While records from earlier epochs are uncommitted, the
+    /// level is `synced`, because their appends may have requested it.
     #[must_use]
     pub fn level_wanted(&self) -> Durability {
         let began = self.shell.files.as_ref().map(|files| files.manifest.get().epoch_began());
@@ -64,8 +64,8 @@ impl Partition {
     }
 
     /// Returns whether this replica has every record that it ever acknowledged. With a durability below `synced`, a
-    /// crash may have lost some. The replica's [`Self::history`] then must not be used in an election until the replica
-    /// has caught up with the end of a leader's log.
+    /// crash may have lost some. If this returns false, the replica's [`Self::history`] must not be used in an election
+    /// until the replica has caught up with the end of a leader's log.
     #[must_use]
     pub fn has_all_acknowledged_records(&self) -> bool {
         self.reached(Durability::Memory) >= self.shell.complete_from.get()
@@ -96,8 +96,8 @@ impl Partition {
         history
     }
 
-    /// Returns the [`Self::history`] to send to followers, with `low` rounded down to a batch boundary. The log may
-    /// have been truncated inside a batch, but a follower can only restart its log with a whole batch.
+    /// Returns the [`Self::history`] to send to followers, with `low` rounded down to a batch boundary. The low
+    /// watermark may be inside a batch, but a follower can only restart its log with a whole batch.
     pub async fn history_for_followers(&self) -> History {
         let mut history = self.history();
         let first = {
@@ -114,8 +114,9 @@ impl Partition {
         history
     }
 
-    /// Returns whether this replica may be missing producer sessions. This is the case if it has no local records,
-    /// because the sessions' records may have been deleted before its log started, or may be in the object store.
+    /// Returns whether this replica may be missing producer sessions, because it has no local records to rebuild them
+    /// from. The sessions' records may have been deleted before this replica's log started, or may be in the object
+    /// store.
     #[must_use]
     pub fn may_lack_sessions(&self) -> bool {
         let Watermarks { low, end, .. } = self.watermarks();
@@ -175,19 +176,21 @@ impl Partition {
     }
 
     /// Makes this replica the leader of `epoch`. It then accepts appends and acknowledges them once they are committed.
-    /// A replica leads an epoch only once, because after a restart it may have lost records that its followers have. If
-    /// the future is dropped, the replica is idle.
+    /// A replica cannot lead the same epoch twice, because after a restart it may have lost records that its followers
+    /// have. If the future is dropped, the replica is idle.
     ///
     /// # Errors
     /// Fails if this or a later epoch is sealed, or if the disk fails. After a disk failure, the replica is idle.
     pub async fn lead(&self, epoch: Epoch) -> Result<(), ReplicaError> {
         let change = self.begin_role_change(epoch, previous_epoch(epoch)).await?;
         self.stand_down();
-        // The log no longer grows. Once it is synced, a full disk cannot shrink it either.
+        // Fix the epoch's start offset. The replica is idle, so the log cannot grow. Once the log is synced, a full
+        // disk cannot shrink it either.
         self.flush(Durability::Synced).await?;
         let start = self.watermarks().end;
         let add = |replica: &mut ReplicaState, _: &mut Offset| {
-            // Drop the epochs that have no record here: either none was appended, or this replica was lagging.
+            // Drop the epochs that have no record on this replica: either nothing was appended in them, or this replica
+            // was lagging.
             replica.epochs.retain(|known| known.start < start);
             if replica.epochs.len() == EPOCHS_MAX {
                 replica.epochs.remove(0);
@@ -200,10 +203,10 @@ impl Partition {
         Ok(())
     }
 
-    /// Makes this replica a follower in `epoch`, and truncates the records that the leader does not have. If the log
-    /// ends before the leader's low watermark, or before the end of the records in the object store, it restarts at
-    /// that offset. Returns the partition to use from now on, because truncation closes and reopens it. If the future
-    /// is dropped, the replica is idle or closed.
+    /// Makes this replica a follower in `epoch`, and truncates the records that the leader does not have. If the local
+    /// log ends before the leader's low watermark, or before the end of the records in the object store, the log
+    /// restarts at that later offset. Returns the partition handle to use from now on, because truncation closes and
+    /// reopens the partition. If the future is dropped, the replica is idle or closed.
     ///
     /// # Errors
     /// Fails if this or a later epoch is sealed, in which case the replica is unchanged. Also fails if the replica has
@@ -212,7 +215,7 @@ impl Partition {
     ///
     /// # Panics
     /// Panics if `epoch` is not the newest epoch in `leader`.
-    #[must_use = "it does nothing until it is awaited"]
+    #[must_use = "the future does nothing until it is awaited"]
     pub fn follow<'a>(
         &'a self,
         epoch: Epoch,
@@ -227,8 +230,8 @@ impl Partition {
                 if self.has_all_acknowledged_records() { Offset::ZERO } else { leader.end };
             let newest = leader.epochs.last().map(|newest| newest.epoch);
             assert_eq!(newest, Some(epoch), "the history must come from the leader of this epoch");
-            // All local records of this epoch came from this leader, whose log may have grown since it reported its
-            // history.
+            // Ignore the leader's reported end offset, because its log may have grown since. All local records of this
+            // epoch came from this leader.
             let leader = &History { end: Offset::MAX, ..leader.clone() };
             let (common, end) = (self.history().common_end(leader), self.watermarks().end);
             // The log restarts if every record that it shares with the leader has been deleted or is in the object
@@ -292,10 +295,10 @@ impl Partition {
         Ok(end)
     }
 
-    /// Advances the commit point to `offset`, a batch boundary, or to the end of the log if that is lower. Acknowledges
-    /// the appends that are now committed. The leader of `epoch` reports `offset` once enough followers have all
-    /// records below it. An offset below the start of the epoch is ignored: until the followers have reached that
-    /// start, a replica with records of a later epoch could still become the leader.
+    /// Advances the commit point to `offset`, or to the end of the log if that is lower, and acknowledges the appends
+    /// that are now committed. `offset` must be a batch boundary. The leader of `epoch` reports it once enough
+    /// followers have all records below it. An offset below the start of the epoch is ignored: until the followers have
+    /// reached that start, a replica with records of a later epoch could still become the leader.
     ///
     /// # Errors
     /// Fails if the partition is not a leader or follower in this epoch.
@@ -310,9 +313,9 @@ impl Partition {
         Ok(())
     }
 
-    /// Records that every in-sync replica has all records below `offset`, as reported by the leader of `epoch`, and
-    /// acknowledges the appends that wait for this. Call it before [`Self::commit`], so that no append is acknowledged
-    /// based on a value from an earlier epoch.
+    /// Stores the offset below which every in-sync replica has all records, as reported by the leader of `epoch`.
+    /// Acknowledges the appends that wait for all in-sync replicas. Call this method before [`Self::commit`], so that
+    /// no append is acknowledged based on a value from an earlier epoch.
     pub fn note_in_sync_offset(&self, epoch: Epoch, offset: Offset) {
         let answers = self.leads(epoch)
             && self.shell.machine.borrow_mut().set_fully_replicated_offset(offset);
@@ -435,8 +438,8 @@ pub(super) fn init_replica_state(config: &PartitionConfig, opened: &mut Recovere
     }
 }
 
-/// Returns the end offset that a newly opened partition must reach before it is certain to have every record that it
-/// ever acknowledged.
+/// For a newly opened partition, returns the offset that its log must reach before the replica is certain to have every
+/// record that it ever acknowledged.
 pub(super) fn complete_from(
     config: &PartitionConfig,
     files: Option<&PartitionFiles>,

@@ -23,8 +23,9 @@ impl Partition {
     ///
     /// # Errors
     /// Fails if `offset` is above the high watermark, the partition is poisoned or closed, or the disk fails. The low
-    /// watermark is then unchanged. After a disk failure, however, a restart may find it raised.
-    #[must_use = "it does nothing until it is awaited"]
+    /// watermark is then unchanged. After a disk failure, however, the new low watermark may still take effect at the
+    /// next restart.
+    #[must_use = "the future does nothing until it is awaited"]
     pub fn truncate_before(
         &self,
         offset: Offset,
@@ -52,8 +53,8 @@ impl Partition {
     /// Fails in the same cases as [`Self::truncate_before`].
     pub async fn permit_truncation(&self, offset: Offset) -> Result<(), TruncateError> {
         let marks = self.watermarks();
-        // A follower may not yet have the outcome of transactions that its leader has already deleted, so its limit is
-        // the commit point.
+        // A follower may not yet know the outcome of transactions whose records its leader has already deleted. A
+        // follower may therefore delete up to the commit point.
         let is_follower = self.shell.machine.borrow().role() == Role::Follower;
         if offset > if is_follower { self.committed() } else { marks.high } {
             return Err(TruncateError::OutOfRange { low: marks.low, high: marks.high });
@@ -89,7 +90,7 @@ impl Partition {
     }
 
     /// Returns the offset below which records may be deleted automatically. Unsynced records and the active segment are
-    /// kept. If the log has proofs, so are the records that no published checkpoint covers.
+    /// kept. If the log has proofs, records that no published checkpoint covers are kept too.
     #[must_use]
     pub fn removable_until(&self) -> Offset {
         let until = self.shell.machine.borrow().removable_until();
@@ -109,13 +110,13 @@ impl Partition {
 
     /// Deletes the oldest segments while [`Life::retention`] is exceeded, and any segments that truncation left without
     /// records. Returns the number of deleted records. Does nothing for an in-memory log, which has a memory budget and
-    /// a time to live instead. In a replicated partition the leader applies retention, and has the other replicas
-    /// delete the [`Self::overdue`] records first. The future may be dropped at any time.
+    /// a time to live instead. In a replicated partition, the leader drives retention, and first tells the other
+    /// replicas to delete the [`Self::overdue`] records. The future may be dropped at any time.
     ///
     /// # Errors
     /// Fails if the manifest cannot be written or files cannot be deleted. Leftover files are deleted when the
     /// partition is next opened.
-    #[must_use = "it does nothing until it is awaited"]
+    #[must_use = "the future does nothing until it is awaited"]
     pub fn apply_retention(&self, now: Timestamp) -> crate::Boxed<'_, Result<u64, TruncateError>> {
         Box::pin(async move {
             let shell = &self.shell;
@@ -189,8 +190,8 @@ impl PartitionShell {
 
 impl PartitionFiles {
     /// Updates the manifest so that the files of `segments` can be deleted. This is how a full disk regains space, so
-    /// the update must not fail for lack of space. If the disk is full, it deletes the recycled files, the disk space
-    /// reserve and the rebuildable indexes of these segments, then retries.
+    /// the update must not fail for lack of space. If the disk is full, this function deletes the recycled files, the
+    /// disk space reserve and the rebuildable indexes of these segments, then retries.
     pub(super) async fn update_to_free<T>(
         &self,
         segments: &[Offset],

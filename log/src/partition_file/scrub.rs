@@ -46,10 +46,9 @@ struct SegmentScrubResult {
 impl Partition {
     /// Verifies every local closed segment, oldest first, throttled by `pace`. It checks commit marks, batch headers
     /// and batch bodies. If the log has proofs, the batch hashes must also match the segment's Merkle root. New
-    /// corruption is logged once and reported to readers from then on, also after a restart. A corrupt segment that has
-    /// a copy in the object store is read from there from then on. A segment that cannot be read is reported as
-    /// entirely corrupt, but readers still try to read it. Does nothing for an in-memory partition. The future may be
-    /// dropped at any time.
+    /// corruption is logged once, and is reported to readers even after a restart. If a corrupt segment has a copy in
+    /// the object store, later reads use that copy. A segment that cannot be read is reported as entirely corrupt, but
+    /// readers still try to read it. Does nothing for an in-memory partition. The future may be dropped at any time.
     ///
     /// # Errors
     /// Fails if the partition closes before the pass completes.

@@ -10,8 +10,8 @@ use crate::ids::{Epoch, Offset};
 use crate::partition::{AppendError, PartitionPhase, Role};
 
 impl Partition {
-    /// Returns a listener for the writer's next step or the replica's next role change. One step covers all records
-    /// that accumulated during the previous write, so there is not one notification per append.
+    /// Returns a listener that is notified at the writer task's next step or the replica's next role change. One step
+    /// covers all records that accumulated during the previous write, so several appends may share one notification.
     pub fn stepped(&self) -> Listener {
         self.shell.stepped.listen()
     }
@@ -22,8 +22,8 @@ impl Partition {
         self.shell.machine.borrow().lacks_space()
     }
 
-    /// Returns the offset after the last record that is written or being written. [`Self::read_appended`] returns those
-    /// records without copying, but has to copy records in pending write groups.
+    /// Returns the offset after the last record that is written or being written. [`Self::read_appended`] returns the
+    /// records below this offset without copying, but has to copy those in pending write groups.
     #[must_use]
     pub fn submitted_end(&self) -> Offset {
         self.shell.machine.borrow().submitted_end()

@@ -360,7 +360,8 @@ fn an_idle_partition_marks_its_last_group_and_then_rests() {
         }
         assert_eq!(partition.shell.machine.borrow().reached(Durability::Synced).get(), 1);
         assert_eq!(partition.stats().syncs, 1);
-        // The mark records that the record was synced, so from now on its loss is corruption and not a torn write.
+        // The commit mark declares the record synced, so from now on losing the record counts as corruption, not as a
+        // torn write.
         let copy = bench.crashed(true).await;
         let (second, report) = copy.open().await;
         assert_eq!((report.end.get(), report.cut), (1, None));
@@ -410,7 +411,8 @@ fn a_partition_poisoned_under_a_write_answers_refuses_reads_on_and_closes() {
         });
         task.await.unwrap();
         assert_eq!(pending.await.unwrap(), Err(AppendError::Poisoned(fault)));
-        // The write succeeds after the failure, and must have no effect. It shares the file handle until it completes.
+        // The write succeeds after the sync failure, and must have no effect. The write holds a reference to the file
+        // handle until it completes, so wait for that reference to be dropped.
         let head = &partition.shell.files.as_ref().unwrap().head;
         while Rc::strong_count(&head.borrow()) > 1 {
             pyralog_runtime::yield_now().await;

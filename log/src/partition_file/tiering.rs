@@ -1,10 +1,11 @@
 //! Tiering: uploads closed segments to the object store, deletes their local files, and eventually deletes the objects.
 //!
-//! The steps always run in the same order, so that a crash at any point leaves at most objects that no manifest lists:
+//! The steps always run in the same order, so that the worst result of a crash at any point is an object that no
+//! manifest lists:
 //!
-//! 1. The segment is read, verified and uploaded. Then the object is completed, its length is checked, and the manifest
-//!    lists it. Later, the length is checked again, the manifest marks the segment as no longer local, and the local
-//!    file is deleted.
+//! 1. The segment is read, verified and uploaded. Then the upload is completed, the object's length is checked, and the
+//!    object is added to the manifest. Later, the length is checked again, the manifest marks the segment as no longer
+//!    local, and the local file is deleted.
 //!
 //! Deletion uses the reverse order: the object is removed from the manifest, then from the store. A sweep finds
 //! orphaned objects: it lists the partition's prefix and deletes sufficiently old objects that are not in the manifest.
@@ -138,11 +139,11 @@ pub(super) struct TieringState {
     /// The objects that were removed from the manifest and must still be deleted. If a crash loses this list, the sweep
     /// finds them.
     gone: RefCell<Vec<RemoteSegment>>,
-    /// The epoch of the last sweep and the time when the next one is due. A sweep is also due when this replica leads a
-    /// new epoch.
+    /// The epoch of the last sweep and the time when the next one is due. A sweep is also due when this replica becomes
+    /// the leader of a new epoch.
     swept: Cell<Option<(Epoch, Monotonic)>>,
-    /// Whether the object store is known to have no orphaned objects of this partition. This is false after a start
-    /// even if the log is not tiered: it may have been tiered before, and an earlier run may have left objects to
+    /// Whether the object store is known to have no orphaned objects of this partition. This is false after a restart
+    /// even if the log is not tiered now, because it may have been tiered in an earlier run that left objects to
     /// delete.
     is_tidy: Cell<bool>,
     /// The start time of the last upload. An upload may complete in the store long after this node has abandoned it.
@@ -158,10 +159,10 @@ pub(super) struct TieringState {
 }
 
 impl Partition {
-    /// Runs one tiering round, and returns whether more segments wait to be uploaded. A round uploads the oldest closed
-    /// segment that is not in the object store, deletes the local files of uploaded segments that exceed local
-    /// retention, deletes the objects of removed segments, and occasionally sweeps. I/O is throttled by `pace`. The
-    /// future may be dropped at any time.
+    /// Runs one tiering round, and returns whether more segments are waiting to be uploaded. A round uploads the oldest
+    /// closed segment that is not in the object store. It then deletes the local files of uploaded segments that exceed
+    /// local retention, and the objects of removed segments. Occasionally it also sweeps for orphaned objects. I/O is
+    /// throttled by `pace`. The future may be dropped at any time.
     ///
     /// # Errors
     /// Returns the error of a failed step after the other steps have been tried. After an object store failure, tiering
@@ -227,8 +228,8 @@ impl Partition {
     }
 }
 
-/// Returns whether the manifest lists exactly this segment in the object store. In a replicated partition, returns
-/// whether objects cover its records.
+/// Returns whether the object store has this segment. In an unreplicated partition, the manifest must list exactly this
+/// segment. In a replicated partition, it is enough that the listed objects cover the segment's records.
 fn is_stored(manifest: &Manifest, closed: &ClosedSegment) -> bool {
     if manifest.replica.is_some() {
         return manifest.stores(&(closed.base.max(manifest.low)..closed.end));
@@ -321,9 +322,9 @@ impl PartitionShell {
         closed.find(|closed| !is_stored(&manifest, closed) && has_aborted(closed)).copied()
     }
 
-    /// Returns the oldest closed segment that is ready for upload. A corrupt segment is skipped, so that the corruption
-    /// does not become permanent. So is a segment that is not yet committed. A segment with aborted records is skipped
-    /// too, because replicas that read the object could not identify those records.
+    /// Returns the oldest closed segment that is ready for upload. Corrupt segments are skipped, so that the corruption
+    /// does not become permanent. Segments that are not yet committed are skipped too. So are segments with aborted
+    /// records, because a replica that reads the object could not tell which records were aborted.
     fn next_upload(&self, files: &PartitionFiles) -> Option<ClosedSegment> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let is_full = manifest.remote.len() >= REMOTE_SEGMENTS_MAX;
@@ -493,8 +494,8 @@ impl PartitionShell {
         let age = i64::try_from(ORPHAN_AGE_MIN.as_micros()).unwrap_or(i64::MAX);
         let oldest = Timestamp::new(time::unix_us().saturating_sub(age));
         let (mut orphans, mut is_tidy) = (Vec::new(), true);
-        // Delete only objects of earlier epochs. Objects of this epoch may still be agreed on, and later ones belong to
-        // another leader.
+        // Delete only objects of earlier epochs. The replicas may still agree on objects of this epoch, and objects of
+        // later epochs belong to another leader.
         let is_earlier = |name: &ObjectName| name.epoch < epoch.max(Epoch::new(1));
         let looked = tier.list(&prefix, |object| {
             let is_stage = object.key.contains('#');
@@ -546,8 +547,8 @@ impl PartitionFiles {
         manifest.remote.drain(..gone).collect()
     }
 
-    /// Queues objects that were removed from the manifest for deletion in the next round. In a replicated partition,
-    /// objects are instead deleted once the replicas have agreed to remove them.
+    /// Takes objects that were removed from the manifest, and queues them for deletion in the next round. In a
+    /// replicated partition, objects are instead deleted once the replicas have agreed to remove them.
     pub(super) fn queue_object_deletion(&self, gone: Vec<RemoteSegment>) {
         let has_replicas = self.manifest.get().replica.is_some();
         if self.tier.is_some() && !gone.is_empty() && !has_replicas {

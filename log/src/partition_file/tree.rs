@@ -1,17 +1,18 @@
-//! Maintains the Merkle tree of an open partition. A task in the background class hashes the synced records.
+//! Maintains the Merkle tree of an open partition. A background-priority task hashes the synced records.
 //!
 //! Hashing never delays an acknowledgement. The task reads synced records like any other reader, from the tail if
-//! possible, and keeps the new nodes in memory until the next checkpoint. The tail has an extra allowance for unhashed
-//! records, so that even a small tail avoids reading them back. Records beyond that allowance are evicted and read from
-//! the file. If a CPU is spare, a pool thread hashes sufficiently large reads in place. Otherwise the core hashes them
-//! in chunks and yields between chunks. A checkpoint writes and syncs the nodes, then writes the state file with the
-//! peaks, the statement and the signature, and only then is published. A crash at any point leaves the previous
-//! checkpoint, and the task rehashes the later records: at most one interval plus its lag.
+//! possible, and keeps the new nodes in memory until the next checkpoint. The tail may use extra memory for unhashed
+//! records, so that even with a small tail they need not be read back from disk. Records beyond that allowance are
+//! evicted and read from the file. If a CPU is spare, a pool thread hashes sufficiently large reads in place. Otherwise
+//! the core hashes them in chunks and yields between chunks. To create a checkpoint, the task writes and syncs the
+//! nodes, and then writes the state file with the peaks, the statement and the signature. Only then is the checkpoint
+//! published. After a crash at any point, the previous checkpoint is still valid, and the task rehashes the later
+//! records. These are the records of at most one checkpoint interval, plus the task's lag.
 //!
-//! The writer wakes an idle task when a write group has been written. Otherwise it wakes the task only when enough data
-//! for a pool thread has accumulated, or 1 MiB if the core does the hashing. A wake-up per group would cost the core
-//! more than hashing small groups. Records that arrive while a thread is hashing are handled by the next job or at the
-//! next checkpoint.
+//! If the hashing task is idle, the writer wakes it after each write group. If the task already has work scheduled, the
+//! writer wakes it only when enough data has accumulated: enough for a job on a pool thread, or 1 MiB if the core does
+//! the hashing. A wake-up for every group would cost the core more than hashing small groups does. Records that arrive
+//! while a thread is hashing are handled by the next job or at the next checkpoint.
 
 mod hashing;
 mod nodes;
@@ -57,8 +58,8 @@ const _: () = assert!(SYNC_WAIT.as_millis() < UNSYNCED_AGE_MAX.as_millis());
 /// The backoff after a failed file system call.
 const FAILED_WAIT: Duration = Duration::from_secs(5);
 
-/// The Merkle tree of a partition. Invariant: `published` and all of its nodes are on stable storage, and the frontier
-/// extends it unless the nodes are being rebuilt.
+/// The Merkle tree of a partition. Invariant: `published` and all of its nodes are on stable storage. The frontier
+/// extends the published tree, unless the nodes are being rebuilt.
 pub(super) struct Tree {
     proofs: Proofs,
     grown: RefCell<TreeProgress>,
@@ -104,8 +105,8 @@ enum Rebuild {
 }
 
 impl TreeProgress {
-    /// Returns whether the published checkpoint is known, or can never be known. After an I/O error it is still
-    /// undecided, because the files are read again.
+    /// Returns whether the published checkpoint is known, or can never be known. An I/O error does not decide this,
+    /// because the files will be read again.
     const fn is_decided(&self) -> bool {
         match self.fault {
             Some(TreeFault::Io(_)) | None => self.is_open,
@@ -162,7 +163,8 @@ impl Tree {
         self.due.notify_all();
     }
 
-    /// Returns the offset below which every record is in a published tree and is not needed to rebuild its nodes.
+    /// Returns the end offset of the published tree. Returns zero while the nodes are being rebuilt, because the
+    /// rebuild needs the records.
     fn published_end(&self) -> Offset {
         let told = self.told.get().filter(|_| self.grown.borrow().rebuild.is_none());
         told.map_or(Offset::ZERO, |told| told.checkpoint.end_offset)
@@ -209,9 +211,9 @@ impl Partition {
         })
     }
 
-    /// Creates a new checkpoint if the newest one is older than `age`. For a log that is not growing, the checkpoint's
-    /// time shows that nothing was appended until then. Resolves when the checkpoint is published or cannot be created.
-    /// The future may be dropped.
+    /// Creates a new checkpoint if the newest one is older than `age`. If the log is not growing, the new checkpoint
+    /// shows that nothing was appended up to its timestamp. Resolves when the checkpoint is published or cannot be
+    /// created. The future may be dropped.
     pub async fn refresh_checkpoint(&self, age: Duration) {
         let Some(tree) = &self.shell.tree else { return };
         let is_old = |published: &PublishedCheckpoint| {
@@ -380,7 +382,7 @@ fn is_partition_closing(shell: &PartitionShell) -> bool {
     matches!(shell.machine.borrow().phase(), PartitionPhase::Closing | PartitionPhase::Closed)
 }
 
-/// Returns whether some appended records are not hashed yet, and will be once they are synced.
+/// Returns whether some appended records still have to be hashed once they are synced.
 fn is_behind(shell: &PartitionShell, tree: &Tree) -> bool {
     let end = shell.machine.borrow().locally_committable_end();
     end.get() > tree.grown.borrow().frontier.records()
@@ -409,7 +411,8 @@ async fn write_nodes(tree: &Tree, end: &mut NodeAppendPosition) -> Result<(), Io
     Ok(())
 }
 
-/// Writes the pending nodes if they have reached their limit. Returns whether there is room for more.
+/// Writes the pending nodes to the file if their number has reached the limit. Returns whether there is room for more
+/// nodes.
 async fn make_room(tree: &Tree, end: &mut NodeAppendPosition) -> Result<bool, TreeFault> {
     if tree.grown.borrow().pending.len() < MERKLE_PENDING_NODES_MAX {
         return Ok(true);
@@ -471,8 +474,8 @@ fn failed(error: IoError) -> TreeFault {
     TreeFault::Io(StorageFault::from(&error))
 }
 
-/// Builds the tree state for all records hashed so far. The time of its checkpoint is later than that of the previous
-/// checkpoint.
+/// Builds the tree state for all records hashed so far. The new checkpoint's timestamp is always later than that of the
+/// previous checkpoint.
 fn next_state(shell: &PartitionShell, tree: &Tree) -> TreeState {
     let grown = tree.grown.borrow();
     let before = grown.published.as_ref().map(|state| state.published.checkpoint);

@@ -118,8 +118,8 @@ fn fail(shell: &PartitionShell, error: &IoError, full: bool) {
             let (from, to) = (lost.start, lost.end);
             tracing::error!(
                 %log, %partition, %from, %to,
-                "records that were acknowledged from memory cannot be written: copy them now, \
-                 because they are lost when the server stops"
+                "records that were acknowledged from memory cannot be written to disk: copy them \
+                 elsewhere now, because they will be lost when the server stops"
             );
         }
         shell.changed.notify_all();
@@ -170,7 +170,7 @@ impl PartitionShell {
         )
     }
 
-    /// Handles the failure of a write or sync of the segment that ran outside the writer task.
+    /// Handles a segment write or sync that failed outside the writer task.
     pub(super) fn handle_background_io_error(&self, error: &IoError) {
         if !self.is_closed_or_poisoned() {
             fail(self, error, false);
@@ -191,8 +191,8 @@ async fn roll(shell: &Rc<PartitionShell>, files: &PartitionFiles, base: Offset) 
             shell.checkpoint_position.set(0);
             shell.finish_segment(closed, index, before);
         }
-        // The new segment is unused, so the state of the disk is known once its file is removed. If the file remained,
-        // recovery would assume that the old segment ends where the new one starts.
+        // The new segment is still unused, so deleting its file returns the disk to a known state. If the file
+        // remained, recovery would assume that the old segment ends where the new one starts.
         Err(error) => match remove_partial_segment(files, base).await {
             Ok(()) => fail(shell, &error, true),
             Err(error) => fail(shell, &error, false),

@@ -1,9 +1,9 @@
-//! Adoption: rewrites the end of the log to stable storage before recovery promises that it is durable.
+//! Adoption: rewrites the end of the log to stable storage before recovery declares it durable.
 //!
-//! The data that a scan finds after the last promise is only known to be readable. If the process ended between a write
-//! and its sync, a new sync would make the data durable. But if a sync failed, the kernel may treat the pages as clean:
-//! no later sync writes them, and a power failure loses data that was readable until then. Only rewriting the data
-//! covers both cases.
+//! After the last position that is known to be synced, the scanned data is readable but not necessarily durable. If the
+//! process ended between a write and its sync, a new sync would make the data durable. But if a sync failed, the kernel
+//! may treat the pages as clean: no later sync writes them, and a power failure loses data that was readable until
+//! then. Only rewriting the data covers both cases.
 //!
 //! A second scan rereads the bytes and must find the same write groups as the first. The bytes are then written back to
 //! the same position. A faulty second read therefore cannot overwrite correct data, and a torn write only mixes
@@ -39,8 +39,8 @@ impl fmt::Debug for BlockRewrite {
     }
 }
 
-/// The state machine that rewrites the end of a log. Invariant: `bytes` belongs at `position` and has been verified,
-/// except for the part that is known to be durable.
+/// The state machine that rewrites the end of a log. Invariant: `bytes` belongs at `position`, and each of its bytes
+/// has been verified or is already known to be durable.
 #[derive(Debug)]
 pub(crate) struct Adoption {
     scan: Scan,
@@ -91,7 +91,7 @@ impl Adoption {
     /// Consumes the bytes that [`Self::need`] requested.
     ///
     /// # Errors
-    /// Fails if the bytes differ from those of the first scan. None of them has been or will be written.
+    /// Fails if the bytes differ from those of the first scan. The differing bytes are never written.
     pub(crate) fn supply(&mut self, bytes: &[u8]) -> Result<(), SegmentChanged> {
         self.bytes.extend_from_slice(bytes);
         if self.lead > 0 {

@@ -1,7 +1,7 @@
 //! The recovery scan of one segment: requests bytes, verifies write groups, and applies the decision table.
 //!
 //! The scan does no I/O: [`Scan::need`] returns the byte range that it needs next, and [`Scan::supply`] consumes those
-//! bytes. The same code therefore scans byte vectors in tests and files in the shell. It reports its findings as
+//! bytes. The same code therefore scans byte vectors in tests and files in production. It reports its findings as
 //! [`ScanEvent`]s in file order.
 
 use std::collections::VecDeque;
@@ -102,8 +102,8 @@ pub(crate) struct ScanEnd {
     pub(crate) vouched: DurablePoint,
     /// Whether synced records before `offset` are lost. If so, the log must continue in a new segment.
     pub(crate) lost: bool,
-    /// The replacement mark for the last write group, if the log was truncated inside that group. It covers only the
-    /// remaining batches, and must be written over the mark in the file.
+    /// A replacement commit mark for the last write group, if the log was truncated inside that group. The new mark
+    /// covers only the remaining batches, and must be written over the old mark in the file.
     pub(crate) shortened: Option<Mark>,
 }
 
@@ -171,8 +171,8 @@ pub(crate) struct Scan {
     spoken: Offset,
     /// The position of the last valid commit mark, once a search has covered the whole file.
     last_mark: Option<FilePosition>,
-    /// The accepted marks, starting with the last one before which all data is known to be durable. There are as many
-    /// as there are write groups between two syncs.
+    /// The accepted commit marks that may not be durable yet. The first entry is the last mark before which all data is
+    /// known to be durable. The queue holds about one entry per write group between two syncs.
     doubted: VecDeque<DurablePoint>,
     shortened: Option<Mark>,
     state: State,
@@ -234,7 +234,7 @@ impl Scan {
         }
     }
 
-    /// Returns the commit mark at the current position, if it continues the chain of write groups.
+    /// Returns the commit mark at the current position, if the mark continues the chain of write groups.
     fn chained(&self, bytes: &[u8]) -> Option<Mark> {
         let mark = self.decode_valid_mark(bytes, self.position)?;
         let in_turn =
@@ -313,7 +313,7 @@ impl Scan {
             crc = crc32c::crc32c_append(crc, batch.header_bytes());
             let end = position.plus(header.total_len() as u64);
             if shortened.is_some() {
-                // The batch is part of the write group but not of the log, which was truncated before it.
+                // The log was truncated inside this write group, before this batch, so skip the batch.
             } else if batch.verify().is_ok() {
                 events.push(ScanEvent::Batch { header, position });
             } else {
@@ -352,8 +352,9 @@ impl Scan {
         self.state = State::Mark;
     }
 
-    /// Drops each doubted mark whose successor has only synced records before it. A mark without records needs no
-    /// promise of its own, because an incarnation syncs each such mark and writes no further mark after a failure.
+    /// Drops marks from the front of `doubted` while all records before the next mark are known to be synced. A mark
+    /// without records needs no separate proof that it is durable: an incarnation syncs each such mark, and writes no
+    /// further mark after a failure.
     fn drop_durable_marks(&mut self) {
         while self.doubted.get(1).is_some_and(|mark| mark.offset <= self.promised) {
             self.doubted.pop_front();
@@ -403,7 +404,8 @@ impl Scan {
         }
     }
 
-    /// Returns the valid commit mark at `position`, after the stop, if it can be part of this segment.
+    /// Returns the valid commit mark at `position`, if it can be part of this segment. `position` is after the point
+    /// at which the scan stopped.
     fn later(&self, bytes: &[u8], position: FilePosition) -> Option<Mark> {
         let mark = self.decode_valid_mark(bytes, position)?;
         let inside = self.subject.last || mark.base_offset <= self.promised;

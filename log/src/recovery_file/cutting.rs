@@ -1,10 +1,10 @@
 //! Truncates the synced end of a log whose replicas agreed that it is shorter.
 //!
-//! The manifest records the truncation until it is complete, so each step is idempotent. The segment that contains the
+//! The truncation stays in the manifest until it is complete, so each step is idempotent. The segment that contains the
 //! truncation point is scanned as if another segment followed, so the data after that point counts as leftover. If a
-//! write group spans the point, a one-sector write replaces its mark with one for the remaining batches. The next
-//! incarnation then starts there, as it does after a torn write. Its higher number distinguishes new groups from the
-//! old ones that they overwrite.
+//! write group spans the point, a one-sector write replaces its commit mark with a mark for the remaining batches. The
+//! next incarnation then starts at the truncation point, as it does after a torn write. The higher incarnation number
+//! distinguishes new write groups from the old ones that they overwrite.
 //!
 //! A replica that shares no record with its leader's current log restarts at the leader's low watermark, or after the
 //! records in the object store. It then has no local record before the truncation point, and all its segments are
@@ -29,13 +29,13 @@ use crate::sessions::Sessions;
 use crate::transactions::Transactions;
 
 impl Recovery<'_> {
-    /// Deletes the segments that start after the truncation point in the manifest, and the state derived from their
-    /// records.
+    /// Applies the manifest's pending truncation: deletes the segments that start after the truncation point, and the
+    /// state derived from their records.
     pub(super) async fn remove_cut(&mut self) -> Result<(), OpenError> {
         let Some(cut) = self.manifest.cut() else { return Ok(()) };
         tracing::info!(dir = %self.dir.display(), at = %cut.at, "truncating the end of the log, as agreed by its replicas");
-        // The local log is empty if it starts at the truncation point: its records were deleted, or it never had the
-        // earlier ones.
+        // If the local log starts at the truncation point, it is empty: the earlier records were deleted, or this
+        // replica never had them.
         let is_empty = cut.at <= self.manifest.low.max(self.manifest.local());
         while let Some(found) = self.segments.pop_back_if(|found| is_empty || found.base > cut.at) {
             self.remove_segment(found.base).await?;
@@ -55,8 +55,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Moves the start of the scan to a write group near the truncation point. Earlier data needs no scan, and after a
-    /// failover many partitions are truncated at once.
+    /// Moves the start of the scan to a write group near the truncation point. Earlier data needs no scan. Skipping it
+    /// matters because many partitions are truncated at once after a failover.
     pub(super) async fn start_near_cut(
         &self,
         file: &DirectFile,

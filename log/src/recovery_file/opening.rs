@@ -66,7 +66,8 @@ impl Recovery<'_> {
         let mut times = None;
         if index.end_offset() > opening.segment {
             let first = first_appended(&head, opening.segment).await?;
-            // Use the earlier of the two estimates, so that the segment still ages and gets rolled.
+            // If the first append time is unknown, use the earlier of two estimates, so that the segment still ages and
+            // gets rolled.
             let first = first.unwrap_or_else(|| header.created.min(append_max));
             times = Some(AppendTimes { first, last: append_max });
         }
@@ -89,8 +90,8 @@ impl Recovery<'_> {
         let header = self.new_header(rng::entropy_u64(), Some(self.end));
         let head = segment_file::begin(self.dir, self.recycle, &header).await?;
         if !first {
-            // The first segment needs no sync. The next checkpoint makes both file names durable, or only its
-            // own, which loses nothing if the log is empty.
+            // The first segment of a log needs no directory sync here. Writing the next checkpoint makes the names of
+            // both files durable. If only the checkpoint's name survives, nothing is lost, because the log is empty.
             file::sync_dir(self.dir).await?;
         }
         let opening = IncarnationStart {
@@ -196,8 +197,8 @@ impl Recovery<'_> {
 }
 
 /// Returns the append time of the segment's first batch, if that batch is at the expected position. The segment's
-/// creation time is unreliable for this: its file may have been prepared much earlier, and the clock may have been set
-/// since.
+/// creation time is not a reliable substitute: the file may have been prepared much earlier, and the clock may have
+/// been changed since.
 async fn first_appended(
     head: &SegmentFile,
     segment: Offset,

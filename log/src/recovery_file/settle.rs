@@ -42,8 +42,8 @@ impl Recovery<'_> {
         self.remove_cut().await
     }
 
-    /// Quarantines the files of segments that compaction had merged into another segment and that an operator has since
-    /// restored. Their records are in the merged segment, or were removed on purpose.
+    /// Quarantines segment files that an operator restored after compaction had merged them into another segment. Their
+    /// records are in the merged segment, or were removed on purpose.
     async fn quarantine_merged_segments(&mut self) -> Result<(), OpenError> {
         let Some(known) = &self.checkpoint else { return Ok(()) };
         let segments = std::mem::take(&mut self.segments).into_iter();
@@ -58,8 +58,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Returns an upper bound for the end offset of the first segment, unless it is the newest one. The segment after
-    /// it may exist only in the object store.
+    /// Returns an upper bound on the end offset of the first local segment, or `None` if that is the newest segment.
+    /// The bound allows for a following segment that exists only in the object store.
     fn end_of_first(&self) -> Option<Offset> {
         let next = self.segments.get(1)?.base;
         if self.manifest.replica.is_some() {
@@ -72,8 +72,8 @@ impl Recovery<'_> {
         [stored, after].into_iter().flatten().chain([next]).min()
     }
 
-    /// Completes the swap that the manifest records if its new segment exists, and otherwise undoes it. The swap is
-    /// removed from the manifest once a checkpoint records the result.
+    /// Completes the manifest's pending swap if its new segment exists, and otherwise undoes the swap. The swap is
+    /// removed from the manifest once the result is in a recovery checkpoint.
     async fn settle_swap(&mut self, names: &[String]) -> Result<(), OpenError> {
         let staged = self.dir.join(SWAP_NAME);
         let is_staged = names.iter().any(|name| name == SWAP_NAME);
@@ -132,8 +132,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Deletes leftover local files of segments that the manifest marks as remote only. Marks a segment as remote only
-    /// if its local file is missing.
+    /// Deletes leftover local files of segments that the manifest marks as remote-only. Conversely, if an uploaded
+    /// segment's local file is missing, marks the segment as remote-only.
     async fn remove_remote(&mut self) -> Result<(), OpenError> {
         let mut bases: Vec<Offset> = self.segments.iter().map(|found| found.base).collect();
         let newest = bases.pop();

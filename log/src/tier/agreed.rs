@@ -1,7 +1,7 @@
 //! The list of objects that hold a partition's records, as agreed on by its replicas.
 //!
 //! Replicas start their segments at different offsets, so an object represents a range of records, not a file that
-//! every replica has. A new leader continues by uploading its own whole segments, so its first object overlaps the
+//! every replica has. A new leader continues by uploading its own whole segments, so its first object may overlap the
 //! previous leader's last object.
 
 use std::ops::Range;
@@ -62,9 +62,9 @@ impl RemoteSegment {
 }
 
 impl Manifest {
-    /// Replaces the manifest's objects with the agreed objects. Objects whose records were removed stay listed until
-    /// this replica has removed the records too. For a newly listed object, `has` returns whether its segment is in the
-    /// local directory.
+    /// Replaces the manifest's objects with the agreed objects. An object whose records the replicas agreed to remove
+    /// stays listed until this replica has removed them too. For a newly listed object, `has` returns whether its
+    /// segment is in the local directory.
     pub(crate) fn adopt(&mut self, agreed: &AgreedObjects, has: impl Fn(&RemoteSegment) -> bool) {
         let before = std::mem::take(&mut self.remote);
         let first = agreed.objects.first().map_or(Offset::MAX, |first| first.base);

@@ -68,7 +68,7 @@ impl Cache {
     }
 
     /// Evicts blocks to make room for a new block of `bytes`. Returns an evicted block's buffer for reuse if it is
-    /// large enough and no reader holds it, because the operating system maps and unmaps memory page by page.
+    /// large enough and no reader holds it. Reuse avoids the cost of mapping and unmapping the memory page by page.
     pub(super) fn make_room(&mut self, bytes: u64) -> Vec<u8> {
         let mut memory = Vec::new();
         while self.held + bytes > self.most

@@ -23,7 +23,7 @@ pub fn object_keys(
 }
 
 /// The name of a segment in the object store, relative to its partition's prefix. It includes the epoch of the
-/// uploading leader, so an object that another leader deletes never has the same name as an object agreed on later.
+/// uploading leader, so a deletion by one leader can never hit an object that a later leader uploads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ObjectName {
     pub(crate) base: Offset,
@@ -56,9 +56,9 @@ impl ObjectName {
         format!("{prefix}{}.idx", self.stem())
     }
 
-    /// Parses the segment name from a key under `prefix`. The key may belong to the segment, its index, or a staging
-    /// file that an interrupted upload of either left in a directory store. Returns `None` for objects that Pyralog did
-    /// not create.
+    /// Parses the segment name from a key under `prefix`. The key may belong to the segment or its index. In a
+    /// directory store, it may also belong to a staging file left by an interrupted upload. Returns `None` for objects
+    /// that Pyralog did not create.
     pub(crate) fn parse(prefix: &str, key: &str) -> Option<Self> {
         let name = key.strip_prefix(prefix)?;
         let name = name.split_once('#').map_or(name, |(name, _)| name);

@@ -1,9 +1,9 @@
 //! Reads a segment in the object store like a file: in blocks, through the block cache, and with read-ahead for
 //! sequential readers.
 //!
-//! In a sequential read, the core touches the data only to verify checksums. One message delivers a block, the cache
-//! stores it unchanged, and readers get slices of it. This works because the index is used to align blocks with batch
-//! boundaries. A batch is copied only if it is longer than two blocks.
+//! In a sequential read, the core touches the data only to verify checksums. The store's threads deliver a block in one
+//! message, the cache stores it unchanged, and readers get slices of it. No copy is needed, because the segment's index
+//! is used to align blocks with batch boundaries. A batch is copied only if it is longer than two blocks.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -23,8 +23,8 @@ use crate::limits::{REMOTE_AHEAD_BLOCKS, REMOTE_BLOCK_BYTES, SMALL_FILE_BYTES_MA
 use crate::remote::{Operation, RemoteError};
 use crate::segment::FilePosition;
 
-/// The minimum size of a read that shares a block. Smaller reads are copied, so that a reader pins at most four times
-/// the bytes that it read: a block has up to twice [`REMOTE_BLOCK_BYTES`].
+/// The minimum size of a read that shares a cached block. Smaller reads are copied. A block has up to twice
+/// [`REMOTE_BLOCK_BYTES`], so a reader pins at most four times the bytes that it read.
 const SHARED_BYTES_MIN: u64 = REMOTE_BLOCK_BYTES as u64 / 2;
 
 // The `MARK_BYTES` before a batch hold a commit mark or the end of another batch, never a whole batch.
@@ -33,8 +33,8 @@ const _: () = assert!(MARK_BYTES < HEADER_BYTES);
 /// The maximum number of readers tracked per segment to detect sequential access.
 const READERS_MAX: usize = 8;
 
-/// The number of consecutive reads at which read-ahead starts. Reading a single record may need two: one from the index
-/// entry, and one from where that read ended.
+/// The number of consecutive reads at which read-ahead starts. Two are not enough, because reading a single record may
+/// take two reads: one from the index entry, and one from where that read ended.
 const RUN_MIN: u32 = 3;
 
 /// A run of sequential reads, each of which started within or at the end of the previous one.
@@ -81,8 +81,8 @@ impl RemoteFile {
     }
 
     /// Reads up to `most` bytes at `position`, or fewer at the end of the object. The first returned slice has at least
-    /// the first `least` bytes. Slices share the cached blocks. Bytes are copied only if the first `least` bytes span
-    /// blocks, or if the read is too small to justify pinning a block.
+    /// `least` bytes. Slices share the cached blocks. Bytes are copied only if the first `least` bytes span blocks, or
+    /// if the read is too small to justify pinning a block.
     pub(crate) async fn read(
         &self,
         position: u64,
@@ -141,8 +141,8 @@ impl RemoteFile {
     }
 
     /// Returns the byte range of a block: from the commit mark that may precede its first batch to the first batch of
-    /// the next block. A reader that has finished a block's last batch continues at the following mark, and the overlap
-    /// means that it does not need the old block for that.
+    /// the next block. Adjacent blocks therefore overlap by one mark. After a block's last batch, a reader continues at
+    /// that mark, and can read it from the next block alone.
     fn range_of(&self, number: usize) -> Range<u64> {
         let cuts = self.cuts.borrow();
         let start = cuts[number].saturating_sub(MARK_BYTES as u64);
@@ -162,9 +162,9 @@ impl RemoteFile {
         run + 1 >= RUN_MIN
     }
 
-    /// Starts downloading the blocks that are neither cached nor in flight, and leaves them to background tasks. The
-    /// requests are issued before this call resolves, because the reader may then occupy the core for a millisecond,
-    /// during which the store would be idle.
+    /// Starts background downloads of the blocks that are neither cached nor in flight. The requests are issued before
+    /// this call resolves. Otherwise the store would sit idle while the reader occupies the core, which can take a
+    /// millisecond.
     async fn fetch_ahead(&self, blocks: Range<usize>) {
         let count = self.cuts.borrow().len();
         for number in blocks.start..blocks.end.min(count) {
@@ -174,7 +174,7 @@ impl RemoteFile {
                 continue;
             }
             let name = self.key.clone();
-            // Errors are ignored here. The read that needs the block fails again and reports the error.
+            // Errors are ignored here. The read that needs the block downloads it again, and reports any error.
             let mut fetching = Box::pin(async move { drop(tier.block(key, &name).await) });
             let begun = poll_fn(|context| Poll::Ready(fetching.as_mut().poll(context))).await;
             if begun.is_pending() {
@@ -226,8 +226,8 @@ fn within(place: u64, range: &Range<u64>) -> usize {
 }
 
 /// Returns the block boundaries for an object of `bytes`, aligned with the batches in `index` if there is one. A block
-/// normally has between half and all of [`REMOTE_BLOCK_BYTES`]. If no batch starts in that range, it has up to twice as
-/// many bytes. If none starts there either, the boundary may fall inside a batch.
+/// is normally 50% to 100% of [`REMOTE_BLOCK_BYTES`] long. If no batch starts in that range, the block may grow to
+/// 200%. If no batch starts there either, the boundary may fall inside a batch.
 fn block_boundaries(bytes: u64, index: Option<&Index>) -> Vec<u64> {
     let unit = REMOTE_BLOCK_BYTES as u64;
     let (mut cuts, mut last) = (vec![0], 0);

@@ -13,7 +13,8 @@ use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply};
 use crate::Transport;
 use crate::records::{StateRecord, append, encode, replay};
 
-/// Maximum number of attempts for an append, which needs a new sequence number if it conflicts with concurrent appends.
+/// Maximum number of attempts for an append. An append that conflicts with concurrent appends is retried with a new
+/// sequence number.
 const TRIES: usize = 100;
 
 /// The reason why a journal cannot be used.

@@ -1,8 +1,8 @@
-//! Adds two things that the client for a local directory lacks: objects that survive a power failure, and cleanup of
-//! interrupted uploads.
+//! Adds two things that the `object_store` client lacks for a local directory: objects that survive a power failure,
+//! and cleanup of interrupted uploads.
 //!
 //! The client writes a staging file (`<name>#1`) next to the object and renames it, but syncs neither the file nor the
-//! rename. It also hides staging files from listings, so the files that a killed process leaves would never be removed.
+//! rename. The client also hides staging files from listings, so those of a killed process would never be removed.
 
 use std::io::ErrorKind;
 use std::ops::Range;

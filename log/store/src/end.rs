@@ -128,7 +128,8 @@ impl RemoteStore for CoreStore {
 
     fn put<'a>(&'a self, key: &'a str) -> RemoteFuture<'a, Box<dyn Upload>> {
         Box::pin(async move {
-            // At most one step is in flight, and a step whose caller stops waiting ends the upload.
+            // A small channel is enough: at most one step is in flight, and the upload ends if a caller stops waiting
+            // for a step.
             let (steps, taken) = mpsc::channel(2);
             let running = upload::run(Arc::clone(self.shared()), key.to_owned(), taken);
             self.inner.store.handle.spawn(running);
@@ -196,8 +197,8 @@ struct CoreUpload {
 impl CoreUpload {
     async fn step(&self, operation: Operation, step: Step) -> Result<(), RemoteError> {
         let start = |owed: ReplyGuard| {
-            // A send error means that the upload ended with a failure that was already reported. Dropping `owed` sends
-            // an error result.
+            // A send error means that the upload ended with a failure that was already reported. `owed` is then
+            // dropped, which sends an error result to the caller.
             self.steps.try_send((step, owed)).ok();
         };
         self.end.call(operation, &self.key, start).await.map(drop)

@@ -1,7 +1,8 @@
 //! Passes environment variables to the object store clients, accepting the names that each provider's own tools use.
 //!
-//! The `object_store` clients recognize most of these variables. This module translates the other names. It also warns
-//! about variables that the clients ignore, because the store would then deny every request.
+//! The `object_store` clients recognize most of these variables, and this module translates the remaining names. It
+//! also warns about variables that the clients ignore, because an ignored variable can make the store deny every
+//! request.
 
 use std::str::FromStr;
 

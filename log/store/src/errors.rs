@@ -16,8 +16,9 @@ pub(crate) fn error(operation: Operation, key: &str, error: &Error) -> RemoteErr
         | Error::NotSupported { .. }
         | Error::NotImplemented { .. }
         | Error::UnknownConfigurationKey { .. } => RemoteErrorKind::Refused,
-        // The client uses one error kind for connection failures, timeouts, overload statuses and disk errors. It uses
-        // the same kind for denials that S3 reports inside a successful response, as it does for deletions.
+        // The client uses one error kind for connection failures, timeouts, overload statuses and disk errors. It also
+        // uses that kind when S3 reports a denial inside a successful response, as S3 does for deletions. Denials are
+        // therefore detected from the error text.
         _ if DENIALS.iter().any(|code| format_with_causes(error).contains(code)) => {
             RemoteErrorKind::Denied
         }

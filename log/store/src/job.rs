@@ -92,7 +92,8 @@ pub(crate) async fn get(
         Ok(bytes) if bytes.len() as u64 == wanted => Ok(Outcome::Bytes(bytes.into())),
         Ok(bytes) => Err(short(key, bytes.len() as u64)),
         Err(failure) => {
-            // A range beyond the end has no error kind of its own, so check the object's length.
+            // The client has no separate error kind for a range beyond the end of the object, so check the object's
+            // length.
             match shared.location.client().head(&path).await {
                 Ok(found) if found.size < range.end => Err(short(key, found.size)),
                 _ => Err(failed(&failure)),
@@ -106,7 +107,7 @@ pub(crate) fn short(key: &str, found: u64) -> RemoteError {
     RemoteError::new(Operation::Get, key, RemoteErrorKind::Short, problem)
 }
 
-/// Returns the length of an object, or no length if it does not exist.
+/// Returns the length of an object. The result has no length if the object does not exist.
 pub(crate) async fn length(shared: &Shared, key: &str) -> Result<Outcome, RemoteError> {
     let failed = |failure: &Error| error(Operation::Length, key, failure);
     for path in candidate_paths(shared, key).map_err(|failure| failed(&failure))? {

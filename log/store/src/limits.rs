@@ -10,7 +10,7 @@ declare_limits! {
     list LISTED;
 
     /// The number of threads that access the object store. One thread can handle TLS and checksums for a few hundred
-    /// MB/s. A second keeps a large part from delaying small ones.
+    /// MB/s. The second thread keeps a large upload part from delaying small ones.
     pub const THREADS: usize = 2, "threads";
 
     /// The maximum number of jobs that one core has in flight. Further jobs wait.
@@ -21,8 +21,8 @@ declare_limits! {
 
     /// The size of each part of an upload, except the last.
     ///
-    /// 8 MiB: S3 requires at least 5 MiB and accepts 10,000 parts. That allows 80 GiB, which is more than the largest
-    /// segment.
+    /// S3 requires at least 5 MiB per part and accepts 10,000 parts. Parts of 8 MiB allow objects of 80 GiB, which is
+    /// more than the largest segment.
     pub const PART_BYTES: usize = 8 << 20, "bytes";
 
     /// The maximum number of parts of one upload in flight. Meanwhile the uploading core fills one more part.
@@ -33,8 +33,8 @@ declare_limits! {
 
     /// The allocation granularity of read buffers for a directory store.
     ///
-    /// 64 KiB: nominally equal blocks differ in size by the granularity of the segment index, so rounding up lets one
-    /// block reuse another's buffer.
+    /// Block sizes vary by the granularity of the segment index. Rounding buffer sizes up to 64 KiB lets one block
+    /// reuse another's buffer.
     pub const MEMORY_UNIT: usize = 64 << 10, "bytes";
 
     /// The number of objects in one page of a listing, which matches S3's page size.
@@ -48,9 +48,9 @@ declare_limits! {
 
     /// The timeout for one request of an upload.
     ///
-    /// 10 min allows for all parts in flight at 42 KB/s, and S3 documents that completing an upload may take several
-    /// minutes. A stalled connection is closed after 30 s. A request is signed once for all attempts, and S3 accepts a
-    /// signature for 15 min.
+    /// 10 min is enough to send all in-flight parts at 42 KB/s, and S3 documents that completing an upload may take
+    /// several minutes. A stalled connection is closed sooner, after 30 s. The timeout cannot be much longer: a request
+    /// is signed once for all attempts, and S3 accepts a signature for 15 min.
     pub const UPLOAD_WAIT: Duration = Duration::from_mins(10), "ms";
 
     /// The number of retries of one request. After that, the core receives the error and tries again later. An attempt

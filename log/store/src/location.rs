@@ -304,8 +304,8 @@ impl Calls {
         }
     }
 
-    /// Returns the time after the first attempt beyond which no retry starts. It allows one retry after the first
-    /// attempt timed out.
+    /// Returns the retry deadline, measured from the start of the first attempt. No retry starts after it. It allows
+    /// one retry if the first attempt times out.
     const fn retry(self) -> Duration {
         self.wait().saturating_add(CONNECT_WAIT)
     }
@@ -331,8 +331,8 @@ fn s3(config: &StoreConfig, calls: Calls) -> AmazonS3Builder {
         builder = builder.with_config(key, value);
     }
     if let Some(endpoint) = &config.endpoint {
-        // The client prefers `S3Endpoint` regardless of the order of the settings, and `AWS_ENDPOINT_URL_S3` must not
-        // override `tier.endpoint`.
+        // Set `S3Endpoint` too, because the client prefers it regardless of the order of the settings. Otherwise
+        // `AWS_ENDPOINT_URL_S3` would override `tier.endpoint`.
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
     builder.with_url(&config.url).with_retry(retry(calls))

@@ -116,7 +116,8 @@ impl ActiveUpload {
             if let Some(parts) = &mut self.parts {
                 match parts.complete().await {
                     Ok(_) => {}
-                    // If the first attempt timed out but completed the object, the retry finds no such upload.
+                    // If the first attempt timed out but did complete the object, the retry fails with `NotFound`.
+                    // Treat that as success if the object exists with the right length.
                     Err(Error::NotFound { .. })
                         if exists_with_length(&self.shared, &self.key, self.sent).await => {}
                     Err(failure) => return Err(self.failed(Operation::Finish, &failure)),

@@ -9,7 +9,8 @@ use anyhow::Context as _;
 
 use crate::appends::{SHAPES, Shape};
 
-/// The first argument of the process that callgrind profiles. The shape and the number of write groups follow it.
+/// The first argument of the process that callgrind profiles. The next arguments are the append shape and the number of
+/// write groups.
 pub(crate) const APPENDS: &str = "--appends";
 
 /// The functions whose instructions are counted. None of them calls another. Each is counted in a separate run, because
@@ -20,8 +21,8 @@ const COUNTED: [&str; 3] = [
     "pyralog_log::partition*Machine*::written",
 ];
 
-/// The number of appends in the short run and in the long run. Large batches need fewer, because they are as regular as
-/// small ones but slower.
+/// The number of appends in the short run and in the long run. Large batches use fewer appends, because they are slower
+/// and their counts are just as stable.
 const RUNS: (usize, usize) = (256, 1280);
 const RUNS_LARGE: (usize, usize) = (32, 96);
 /// The size in bytes above which a batch counts as large.
@@ -49,7 +50,8 @@ const PREFACE: &str = "\
 /// Instructions per batch, by shape name.
 type Counts = BTreeMap<String, u64>;
 
-/// Counts all shapes and prints them next to the baseline. If `write` is set, stores them as the new baseline.
+/// Counts the instructions for every append shape, and prints them next to the baseline. If `write` is set, stores the
+/// counts as the new baseline.
 pub(crate) fn count(write: bool) -> ExitCode {
     match count_all(write) {
         Ok(true) => ExitCode::SUCCESS,
@@ -123,7 +125,8 @@ fn per_batch(shape: Shape) -> anyhow::Result<u64> {
         let (less, more) = (collected(shape, function, few)?, collected(shape, function, many)?);
         anyhow::ensure!(more > 0 || shape.is_memory(), "{function} does not exist or was inlined");
         let differs = more.checked_sub(less);
-        difference += differs.context("more appends took fewer instructions")?;
+        difference += differs
+            .context("the run with more appends took fewer instructions than the shorter run")?;
     }
     Ok(difference / ((many - few) * shape.group()) as u64)
 }

@@ -2,10 +2,11 @@
 //! host.
 //!
 //! The partition runs in the simulator, because valgrind does not support `io_uring`. Only the code that a server core
-//! would execute is counted. That is `Partition::append` (validation, sessions, the copy into the write group, sealing,
-//! the index), and the state machine's `poll` and `written` whenever the writer calls them (the commit mark, the
-//! checksum chain, the tail, the responses). The simulated disk and task scheduling are excluded. The result is the
-//! difference between two runs with different numbers of appends, which also excludes opening the partition.
+//! would execute is counted. This includes `Partition::append` (validation, sessions, the copy into the write group,
+//! sealing, the index). It also includes the writer's calls of the state machine's `poll` and `written` (the commit
+//! mark, the checksum chain, the tail, the responses). The simulated disk and task scheduling are excluded. The result
+//! is the difference between two runs with different numbers of appends, so the cost of opening the partition cancels
+//! out.
 //!
 //! `perf/instructions/run` builds this benchmark with the same settings as the baseline, counts, and compares.
 

@@ -31,10 +31,10 @@ pub(super) const MEASURED: [CeilingName; 6] = [
     CeilingName::DiskRead,
 ];
 
-/// The size of each of the two files. Exceeding the caches of most devices would be better, but this size fits a
-/// two-minute run and a small disk.
+/// The size of each of the two files. A size that exceeds most device caches would be better, but would not fit a
+/// two-minute run or a small disk.
 pub(super) const FILE_BYTES: u64 = 1 << 30;
-/// The file size for a short time budget, because initialising the file takes one second per GiB.
+/// The file size when the time budget is short. It is smaller because initialising the file takes one second per GiB.
 pub(super) const FILE_BYTES_SHORT: u64 = 64 << 20;
 /// The disk space that must remain free, so that the measurement never fills a disk.
 const SPARE_BYTES: u64 = 1 << 30;

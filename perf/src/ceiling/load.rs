@@ -7,7 +7,8 @@ use pyralog_runtime::{Task, spawn, spawn_blocking};
 
 /// Runs `work` on a thread pinned to `cpu`, without blocking the core. The returned task yields the result.
 ///
-/// A blocking-pool thread spawns a new thread for the work, because a pool thread would stay pinned afterwards.
+/// A blocking-pool thread spawns a new thread for the work. If the pool thread did the work itself, it would stay
+/// pinned afterwards.
 pub(super) fn on_cpu<R: Send + 'static>(
     cpu: usize,
     work: impl FnOnce() -> anyhow::Result<R> + Send + 'static,

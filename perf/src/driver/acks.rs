@@ -1,9 +1,9 @@
 //! Waits for acknowledgements, with one task per partition, because a partition responds in order.
 //!
-//! If all records of an arrival go to one partition, only the last is awaited. Appends to a partition complete in
-//! order, so when the last record is acknowledged, all are. (If an earlier batch fails and the last does not, the
-//! client's own failure counter shows it.) An arrival that is spread over several partitions waits for its last record
-//! in each.
+//! If all records of an arrival go to one partition, only the last record is awaited. Appends to a partition complete
+//! in order, so when the last record is acknowledged, all are. (If an earlier batch fails and the last does not, the
+//! client's own failure counter shows the failure.) If an arrival is spread over several partitions, its last record in
+//! each partition is awaited.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -13,7 +13,8 @@ use crate::payload::stamp_of;
 use crate::recorder::{CompletedOperation, LatencyKind};
 use crate::scenario::{Keys, Scenario, Sizes};
 
-/// The time that a tailing consumer waits for records before it checks whether it has received them all.
+/// The time that a tailing consumer waits for new records before it checks whether it has already received all appended
+/// records.
 const TAIL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of failures after which a consumer gives up, because the run is then useless.
@@ -71,8 +72,8 @@ pub(crate) async fn tail(mut consumer: Consumer, local: Rc<ThreadState>) {
     }
 }
 
-/// Records each record's latency from its scheduled time until now. Adjacent records with the same scheduled time are
-/// recorded together.
+/// Measures each record's latency from its scheduled time until now. Adjacent records with the same scheduled time are
+/// added to the histogram together.
 fn end_to_end(batch: &FetchedBatch, local: &ThreadState) {
     let end_ns = local.clock.now_ns();
     let mut recorder = local.recorder.borrow_mut();

@@ -118,8 +118,8 @@ impl Frames {
         }
     }
 
-    /// Sends each arrival at its scheduled time, while the other half receives. The capacity of `waiting` is the
-    /// server's credit.
+    /// Sends each arrival at its scheduled time, while the receiving half of the driver runs on another thread. The
+    /// capacity of `waiting` equals the credit that the server granted.
     pub(crate) fn send(
         mut self,
         schedule: Schedule,
@@ -223,8 +223,8 @@ impl Frames {
     }
 }
 
-/// Builds one batch without a producer session, so the server appends it every time. Also returns the bytes of its keys
-/// and values.
+/// Builds one batch that can be sent repeatedly. It has no producer session, so the server does not deduplicate it.
+/// Also returns the total size of its keys and values.
 fn batch(scenario: &Scenario, index: u32) -> anyhow::Result<(Vec<u8>, u64)> {
     let config = BuilderConfig {
         codec: scenario.codec.into(),

@@ -1,10 +1,10 @@
 //! The loop of one producer. It sends arrivals at their scheduled time, and attributes any delay to the server or the
 //! load generator.
 //!
-//! An arrival's latency counts from its scheduled time. If it is sent late because the target had no room
-//! (backpressure), the delay is attributed to the server until the producer has caught up: the arrival is *excused*.
-//! Any other delay is recorded as lateness of the load generator, so that a run with a too slow generator can be
-//! discarded.
+//! An arrival's latency counts from its scheduled time. If an arrival is sent late because the target had no room
+//! (backpressure), it is *excused*: the delay is attributed to the server. Later arrivals are excused too, until the
+//! producer has caught up. Any other delay counts as lateness of the load generator, so that a run can be discarded if
+//! the generator was too slow.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -84,8 +84,8 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         let (before, after) = (turn.before.unwrap_or_default(), self.target.counters());
         let mut recorder = self.local.recorder.borrow_mut();
         recorder.client(after.batches - before.batches, after.retries - before.retries);
-        // Count the failures of untracked records, which were not awaited because a later record represented their
-        // arrival.
+        // Add the failures that only the client saw. Only the last record of an arrival is awaited, so failures of the
+        // other records have not been counted yet.
         let unseen = after.failed.saturating_sub(ended.failed);
         if unseen > 0 {
             let due_ns = recorder.window().end.saturating_sub(1);
@@ -164,7 +164,8 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         acks.finish().await
     }
 
-    /// Records whether the arrival waited for room, and its lateness unless it is excused.
+    /// Counts the arrival if it had to wait for room. Unless the arrival is excused, also adds its lateness to the
+    /// histogram.
     fn note(&self, handed: &SubmittedArrival, excused: bool) {
         let SentArrival { due_ns, handed_ns, records, .. } = handed.sent;
         let mut recorder = self.local.recorder.borrow_mut();
@@ -229,7 +230,8 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         SubmittedArrival { sent, waited }
     }
 
-    /// Periodically yields to the client's tasks, which could not send otherwise on a single-threaded runtime.
+    /// Periodically yields to the client's tasks. The runtime is single-threaded, so they could not send anything
+    /// otherwise.
     async fn yield_periodically(&self, turn: &mut ProducerLoopState, handed: &SubmittedArrival) {
         if self.local.recorder.borrow().window().contains(&handed.sent.due_ns) {
             turn.before.get_or_insert_with(|| self.target.counters());

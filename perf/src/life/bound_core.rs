@@ -64,7 +64,7 @@ impl Completions for Ignore {
     }
 }
 
-/// Appends the batches that `next` writes until it writes none, and waits until they are on stable storage.
+/// Appends the batches that `next` produces until it produces no more, and waits until they are on stable storage.
 pub(super) async fn fill(
     partition: &Partition,
     mut next: impl FnMut(&mut Vec<u8>) -> anyhow::Result<()>,

@@ -1,9 +1,9 @@
 //! Measures the impact of compaction on foreground traffic, by alternating ingest with and without a running compaction
 //! on one server.
 //!
-//! The server uses its defaults: compaction runs in the background class, and its I/O is limited to
+//! The server uses its defaults: compaction runs at background priority, and its I/O is limited to
 //! `housekeeping.io_bytes_per_second`. Both runs have a second log with the same records, and differ only in whether
-//! its compaction is enabled. The server's disk reads during the load confirm that the compaction ran.
+//! that log is compacted. The server's disk reads during the load confirm that the compaction ran.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use crate::usage::disk_read_bytes;
 
 /// The name of the log that is compacted.
 const LOG: &str = "pyralog-bench-keys";
-/// The number of records in that log, at about 50 bytes each. At 64 MiB/s, reading these 256 MiB twice and writing half
-/// of them takes ten seconds.
+/// The number of records in the compacted log. At about 50 bytes each, they take 256 MiB. Reading them twice and
+/// writing half of them takes ten seconds at 64 MiB/s.
 const RECORDS: u64 = 5_000_000;
 const VALUE_BYTES: usize = 26;
 /// The number of distinct keys. Each occurs five times.

@@ -2,9 +2,10 @@
 //! server.
 //!
 //! The server's core uses the first CPU, and the hashing thread uses the others. If `--server-cpus` names only one CPU,
-//! the core does the hashing when it is otherwise idle. The load generator also uses the other CPUs, so with two CPUs
-//! none is free for the hashing thread. Two more cases are therefore measured: a load that leaves most of its CPU idle,
-//! and a core without a load generator. The server's core does not spin, so all its CPU time is real work.
+//! the core does the hashing when it is otherwise idle. The load generator shares the hashing thread's CPUs, so a host
+//! with two CPUs has none free for hashing. Two more cases are therefore measured: a light load that leaves the load
+//! generator's CPU mostly idle, and a core without a load generator. The server's core does not spin, so all its CPU
+//! time is real work.
 
 mod alone;
 
@@ -26,7 +27,8 @@ use crate::usage::disk_read_bytes;
 struct Names {
     rate: &'static str,
     ack: &'static str,
-    /// The CPU time of the server's core. `threads` is the CPU time of all its threads.
+    /// The figure name for the CPU time of the server's core. `threads` is the name for the CPU time of all server
+    /// threads.
     core: &'static str,
     threads: &'static str,
     /// The bytes that the server read from disk.
@@ -87,7 +89,7 @@ const TREE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The maximum time to wait for the Merkle tree to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The Merkle tree's lag at the end of the load, and the time that it needed to catch up.
+/// The Merkle tree's lag at the end of the load, and the time that the tree needed to catch up.
 struct Lag {
     records: u64,
     caught_up: Duration,
@@ -105,7 +107,7 @@ fn scenario(bench: &Bench<'_>, integrity: Proofs) -> Result<Scenario, Failure> {
 
 pub(super) fn measure(bench: &mut Bench<'_>) -> Result<(), Failure> {
     let server = bench.grounds.serve_on_all(&scenario(bench, Proofs::None)?)?;
-    // Each log reuses the blocks of the previous one. The first log cannot, so round 0 is discarded.
+    // Each log reuses the disk blocks of the previous log. The first log has none to reuse, so round 0 is discarded.
     for round in 0..=bench.rounds {
         for turn in 0..LEVELS.len() {
             let (level, names) = &LEVELS[(turn + round as usize) % LEVELS.len()];

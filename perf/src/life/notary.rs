@@ -1,4 +1,5 @@
-//! Measures appending commitments to a signed log with one partition, until a signed checkpoint covers them all.
+//! Measures the time to append commitments to a signed log with one partition, until a signed checkpoint covers them
+//! all.
 //!
 //! A commitment is the record that `pyralog notarize` writes: 40 bytes that bind a salt and a file's hash, length and
 //! name. Hashing the file itself is not measured, because it depends only on the speed of BLAKE3.

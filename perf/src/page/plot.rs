@@ -23,7 +23,8 @@ pub(super) enum Axis {
     Rate(f64),
     /// A logarithmic scale of nanoseconds, between the given bounds.
     Latency(f64, f64),
-    /// A quantile scale up to the given number of nines, on which 90 % and 99 % are as far apart as 99 % and 99.9 %.
+    /// A quantile scale up to the given number of nines. Each nine takes the same distance: 90 % to 99 % is as wide as
+    /// 99 % to 99.9 %.
     Nines(f64),
 }
 

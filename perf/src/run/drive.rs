@@ -180,7 +180,7 @@ impl<T> Default for WindowSamples<T> {
 }
 
 impl<T> WindowSamples<T> {
-    /// Stores `now` if it is the first sample after the start, or the first after the end.
+    /// Stores `now` if it is the first sample after the start of the measurement window, or the first after its end.
     fn record_sample(&mut self, now: T, phase: Phase) {
         match phase {
             Phase::Measured | Phase::Over if self.before.is_none() => self.before = Some(now),

@@ -12,8 +12,8 @@ pub(super) enum LoadKind {
     Nothing,
     /// A closed loop, in which each request waits for an earlier one.
     Closed,
-    /// A search, which raises a scheduled rate until it is too high. Falling behind therefore does not invalidate the
-    /// run.
+    /// A search, which raises the scheduled rate until it is too high. Falling behind is expected, and does not
+    /// invalidate the run.
     Searched,
     /// An open loop with a fixed schedule.
     Scheduled,
@@ -71,8 +71,8 @@ pub(super) fn check_validity(facts: &ValidityInputs) -> Verdict {
     let late_ns = facts.late.at(0.99);
     if late_ns > allowed_ns {
         return invalid(format!(
-            "the generator itself sent late (p99 {}, allowed {}), so the result may reflect the \
-             generator and not the server: {GENERATOR_REMEDY}",
+            "the load generator itself sent records late (p99 {}, allowed {}), so the result may \
+             reflect the generator and not the server: {GENERATOR_REMEDY}",
             ns_human(to_f64(late_ns)),
             ns_human(to_f64(allowed_ns))
         ));

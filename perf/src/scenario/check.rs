@@ -63,7 +63,7 @@ impl Scenario {
         if max < min || max > RECORD_BYTES_MAX || max == 0 {
             let most = size_exact(RECORD_BYTES_MAX);
             return Err(format!(
-                "record_size = {:?}: from 1B to {most}",
+                "record_size = {:?}: expected a size from 1B to {most}",
                 self.record_size.to_string()
             ));
         }

@@ -101,7 +101,11 @@ async fn measure_in_memory(place: &Path, samples: &mut Samples) -> anyhow::Resul
     };
     let began = time::now();
     for _ in 0..ISSUED_PER_SAMPLE {
-        black_box(counter.try_take(black_box(NonZeroU64::MIN)).context("the reserve is used up")?);
+        black_box(
+            counter
+                .try_take(black_box(NonZeroU64::MIN))
+                .context("the counter's reservation is used up")?,
+        );
     }
     samples.push((NUMBER, "ns", each(began, ISSUED_PER_SAMPLE)));
     counter.close().await?;
@@ -221,7 +225,10 @@ async fn recovery(place: &Path, samples: &mut Samples) -> anyhow::Result<()> {
                     let name = format!("c{number}");
                     let (file, value) =
                         ObeliskFile::open(&copies, &name, Options::default()).await?;
-                    anyhow::ensure!(value == 1_000_000 * 65_536, "counter {name} is at {value}");
+                    anyhow::ensure!(
+                        value == 1_000_000 * 65_536,
+                        "counter {name} has the unexpected value {value}"
+                    );
                     drop(file);
                 }
                 anyhow::Ok(())

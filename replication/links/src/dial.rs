@@ -33,7 +33,8 @@ impl From<IoError> for DialError {
     }
 }
 
-/// Connects to a core. The handshake on the shared port returns the address of each core.
+/// Connects to one core of another node. First connects to the node's shared port, whose handshake returns the address
+/// of each core.
 pub(super) async fn dial(
     me: &LocalNode,
     peer: &Peer,
@@ -55,7 +56,8 @@ pub(super) async fn dial(
         format!("{}:{}", own.host, own.port)
     };
     drop(stream);
-    // A refused connection on this port does not prove that the node is down, because it may just have restarted.
+    // A refused connection on a core's own port does not prove that the node is down, because the node may just have
+    // restarted.
     let mut stream =
         connect(me, peer, &own).await.map_err(|error| DialError::new(error.problem))?;
     let (machine, welcome) = exchange_hello(me, peer, &mut stream).await?;
@@ -65,8 +67,8 @@ pub(super) async fn dial(
     Ok((machine, stream))
 }
 
-/// Connects to the first address of a host that accepts the connection. The handshake succeeds only if the peer has the
-/// node's key.
+/// Tries the addresses that a host name resolves to, and uses the first one that accepts the connection. The handshake
+/// succeeds only if the peer has the expected node's key.
 async fn connect(me: &LocalNode, peer: &Peer, address: &str) -> Result<Stream, DialError> {
     let mut outcome = Err(DialError::new("its host name resolves to no address"));
     for address in resolve(address).await? {
@@ -126,7 +128,7 @@ async fn exchange_hello(
                 return Err(DialError::new("it sent a response without a request"));
             }
         };
-        // Read no more than this frame, because the bytes after it belong to the link.
+        // Read no further than the end of this frame, because the link's own reader must receive the bytes after it.
         let filled = bytes.len();
         bytes.resize(at_least, 0);
         stream.read_exact(&mut bytes[filled..]).await?;

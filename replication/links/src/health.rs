@@ -1,8 +1,8 @@
 //! The failure detector, which tracks whether another node's process is alive.
 //!
-//! A response proves that the process is alive. A closed connection is dialled again immediately, and a refused
-//! connection proves that the process has exited, within milliseconds of a kill. A node that merely does not respond
-//! may be slow, and counts as unresponsive after a timeout.
+//! A response proves that the process is alive. A closed connection is dialled again immediately, and if that
+//! connection is refused, the process has exited. A killed process is thus detected within milliseconds. A node that
+//! merely does not respond may be slow, and counts as unresponsive only after a timeout.
 
 use std::rc::Rc;
 
@@ -55,7 +55,8 @@ pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
                 peer.heard.set(time::now());
                 deadline = time::now() + silence;
             }
-            // On a relayed link this error may come from the relay, so it counts only on a direct link.
+            // On a relayed link, `ShuttingDown` may come from the relay, so the error marks the node as gone only on a
+            // direct link.
             Ok(Err(LinkError::Refused(error)))
                 if error.is(ErrorCode::ShuttingDown) && peer.relay.get().is_none() =>
             {

@@ -178,8 +178,8 @@ struct Peer {
     /// Notified when a link that was open has ended.
     link_ended: Event,
     health: Cell<Health>,
-    /// The time of the node's last heartbeat response, on shard 0 only. `report` holds its contents, which an older
-    /// release does not send.
+    /// The time of the node's last heartbeat response. Set only on shard 0. `report` holds the health report in that
+    /// response, which an older release does not send.
     heard: Cell<Monotonic>,
     report: RefCell<Option<Rc<ClusterHealth>>>,
     /// The member that relays the links to this node, if the direct path is broken.
@@ -410,7 +410,7 @@ impl Links {
 
     fn set_health(&self, peer: &Peer, health: Health) {
         if peer.health.replace(health) != health {
-            tracing::info!(node = %peer.node, ?health, "health of another node");
+            tracing::info!(node = %peer.node, ?health, "the health of another node has changed");
             self.0.health_changed.notify_all();
         }
     }

@@ -280,8 +280,9 @@ impl Link {
         self.send();
     }
 
-    /// Resolves when a node with outstanding requests sends nothing for `silence`, and for another `silence` after a
-    /// ping. Without this, calls to a host that has lost power would never end.
+    /// Resolves when the other node seems dead: it has outstanding requests but sends nothing for `silence`, and then
+    /// nothing for another `silence` after being pinged. Without this check, calls to a host that has lost power would
+    /// never end.
     async fn watch(&self, silence: Duration) {
         let mut was_asked = false;
         loop {
@@ -297,8 +298,8 @@ impl Link {
             }
             let State { machine, outbox, .. } = &mut *state;
             if let Some(machine) = machine {
-                // Without credit the ping fails, but then so many responses are outstanding that their absence is proof
-                // enough.
+                // Sending the ping fails if there is no credit. In that case many responses are already outstanding,
+                // and their absence alone shows that the node is unresponsive.
                 machine.send(&Ping { token: 0 }.into(), 0, outbox.tail()).ok();
             }
             was_asked = true;

@@ -1,8 +1,9 @@
 //! The receive buffer of one connection.
 //!
-//! Small frames share the buffer. A larger frame makes it grow to exactly that frame's size, which it keeps while such
-//! frames keep arriving. Reads stop at the end of the buffer, so a large frame is followed by at most the start of the
-//! next one. Only that surplus is ever moved to the front, never a large frame's payload.
+//! Small frames share the buffer. For a larger frame, the buffer grows to exactly that frame's size, and it keeps that
+//! size while such frames keep arriving. Reads stop at the end of the buffer, so a large frame is followed by at most
+//! the start of the next frame. Only those trailing bytes are ever moved to the front of the buffer, never a large
+//! frame's payload.
 //!
 //! ```text
 //! | consumed | filled: whole frames, then the beginning of one | room |

@@ -1,9 +1,10 @@
 //! Reaches a node through a third one while the direct path to it is broken.
 //!
-//! A relayed link is a connection to the third node whose first request is [`Relay`]. That node forwards all further
+//! A relayed link is a connection to a third node that starts with a [`Relay`] request. That node forwards all further
 //! requests in order over its own direct links. Heartbeats, Raft, replication and forwarded requests all use this
-//! route, so the layers above see a fully connected cluster and no leader changes. The alternative is to move all
-//! leaders to a node that reaches all others, but that overloads the node and fails as soon as two links are broken.
+//! route, so the layers above see a fully connected cluster and no leader has to change. The alternative would be to
+//! move all leaders to a node that reaches all others, but that overloads the node and fails as soon as two links are
+//! broken.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,11 +23,11 @@ use super::link::Link;
 use super::{Health, LinkPurpose, Links, Peer};
 use crate::CONTROL_SHARD;
 
-/// The number of consecutive successful direct connections, one `cluster.silence` apart, before a relay is dropped. A
-/// single connection often succeeds even on a lossy path.
+/// The number of consecutive successful direct connections, one `cluster.silence` apart, after which a relay is
+/// dropped. One is not enough, because a single connection often succeeds even on a lossy path.
 const DIRECT_PROBES: u32 = 3;
-/// The number of `cluster.silence` periods for which a relayed link may wait to become idle once the direct path works
-/// again. Closing a busy link fails its calls.
+/// Once the direct path works again, a relayed link is closed when it becomes idle, or at the latest after this many
+/// `cluster.silence` periods. The wait is needed because closing a busy link fails its calls.
 const RETIRE_SILENCES: u32 = 10;
 /// The interval at which such a link is checked for being idle.
 const IDLE_POLL: Duration = Duration::from_millis(10);
@@ -77,8 +78,8 @@ async fn find(links: &Links, peer: &Peer) -> Option<NodeId> {
         return None;
     }
     let attempt = |relay: Option<NodeId>| async move {
-        // A relay does not help with a slow node, so the current route gets a head start, unless it refuses
-        // connections.
+        // Give the current route a head start, because a relay does not help if the node itself is slow. Skip the head
+        // start if the node refuses connections.
         if relay != peer.relay.get() && peer.health.get() != Health::Gone {
             time::sleep(links.0.silence / 5).await;
         }

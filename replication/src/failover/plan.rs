@@ -145,8 +145,9 @@ impl<'a> Plan<'a> {
         let last = partition.current.filter(|current| current.epoch == case.given_up);
         let preference = |node: &NodeId| {
             let has_given_up = last.is_some_and(|last| last.leader == *node);
-            // The last leader may have given up because of corrupt records. Prefer the replica with the shortest log:
-            // it has nothing to send to a write quorum, so corruption cannot block it.
+            // The last leader may have given up because of corrupt records. In that case, prefer the eligible replica
+            // with the shortest log. It has nothing to send to a write quorum, so its own corrupt records cannot block
+            // it.
             let rank = last.and_then(|_| answers.get(node)).map(|own| own.rank);
             let place = order.iter().position(|other| other == node).unwrap_or(order.len());
             let is_avoided = (self.view.avoids)(partition.key, *node);
@@ -199,11 +200,11 @@ impl<'a> Plan<'a> {
 /// Returns whether a replica with this rank has every record that may be committed in any of the `sets`, and may
 /// therefore lead.
 ///
-/// A committed record was stored on a write quorum of some set. It is therefore enough that no write quorum consists
-/// only of replicas that may have had a record that the candidate lacks. These are replicas that have a higher rank,
-/// have not responded, or have lost records. If no other replica can ever respond, nothing more can be learned, and the
-/// highest-ranked replica may lead: a whole write quorum has lost any record that it lacks. A rank includes corrupt
-/// records, because corruption never proves that a record is uncommitted.
+/// A committed record was stored on a write quorum of some set. Call a replica *suspect* if it may have had a record
+/// that the candidate lacks: it has a higher rank, has not responded, or has lost records. The candidate may lead if no
+/// write quorum consists only of suspect replicas. If no further replica can ever respond, nothing more can be learned,
+/// and the highest-ranked replica may lead. Any committed record that it lacks was then lost by a whole write quorum. A
+/// rank includes corrupt records, because corruption never proves that a record is uncommitted.
 fn has_committed_records(
     rank: (Epoch, Offset),
     sets: &[Quorum],
@@ -219,7 +220,8 @@ fn has_committed_records(
 }
 
 /// Returns the highest low watermark of the replicas if the next leader still has records below it, and zero otherwise.
-/// A client whose truncation was acknowledged relies on a write quorum, which need not include that leader.
+/// The next leader may have missed a truncation, because a truncation is acknowledged once any write quorum has applied
+/// it.
 fn low_watermark_for(leader: NodeId, replies: &BTreeMap<NodeId, Reply>) -> Offset {
     let low_of = |(node, reply): (&NodeId, &Reply)| match reply {
         Reply::Sealed(sealed) => Some((sealed.low, *node == leader)),

@@ -1,8 +1,8 @@
 //! Leadership confirmation, which must precede any read that has to include every acknowledged append.
 //!
-//! A later epoch starts only after the replicas that have sealed this one intersect every write quorum. While some
-//! write quorum has not sealed the epoch, no later leader has acknowledged anything. Clocks cannot prove this, because
-//! the process may have been paused.
+//! A later epoch starts only after every write quorum contains a replica that has sealed this epoch. If there is a
+//! write quorum in which no replica has sealed it, no later leader can have acknowledged anything. A clock-based lease
+//! cannot prove this, because the process may have been paused.
 
 use std::cell::Cell;
 
@@ -50,8 +50,8 @@ impl Leader {
                 Some((node, Ok(()))) => confirmed.push(node),
                 Some((_, Err(FollowError::Unreachable))) => {}
                 Some((node, Err(_))) => {
-                    // The follower has restarted or has sealed the epoch. Without appends its replication task would
-                    // never notice, and so would neither send a new `follow` request nor resign.
+                    // The follower has restarted or has sealed the epoch, so wake its replication task. Without
+                    // appends, that task would never notice, and would neither send a new `follow` request nor resign.
                     let refusing = self.peers.iter().filter(|peer| peer.node == node);
                     refusing.for_each(|peer| peer.is_following.set(false));
                     self.moved.notify_all();

@@ -33,8 +33,8 @@ const BACKOFF: Backoff = Backoff { min: Duration::from_millis(1), max: Duration:
 const FAILURES_BEFORE_WARNING: u32 = 3;
 
 /// Time that a follower may lag before appends with `acks=all` stop waiting for it, in multiples of
-/// `Leadership::silence`. A follower with a stalled disk still responds to the leader, so nothing else would end that
-/// wait.
+/// `Leadership::silence`. This limit is needed because a follower with a stalled disk still responds to the leader, so
+/// it never counts as unresponsive.
 const LAG_SILENCES: u32 = 3;
 
 /// An event that the replication task waits for, in addition to changes of the log.
@@ -67,7 +67,8 @@ struct ReplicationStream<'a> {
     unanswered: usize,
     /// The bytes of batches in flight.
     unanswered_bytes: usize,
-    /// An offset that the follower has not reached yet, and the time at which it started to lag.
+    /// An offset that the follower has not reached yet, and the time since which the follower has lagged behind that
+    /// offset.
     lag: Option<(Offset, Monotonic)>,
 }
 

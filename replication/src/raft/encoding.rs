@@ -1,5 +1,5 @@
-//! The binary encoding of Raft data on disk and on the network. It is our own, because the encoding of openraft's types
-//! may change between its versions.
+//! The binary encoding of Raft data on disk and on the network. Pyralog defines its own, because the encoding of
+//! openraft's types may change between openraft versions.
 //!
 //! Integers are little-endian. A sequence starts with its length as a `u32`, and an optional value starts with 0 or 1.
 //! Every top-level value starts with the encoding version; see [`encode`].
@@ -314,7 +314,7 @@ impl Encoded for LogIdOf<Types> {
     }
 }
 
-/// Encodes the voters, as a list of sets that each need a majority, followed by all nodes.
+/// Encodes the voters and then all nodes. The voters are a list of sets, and a decision needs a majority of each set.
 impl Encoded for Membership<NodeId, EmptyNode> {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.get_joint_config().put(bytes);

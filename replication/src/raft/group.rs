@@ -1,9 +1,9 @@
 //! The interface to a Raft group for the rest of a node: proposals, leader status and membership changes.
 //!
-//! A leader reports itself as such once its state machine has applied everything that earlier leaders committed. Reads
-//! rely on confirmation by a quorum ([`Group::confirm`]), never on openraft's leader lease. A member can therefore
-//! start an election as soon as the leader's process is known to be dead ([`Group::report_dead_node`]), without waiting for the
-//! lease to expire.
+//! A node reports itself as the leader only once its state machine has applied everything that earlier leaders
+//! committed. Reads rely on confirmation by a quorum ([`Group::confirm`]), never on openraft's leader lease. A member
+//! can therefore start an election as soon as the leader's process is known to be dead ([`Group::report_dead_node`]),
+//! without waiting for the lease to expire.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -58,7 +58,8 @@ pub struct Timing {
     /// Another member starts an election within this time after the leader stops responding. Must be at least six
     /// heartbeats.
     pub silence: Duration,
-    /// The number of entries between snapshots. The same number is retained in the log for members that were offline.
+    /// The number of entries between snapshots. The same number of entries is retained in the log, so that members that
+    /// were offline can catch up.
     pub snapshot_entries: u64,
 }
 
@@ -74,8 +75,9 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Builds the openraft configuration. A voter first waits for the leader lease, which is the maximum election
-    /// timeout, and then for a random election timeout. Together they take at most `silence`.
+    /// Builds the openraft configuration. Before starting an election, a voter waits for the leader lease, which equals
+    /// the maximum election timeout, and then for a random election timeout. The two waits together take at most
+    /// `silence`.
     fn config(&self, group: GroupId) -> Config {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let (heartbeat, silence) = (millis(self.heartbeat), millis(self.silence));
@@ -84,12 +86,12 @@ impl Timing {
             heartbeat_interval: heartbeat,
             election_timeout_min: 2 * heartbeat,
             election_timeout_max: silence / 2,
-            // A leader that cannot reach a quorum stops sending for this long, so that a member that can reach one is
+            // A leader that cannot reach a quorum stops sending for this long, so that a better connected member can be
             // elected.
             quorum_loss_probe_interval: Some(silence),
             enable_pre_vote: Some(true),
-            // After a power failure, a restored leader could lack entries that it had already replicated, and would
-            // reuse their indexes.
+            // Do not resume leadership after a restart. After a power failure, the leader could lack entries that it
+            // had already replicated, and would reuse their indexes.
             enable_leader_restore: Some(false),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
             max_in_snapshot_log_to_keep: self.snapshot_entries,
@@ -286,8 +288,9 @@ impl<S: StateMachine> Group<S> {
         self.await_write(self.0.raft.client_write(Command(command))).await.map(outcome)
     }
 
-    /// Like [`propose`](Self::propose), but forwards the command to the leader if necessary. Each member learns the
-    /// outcome from its own state machine, and this member may do so shortly after the call returns.
+    /// Like [`propose`](Self::propose), but forwards the command to the leader if necessary. The outcome is not
+    /// returned: each member learns it from its own state machine. This member may apply the command shortly after the
+    /// call returns.
     ///
     /// # Errors
     /// See [`ProposeError`].
@@ -350,8 +353,9 @@ impl<S: StateMachine> Group<S> {
     }
 
     /// Confirms that this node is the leader, and returns its lease. The lease holds because voters reject other
-    /// candidates for a while after a message from their leader. It depends on clocks, and an election can happen
-    /// earlier if the voters restart or consider this process dead. Safety must therefore never depend on the lease.
+    /// candidates for a while after a message from their leader. However, the lease depends on clocks, and an election
+    /// can happen before it expires if the voters restart or consider this process dead. Safety must therefore never
+    /// depend on the lease.
     ///
     /// # Errors
     /// Fails in the same cases as [`confirm`](Self::confirm).
@@ -430,11 +434,12 @@ impl<S: StateMachine> Group<S> {
         let before = voters.range(self.0.node..).filter(|voter| **voter != node).count() - 1;
         let group = self.clone();
         let electing = async move {
-            // The highest node id goes first, because the higher of two candidates in the same term wins.
+            // The member with the highest node id starts its election first, because the higher id wins between two
+            // candidates in the same term.
             time::sleep(steps(before)).await;
             group.start_election(LeaderTransfer::new(vote, group.0.node, None)).await;
-            // That candidate loses if it lacks entries, and its vote then blocks the others for that term. All members
-            // therefore try again, starting with the lowest id.
+            // The first candidate loses if it lacks entries, and its vote for itself then blocks the others for that
+            // term. All members therefore try again, starting with the lowest id.
             time::sleep(steps(2 * (living - before) - 1)).await;
             if group.status().leader.is_none_or(|leader| leader == node) {
                 group.start_election(group.transfer_request(group.0.node)).await;
@@ -471,7 +476,8 @@ impl<S: StateMachine> Group<S> {
                     if !voters.contains(&to) {
                         return Err(ProposeError::NotVoter { node: to });
                     }
-                    // This repeats if the target lost the election because this node appended an entry in the meantime.
+                    // The request is sent again if the target lost the election because this node appended an entry in
+                    // the meantime.
                     let consent = self.transfer_request(to);
                     let stands = peer.send_request::<bool>(Request::HandOver { consent }).await;
                     has_consent = matches!(stands, Ok(true));

@@ -25,8 +25,8 @@ pub trait StateMachine: 'static {
     /// unknown outcome.
     fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, Self::Outcome>;
 
-    /// Returns whether this command, once applied, must survive a restart even if no other member responds. This costs
-    /// one extra fsync before the command is applied.
+    /// Returns whether this command, once applied, must still be applied after a restart, even if no other member
+    /// responds then. This costs one extra fsync before the command is applied.
     fn must_outlast_restart(&self, _command: &[u8]) -> bool {
         false
     }
@@ -117,8 +117,8 @@ impl RaftStateMachine<Types> for Applier {
             let outcome = match entry.payload {
                 EntryPayload::Blank => None,
                 EntryPayload::Normal(Command(command)) => {
-                    // openraft has saved a commit index that covers all these entries, and a restart replays the log up
-                    // to that index.
+                    // Flush the commit index first. openraft has saved an index that covers all these entries, and a
+                    // restart replays the log up to that index.
                     if !is_commit_durable && self.machine.must_outlast_restart(&command) {
                         self.store.flushed().await?;
                         is_commit_durable = true;

@@ -119,8 +119,8 @@ impl RaftStore {
     /// written. The previous snapshot is then kept.
     pub async fn save_snapshot(&self, group: GroupId, snapshot: StoredSnapshot) -> io::Result<()> {
         if !self.log.groups().contains_key(&group) {
-            // Record the group in the log first. Recovery treats a snapshot of an unknown group as a leftover of its
-            // removal.
+            // Add the Raft group to the log before saving its snapshot. Recovery treats the snapshot of an unknown
+            // group as a leftover from a removed group.
             self.log.change(group, Change::Committed(None))?;
             self.log.flushed().await?;
         }
@@ -248,8 +248,9 @@ impl RaftLogStorage<Types> for GroupLog {
         Ok(())
     }
 
-    /// Truncates the log, and waits until the truncation is on stable storage. A snapshot that conflicts with the
-    /// removed entries may be saved next, and openraft does not start if it finds both.
+    /// Truncates the log, and waits until the truncation is on stable storage. The wait is needed because a snapshot
+    /// that conflicts with the removed entries may be saved next. openraft fails to start if it finds both the snapshot
+    /// and those entries.
     async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
         self.log.change(self.group, Change::Truncate(last))?;
         self.log.flushed().await

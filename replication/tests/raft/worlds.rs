@@ -175,7 +175,8 @@ fn a_buried_leader_is_replaced_before_its_time_is_over() {
         let node = *nodes.iter().find(|node| id(**node) == leader).unwrap();
         world.crash(node, Crash::Process);
         orders.dead.borrow_mut().push(leader);
-        // A member learns of the crash within 200 ms. Without that, it would wait at least 500 ms.
+        // A member is notified of the crash within 200 ms. Without the notification, it would wait at least 500 ms
+        // before starting an election.
         let is_replaced = || orders.leader.get().is_some_and(|other| other != leader);
         assert!(world.run_until(Duration::from_millis(500), is_replaced), "{leader} led");
         boot(&world, node, &orders);

@@ -93,8 +93,8 @@ fn shares_of_equal_members_deviate_by_a_twelfth() {
     let mean = KEYS as f64 / 64.0;
     let squares: f64 = count.values().map(|owned| (f64::from(*owned) / mean - 1.0).powi(2)).sum();
     let deviation = (squares / 64.0).sqrt();
-    // The points contribute the square root of 1/160, and the key sample the square root of 64/20000. Combined, that is
-    // 0.097.
+    // The ring's points contribute a deviation of sqrt(1/160), and the key sample contributes sqrt(64/20000). The
+    // combined deviation is 0.097.
     assert!(count.len() == 64 && (0.05..0.13).contains(&deviation), "{deviation}");
 }
 

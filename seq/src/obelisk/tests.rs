@@ -277,7 +277,8 @@ struct Model {
     line: VecDeque<u64>,
     /// The highest value that the counter was raised to.
     raised: u64,
-    /// The total count of the requests that were rejected since the last restart. Their numbers may have been reserved.
+    /// The total count of numbers in the requests that were rejected since the last restart. These numbers may have
+    /// been reserved.
     refused: u64,
     clock: u64,
 }

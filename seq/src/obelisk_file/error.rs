@@ -1,4 +1,4 @@
-//! Errors of an obelisk's file, classified by what is known about its state afterwards.
+//! Errors of an obelisk's file, classified by what is known about the file's state after the error.
 
 use std::error::Error;
 use std::fmt;

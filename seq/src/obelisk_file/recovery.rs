@@ -43,7 +43,7 @@ impl DirectoryContents {
     /// | any | corrupt | a disk fault or tampering; never a crash, because replacement is atomic | `Unattested` |
     /// | none, or only an empty first one | missing | a new obelisk, or an interrupted creation | `Create` |
     /// | any others | missing | the sidecar was lost, and the stride with it | `Unattested` |
-    /// | none | valid | the file was lost, since it is created before the sidecar | `CameBackShorter` |
+    /// | none | valid | the generation file was lost: it is always created before the sidecar | `CameBackShorter` |
     /// | value below the bound | valid | the file was truncated, or an old one was restored | `CameBackShorter` |
     /// | value at or above the bound | valid | normal operation, or a crash at any point | `GoOn` |
     pub(crate) fn decide(&self) -> Decision {
@@ -67,8 +67,8 @@ impl DirectoryContents {
         }
     }
 
-    /// Returns the highest value that any file shows, which is the minimum for an operator's raise. Without a sidecar
-    /// the stride is unknown, so this assumes the largest stride, which can only overestimate.
+    /// Returns the highest value found in any of the files. An operator's raise must reach at least this value. Without
+    /// a sidecar the stride is unknown, so this assumes the largest stride, which can only overestimate the value.
     pub(crate) fn value_at_least(&self) -> u64 {
         match self.sidecar {
             SidecarState::Sound(sidecar) => self.value(sidecar.stride).max(sidecar.bound),

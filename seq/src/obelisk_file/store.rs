@@ -1,25 +1,26 @@
 //! The blocking disk operations of an obelisk.
 //!
-//! Everything here is synchronous, so that one call to the thread pool executes a whole step. Every possible crash
-//! point is therefore visible in this file.
+//! Everything here is synchronous, so that one call to the thread pool executes a whole step. Each step's sequence of
+//! calls, and thus every possible crash point, is visible in this file.
 //!
 //! | step | calls, in order | state after a crash during the step |
 //! |---|---|---|
 //! | extend | `ftruncate`, `fdatasync` | either length; all issued numbers are below both |
 //! | roll over | create the next file, extend it, sync the directory, unlink the old file | the next file's value exceeds any that the old file can have |
-//! | update the sidecar | write a temporary sidecar, sync, rename, sync the directory | either bound; the file is not below either |
-//! | release unused values | write the lower bound, `ftruncate`, `fdatasync` | either length; the file is not below the bound |
-//! | open after an unclean shutdown | `fdatasync`, sync the directory, unlink old files | the value found or a lower one; it was not reported yet |
+//! | update the sidecar | write a temporary sidecar, sync, rename, sync the directory | the old or the new bound; the file's value is at least as high as both |
+//! | release unused values | write the reduced bound to the sidecar, `ftruncate`, `fdatasync` | the old or the new length; the file's value is not below the bound |
+//! | open after an unclean shutdown | `fdatasync`, sync the directory, unlink old files | the value found or a lower one; no value has been reported yet |
 //! | create | create the directory and the file, sync both, write the sidecar | an empty first file and no sidecar; nothing was issued yet |
 //!
-//! An old generation file may reappear after a power failure. The highest generation wins, and the next open removes
-//! the old file.
+//! An old generation file may reappear after a power failure. The next open uses the highest generation and removes the
+//! old file.
 //!
 //! # Who owns it
 //!
-//! Generation files are locked. The owner always holds the lock of a file that is in the directory, because it locks
-//! the next file before it unlinks the old one. An opener locks all files and then lists them again. If the list is
-//! unchanged, an owner's file would have been among those locked, so there is no owner.
+//! Ownership is based on locks on the generation files. The owner always holds the lock of at least one file in the
+//! directory, because it locks the next file before it unlinks the old one. A caller that opens the obelisk lists the
+//! files, locks all of them, and lists them again. If the list is unchanged, there is no other owner, because that
+//! owner's lock would have made the locking fail.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -87,14 +88,14 @@ impl Store {
             Decision::GoOn { value, sidecar } => {
                 let (generation, mut newest) =
                     stock.files.pop().expect("a recovered value comes from a generation file");
-                // The bound is recorded only once it is durable. A higher value may come from a process that died
-                // before its sync, so sync it before it is reported as durable.
+                // The sidecar's bound is always durable. A value above the bound may have been left by a process that
+                // died before syncing it, so sync the file before reporting the value as durable.
                 if value > sidecar.bound {
                     newest.sync().map_err(ObeliskError::Unopened)?;
                 }
-                // The newest file's directory entry may not be durable yet either, and older files must not be removed
-                // until it is. The same applies to the first sidecar, which is the only proof that the obelisk was
-                // created.
+                // Sync the directory for two reasons. The newest file's directory entry may not be durable yet, and
+                // older files must not be removed until it is. The first sidecar's entry may not be durable either, and
+                // that sidecar is the only proof that the obelisk was created.
                 let is_fresh = value == 0 || value > sidecar.bound;
                 if is_fresh || !stock.files.is_empty() {
                     let synced = blocking::sync_dir(&stock.directory);
@@ -107,8 +108,8 @@ impl Store {
         }
     }
 
-    /// Opens or creates the obelisk even if its files are corrupt or outdated, and raises it to at least `value` and
-    /// above every value in them. The caller guarantees that this is safe.
+    /// Opens or creates the obelisk even if its files are corrupt or outdated. Raises it to at least `value`, and above
+    /// every value found in its files. The caller guarantees that no number at or above `value` was ever issued.
     pub(super) fn raise(
         parent: &Path,
         name: &str,
@@ -123,7 +124,8 @@ impl Store {
             SidecarState::Newer { version } => {
                 return Err(decision_error(stock.directory, Decision::Newer { version }));
             }
-            // The file system may have changed, but the stride must not grow, or generation numbers would go backwards.
+            // Probe again, because the obelisk may be on a different file system now. The stride may shrink but must
+            // not grow, or generation numbers would go backwards.
             SidecarState::Sound(found) => Sidecar {
                 stride: found.stride.min(probe_stride(&stock.directory, options)?),
                 ..found
@@ -142,8 +144,8 @@ impl Store {
         };
         let mut store = Self::new(stock.directory, number, newest, target, sidecar);
         store.lengthen(len)?;
-        // Sync before writing the sidecar. If the bound survived a crash but the file's name did not, opening would
-        // fail again.
+        // Sync the directories before writing the sidecar. If the new bound survived a crash but the generation file's
+        // directory entry did not, the next open would fail.
         for directory in [&*store.directory, parent] {
             blocking::sync_dir(directory).map_err(|error| unopened("sync", directory, error))?;
         }
@@ -184,7 +186,8 @@ impl Store {
         if self.until_note == 0 {
             self.until_note = EXTENSIONS_PER_NOTE;
             if let Err(error) = self.record_bound() {
-                // The counter is correct without the update. A truncated file is only detected less precisely.
+                // The counter stays correct without the sidecar update. A truncated file is just less likely to be
+                // detected.
                 tracing::warn!(%error, "cannot update the sidecar file of a counter");
             }
         }

@@ -147,7 +147,7 @@ fn no_number_comes_twice_however_often_the_process_is_killed() {
     let mut dealt = 0;
     for round in 0..rounds.unwrap_or(40) {
         let started = spawn(child(name, place.path()));
-        // The kill points range from before the first number to well after several rollovers.
+        // Vary the moment of the kill, from before the child issues its first number to well after several rollovers.
         let said = kill_after_lines(started, round * 7919 % 613);
         for (name, range) in said.iter().filter_map(|line| parse(line)) {
             let below = dealt_below.get_mut(name).unwrap();

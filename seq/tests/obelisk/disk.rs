@@ -132,7 +132,8 @@ fn thousands_of_counters_are_found_where_they_were_left() {
         let (mut first, _) = ObeliskFile::open(&directory, "0", options).await.unwrap();
         first.extend_to(1).await.unwrap();
         first.close().await.unwrap();
-        // Copy the first counter with increasing values, because creating each one properly would take five fsyncs.
+        // Copy the first counter and give each copy a higher value, because creating each counter through the API would
+        // take five fsyncs.
         let place = directory.clone();
         let copying = spawn_blocking(move || {
             for number in 1..counters {

@@ -91,8 +91,9 @@ fn a_generation_that_is_full_gives_way_to_the_next_and_far_raises_skip_some() {
     });
 }
 
-/// Runs `step` on a prepared obelisk with a crash at each disk call in turn, and checks the recovered value. It must
-/// lie between the last durable value and the requested one, and must equal the latter if the step completed.
+/// Runs `step` repeatedly on a prepared obelisk, crashing at a different disk call each time, and checks the recovered
+/// value. The value must lie between the last durable value and the requested value. If the step completed, it must
+/// equal the requested value.
 fn crash_at_every_call<F>(before: &'static [u64], at_most: u64, step: fn(Rc<Cell<u64>>) -> F)
 where
     F: Future<Output = ()> + 'static,
@@ -167,8 +168,8 @@ fn a_death_at_any_call_of_a_raise_leaves_no_less_than_was_durable() {
 
 #[test]
 fn an_orderly_end_gives_back_what_was_reserved_and_not_used() {
-    // The cases release values within a generation, down to its start, and into a previous generation whose file is
-    // deleted.
+    // The cases set `unused_from` inside the current generation, at its start, and in a previous generation whose file
+    // is deleted.
     for (seed, (reached, unused_from, found)) in
         [(12, 5, 5), (12, 0, 0), (12, 12, 12), (12, 40, 12), (20, 18, 18), (20, 9, 16)]
             .into_iter()
@@ -205,8 +206,8 @@ fn a_death_at_any_call_of_giving_back_leaves_no_less_than_was_used() {
     });
 }
 
-/// Startup must not report the length of a generation whose creator died before syncing it (simulation seed
-/// 974327520382).
+/// Startup must not report a generation file's length before it is durable, even if the file's creator died before
+/// syncing it (simulation seed 974327520382).
 #[test]
 fn what_a_start_has_found_is_durable_before_it_is_told() {
     let mut unsynced = 0;
@@ -297,7 +298,8 @@ fn a_limit_changes_nothing_and_when_it_is_gone_it_goes_on() {
             wide().await.unwrap().0.extend_to(500).await.unwrap();
         });
         world.set_file_size_limit(node, Some(1024));
-        // The limit is hit within the current generation, and then after the next generation's file has been created.
+        // The first value hits the file size limit within the current generation. The second hits it after the next
+        // generation's file has been created.
         for value in [5000, (1 << 20) + 5000] {
             on_core(&world, node, move || async move {
                 let (mut obelisk, found) = wide().await.unwrap();
@@ -391,7 +393,7 @@ fn the_stride_is_what_the_file_system_allows() {
         let fat = ObeliskFile::open(DIRECTORY, "fat", Options::default()).await;
         let ObeliskError::Unopened(error) = fat.unwrap_err() else { panic!("it has no holes") };
         assert_eq!(error.kind(), IoErrorKind::FileTooLarge, "{error}");
-        // On a file system with a lower file size limit, a raise starts generations with a stride that fits.
+        // On a file system with a lower file size limit, a raise reduces the stride so that new generation files fit.
         let (obelisk, value) = ObeliskFile::raise_to(DIRECTORY, NAME, small(), 1000).await.unwrap();
         let stat = obelisk.stat();
         assert_eq!((value, stat.stride, stat.generation), (1000, STRIDE, 62));

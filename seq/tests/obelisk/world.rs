@@ -44,7 +44,8 @@ impl Oracle {
         self.dealt.insert(range.start, (range.end, self.life));
     }
 
-    /// Returns the largest gap between two ranges, divided by the number of restarts between them.
+    /// Returns the most numbers skipped per restart. Each gap between two issued ranges is divided by the number of
+    /// restarts between them.
     fn skipped_per_life(&self) -> u64 {
         let (mut most, mut end, mut life) = (0, 0, 0);
         for (start, (next_end, next_life)) in &self.dealt {
@@ -156,7 +157,8 @@ fn run_without_faults(world: &Simulation, node: NodeId, mode: Mode, oracle: &Rc<
     });
 }
 
-/// Runs many simulations. Returns the largest gap per restart among those without a rejected extension.
+/// Runs many simulations, and returns the most numbers skipped per restart. Simulations in which an extension was
+/// rejected do not count.
 fn run_simulations(mode: Mode) -> u64 {
     let (mut gap_max, mut dealt, mut struck) = (0, 0, BTreeMap::<DiskFault, u64>::new());
     for seed in 0..seeds() {
@@ -186,7 +188,8 @@ fn seeds() -> u64 {
 
 #[test]
 fn always_never_repeats_and_skips_only_what_was_not_answered() {
-    // A crash loses one request in flight, and possibly one more whose response was never seen.
+    // A crash skips the numbers of one request in flight, and possibly those of one more request whose response was
+    // never seen.
     let gap = run_simulations(Mode::Always);
     assert!((1..=2 * TAKE_MAX).contains(&gap), "{gap}");
 }

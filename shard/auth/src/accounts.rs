@@ -1,7 +1,7 @@
 //! The users, roles and tokens of a catalog: a state machine that is identical on every core.
 //!
-//! Invariant: the user of every token exists, and so does every role of a user. If any user exists, at least one admin
-//! never expires. So no change can lock all users out.
+//! Invariant: every token belongs to an existing user, and every role that a user has exists. If there are any users,
+//! at least one is an admin without an expiry time, so no change can lock all users out.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

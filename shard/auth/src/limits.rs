@@ -8,14 +8,14 @@ declare_limits! {
     /// All limits, in the order in which they are printed.
     list LISTED;
 
-    /// Interval at which the certificate files are checked for changes. A new certificate takes effect before the
-    /// operator's next command.
+    /// Interval at which the certificate files are checked for changes. It is short enough that a new certificate takes
+    /// effect before the operator runs the next command.
     pub const CERTIFICATE_PERIOD: Duration = Duration::from_secs(1), "ms";
 
     /// Maximum size of a certificate or key file. A system's whole bundle of trusted CAs is about a quarter of this.
     pub const CERTIFICATE_BYTES_MAX: u64 = 1 << 20, "bytes";
 
-    /// Number of days before a certificate expires at which warnings start. It is longer than a holiday.
+    /// Warnings start this many days before a certificate expires. The period is longer than an operator's holiday.
     pub const EXPIRY_WARNING_DAYS: u64 = 30, "days";
 }
 

@@ -46,8 +46,9 @@ pub struct TlsConfig {
     pub certificate: Option<PathBuf>,
     /// The private key of the server certificate.
     pub key: Option<PathBuf>,
-    /// The CAs that are trusted to sign client certificates. There is no default, because the CA in [`FOLDER`] is
-    /// stored next to its private key, and a copy of the data directory must not grant access.
+    /// The CAs that are trusted to sign client certificates. The CA in [`FOLDER`] is deliberately not the default. Its
+    /// private key is stored next to it, so anyone with a copy of the data directory could issue a client certificate
+    /// and gain access.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -131,8 +132,8 @@ impl Certificate {
 /// A handle to the program's current certificate, if any. Clones watch the same files. The default value never has a
 /// certificate.
 ///
-/// Each access takes a read lock, which is contended only while a pointer is replaced. Access it once per connection,
-/// not per record.
+/// Each access takes a read lock, which is contended only while the pointer to the certificate is replaced. Get the
+/// certificate once per connection, not once per record.
 #[derive(Clone, Debug, Default)]
 pub struct Certificates(Option<Watched>);
 
@@ -155,8 +156,8 @@ impl Certificates {
     /// I/O.
     ///
     /// # Errors
-    /// Fails in the same cases as `Certificate::load`. A later reload error keeps the current certificate in use, and
-    /// is reported in the [warnings](Self::warnings).
+    /// Fails in the same cases as `Certificate::load`. If a later reload fails, the current certificate stays in use
+    /// and the error is reported in the [warnings](Self::warnings).
     pub fn watch(config: &TlsConfig, data: Option<&Path>) -> Result<Self, TlsError> {
         let mut seen = Files::read(config, data);
         let current = seen.clone()?.as_ref().map(Files::parse).transpose()?.map(Arc::new);

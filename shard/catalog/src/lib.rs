@@ -1,10 +1,10 @@
 //! The catalog of logs and accounts: a state machine that is driven by a command log and is identical on every core.
 //!
 //! Shard 0 proposes a command and appends it to the catalog's partition. Once the command is synced, shard 0 sends it
-//! to all cores, which call [`Catalog::apply`] in order. Only the commands determine the state: no clock, randomness or
-//! node setting does. So a restart replays to the same state, and consensus can replace "append and sync" without a
-//! change here. If a command is no longer valid when it is applied, every core rejects it in the same way, and only the
-//! version changes.
+//! to all cores, which call [`Catalog::apply`] in order. The state depends only on the commands, never on a clock,
+//! randomness or a node setting. A replay after a restart therefore reaches the same state, and a cluster can commit
+//! commands through Raft instead, without a change to this module. If a command is no longer valid when it is applied,
+//! every core rejects it in the same way, and only the catalog version changes.
 //!
 //! Log ids are allocated in order and never reused, even after a deletion. So a directory or a producer session of a
 //! deleted log is never mistaken for one of a new log with the same name. Id 0 is the catalog itself.
@@ -153,8 +153,8 @@ pub enum Refusal {
         /// The unknown id.
         id: LogId,
     },
-    /// The command alters a fixed field. Storage and integrity are set at creation, and adding partitions is a separate
-    /// command.
+    /// The command alters a field that cannot be changed this way. The storage and integrity settings are fixed at
+    /// creation, and partitions are added with a separate command.
     Fixed {
         /// The field that would change.
         field: &'static str,
@@ -261,7 +261,7 @@ pub struct LogEntry {
 pub struct Catalog {
     logs: BTreeMap<LogId, LogEntry>,
     names: BTreeMap<String, LogId>,
-    /// The logs to which partitions were added, so that a key may have records in two partitions.
+    /// The logs whose partition count was increased. In these logs, a key may have records in two partitions.
     parted: BTreeSet<LogId>,
     /// The wrapped keys of the encrypted logs.
     keys: BTreeMap<LogId, WrappedKey>,
@@ -307,7 +307,7 @@ impl Catalog {
         }
         let applied = match command {
             Command::CreateSpace(..) => {
-                unreachable!("the inner command of a key-value space creates a log")
+                unreachable!("the command inside `CreateSpace` must create a log")
             }
             Command::AlterSpace(id, config) => {
                 self.spaces.insert(*id, *config);
@@ -339,7 +339,9 @@ impl Catalog {
             }
             Command::Delete { id } => {
                 let entry = self.logs.remove(id).expect("checked above");
-                self.names.remove(&entry.name).expect("names and logs describe the same logs");
+                self.names
+                    .remove(&entry.name)
+                    .expect("`names` and `logs` must describe the same logs");
                 self.partitions -= u64::from(entry.config.partitions);
                 self.parted.remove(id);
                 self.keys.remove(id);
@@ -351,7 +353,11 @@ impl Catalog {
                 Applied::Account
             }
         };
-        assert_eq!(self.names.len(), self.logs.len(), "names and logs describe the same logs");
+        assert_eq!(
+            self.names.len(),
+            self.logs.len(),
+            "`names` and `logs` must describe the same logs"
+        );
         Ok(applied)
     }
 
@@ -480,8 +486,8 @@ impl Catalog {
         self.logs.values()
     }
 
-    /// Returns a page of the logs whose names begin with `prefix` and sort bytewise after `after`, and whether more
-    /// follow. A page has at most [`wire::LIST_PAGE_LOGS_MAX`] logs.
+    /// Returns a page of the logs whose names begin with `prefix` and are bytewise greater than `after`. Also returns
+    /// whether more such logs follow. A page has at most [`wire::LIST_PAGE_LOGS_MAX`] logs.
     #[must_use]
     pub fn page(&self, prefix: &str, after: &str, limit: u32) -> (Vec<&LogEntry>, bool) {
         let limit = usize::try_from(limit.clamp(1, wire::LIST_PAGE_LOGS_MAX)).unwrap_or(1);
@@ -517,8 +523,8 @@ impl Catalog {
         self.partitions
     }
 
-    /// Returns the number of commands applied or rejected so far. Clients compare it to find which of two views is
-    /// older.
+    /// Returns the number of commands applied or rejected so far. Clients compare these numbers to find out which of
+    /// two views of the catalog is older.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version

@@ -1,8 +1,8 @@
 //! Limits the size of a saved catalog, so that the snapshot of the global Raft group always fits in its file.
 //!
-//! The limits on logs, accounts and grants together allow ten times the maximum size of a snapshot, so the catalog also
-//! has a limit in bytes. It applies only to proposed commands. Stored commands are applied regardless of their size,
-//! and a catalog that is over the limit accepts every command that does not make it larger.
+//! A catalog that reaches the limits on logs, accounts and grants would be ten times as large as a snapshot may be, so
+//! the catalog also has a limit in bytes. This limit applies only to proposed commands; stored commands are applied
+//! regardless of their size. A catalog that is over the limit accepts every command that does not make it larger.
 
 use pyralog_wire::message::{Account, ChangeAccount, WrappedKey};
 use pyralog_wire::rights::Grant;

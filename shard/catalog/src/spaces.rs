@@ -9,7 +9,7 @@ use super::{Catalog, Command, LogEntry, Refusal};
 const SPACES_MAX: usize = 1024;
 
 impl Command {
-    /// Turns this log creation into the creation of a key-value space if `config` is set.
+    /// If `config` is set, turns this command, which creates a log, into a command that creates a key-value space.
     #[must_use]
     pub fn of_space(self, config: Option<SpaceConfig>) -> Self {
         match config {
@@ -68,7 +68,7 @@ impl Catalog {
         };
         match self.spaces().find(|other| other.log != entry.id && has_number(other)) {
             Some(other) => Err(Refusal::Space(format!(
-                "the space {} already has this database number: choose another",
+                "the key-value space {} already has this database number: choose another",
                 other.name
             ))),
             None => Ok(()),

@@ -4,14 +4,15 @@
 //! 0 version u8 = 3 to 7 | 1.. rkyv archive of the command, unaligned, little-endian
 //! ```
 //!
-//! Versions 4 and 5 mark commands that earlier releases would reject. Those releases would otherwise continue without
-//! the commands and allocate different ids. Each command is written with the lowest safe version, so earlier releases
-//! can still open a data directory that has no newer command. Version 6 is an account change in the wire layout: a
-//! release without accounts refuses to start on it, instead of serving the logs to every client. Version 7 carries the
-//! key of a log, for the same reason, and version 8 adds key-value spaces.
+//! Versions 4 and 5 mark commands that earlier releases do not support. Without the higher version, those releases
+//! would reject such a command, continue without it, and then allocate different ids. Each command is written with the
+//! lowest safe version, so earlier releases can still open a data directory that has no newer command. Version 6 marks
+//! an account change, which is stored in the wire layout. A release without accounts refuses to start when it finds
+//! one, instead of serving the logs to every client. For the same reason, commands that carry a log's encryption key
+//! have version 7. Version 8 adds key-value spaces.
 //!
-//! Enums are stored with numbers defined here, not those of a library or the wire protocol, so that neither can change
-//! the meaning of an old catalog. The tests keep golden bytes permanently.
+//! Enums are stored with numbers defined here, so that a change in a library or in the wire protocol cannot change the
+//! meaning of an old catalog. The tests contain golden bytes, which are never removed.
 
 use std::fmt;
 
@@ -34,10 +35,11 @@ const VERSION: u8 = 8;
 const VERSION_WITH_KEY: u8 = 7;
 /// The version of account changes.
 const VERSION_WITH_ACCOUNTS: u8 = 6;
-/// The version of commands that create the internal logs (names that begin with `_`) introduced after version 4.
+/// The version of commands that create one of the newer internal logs, which version 4 does not support. Internal logs
+/// have names that begin with `_`.
 const VERSION_WITH_NAMES: u8 = 5;
-/// The version of commands that add partitions or create the first internal logs. The archive layout is that of
-/// version 3.
+/// The version of commands that add partitions or create one of the original internal logs. The rkyv archive has the
+/// same layout as in version 3.
 const VERSION_WITH_GROWTH: u8 = 4;
 /// The version of all other commands. The archive layout is that of version 4.
 const VERSION_WITHOUT_GROWTH: u8 = 3;
@@ -60,7 +62,7 @@ enum StoredCommand<C> {
     Alter { id: u64, config: C },
     Delete { id: u64 },
     AddPartitions { id: u64, partitions: u32 },
-    // These variants are boxed, because a larger variant would change the layout of all variants.
+    // These variants are boxed, because a larger variant would change the stored layout of all variants.
     CreateEncrypted(Box<(String, i64, C, WrappedKey)>),
     Rewrap(Box<(u64, WrappedKey)>),
     CreateSpace(Box<(Vec<u8>, SpaceConfig)>),
@@ -98,8 +100,8 @@ struct ConfigWithoutKeys {
     ttl_ms: u64,
 }
 
-/// The error for bytes that this build cannot decode as a command. The record's checksums were valid, so another
-/// release wrote it.
+/// The error for bytes that this build cannot decode as a command. The record's checksums were valid, so the bytes are
+/// not corrupt and must come from another release.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum MalformedCommand {

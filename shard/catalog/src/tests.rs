@@ -276,7 +276,7 @@ fn stored_commands_keep_their_bytes() {
     let golden = include_str!("golden.txt").lines().collect::<Vec<_>>();
     let found = golden_commands().iter().map(hex).collect::<Vec<_>>();
     assert_eq!(found, golden);
-    // These commands need a newer version, because an earlier release must not skip them and continue.
+    // These commands need a newer version, so that an earlier release refuses to start instead of skipping them.
     let internal = create(pyralog_wire::name::POSITIONS_LOG);
     let growth = [Command::AddPartitions { id: LogId::new(3), partitions: 8 }, internal];
     let golden = include_str!("golden-4.txt").lines().collect::<Vec<_>>();

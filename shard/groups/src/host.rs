@@ -15,8 +15,8 @@ pub type Answer = LocalBoxFuture<'static, Result<(Response, Pieces), ErrorReply>
 
 /// A core of the server, which executes requests with the rights of one client or of the server itself.
 pub trait Host {
-    /// Submits a request, ordered after earlier ones. Resolves to the future of the response once the core has accepted
-    /// the request.
+    /// Submits a request, which is ordered after earlier requests. The returned future resolves once the core has
+    /// accepted the request. Its output is a second future, which resolves to the response.
     fn ask(&self, request: Request, payload: Vec<u8>) -> LocalBoxFuture<'static, Answer>;
 
     /// Returns a random number that clients cannot guess.
@@ -35,7 +35,8 @@ pub trait Host {
         false
     }
 
-    /// Logs that a client sent something that cannot be accepted. A client may trigger this continuously.
+    /// Logs that a client sent something that cannot be accepted. A client may cause this method to be called
+    /// continuously.
     fn complain(&self, _client: &str, _problem: &str) {}
 }
 

@@ -17,12 +17,12 @@ declare_limits! {
     /// Maximum length of a regular expression in a subscription. It fits four topic names of the maximum length.
     pub const PATTERN_BYTES_MAX: usize = 1024, "bytes";
 
-    /// Maximum memory for a compiled regular expression: 64 bytes per character, and the same again for repetitions.
-    /// `orders-.*` needs 1 KiB.
+    /// Maximum memory for a compiled regular expression. It allows 64 bytes per character of the longest pattern, and
+    /// as much again for repetitions. For comparison, `orders-.*` needs 1 KiB.
     pub const PATTERN_MEMORY_MAX: usize = 128 << 10, "bytes";
 
-    /// Maximum number of partitions that share groups read, counted once per group. Each needs 100 bytes, plus 40 per
-    /// in-flight record.
+    /// Maximum number of partitions that share groups read. A partition counts once for each group that reads it. Each
+    /// needs 100 bytes, plus 40 bytes per in-flight record.
     pub const SHARE_QUEUES_MAX: usize = 10_000, "partitions";
 
     /// Maximum number of in-flight records that a share group may allow per partition, as in Kafka. Their stored state

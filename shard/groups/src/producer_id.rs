@@ -1,10 +1,10 @@
 //! Maps producer ids to the producer sessions that partitions track.
 //!
-//! Every reader of a topic sees the producer ids in its batches. On a server with accounts, an id is therefore *bound*:
-//! its session id is a hash of the producer id and its owner. The owner is the user, or the transactional id for a
-//! transactional producer. Another account that presents the same id gets a different session, so it cannot fence the
-//! producer, use up its sequence numbers or add records to its transaction. The binding needs no stored state, so it
-//! holds on every node and across restarts.
+//! Every reader of a topic sees the producer ids in its batches, so the ids are not secret. On a server with accounts,
+//! a producer id is therefore *bound* to its owner: its session id is a hash of the producer id and the owner. The
+//! owner is the user or, for a transactional producer, the transactional id. Another account that presents the same
+//! producer id gets a different session. That account therefore cannot fence the producer, use up its sequence numbers
+//! or add records to its transaction. The binding needs no stored state, so it holds on every node and across restarts.
 //!
 //! ```text
 //!           producer id                 session id           session epoch
@@ -12,8 +12,8 @@
 //! unbound   any other                   1 | producer id      producer epoch
 //! ```
 //!
-//! Native clients choose their session ids freely. They cannot write to a bound session, because limited accounts may
-//! not use its high epochs.
+//! Native clients choose their session ids freely. They still cannot write to a bound session, because it has high
+//! epochs that accounts with limited rights may not use.
 
 use pyralog_formats::batch::{BatchHeader, Session};
 use pyralog_formats::ids::SessionId;
@@ -53,8 +53,8 @@ impl Owner<'_> {
     }
 }
 
-/// Returns whether a batch could take over a bound session or end its transaction. A limited account must not append
-/// such a batch directly.
+/// Returns whether a batch could take over a bound session or end that session's transaction. An account with limited
+/// rights must not append such a batch directly.
 #[must_use]
 pub fn is_reserved(header: &BatchHeader) -> bool {
     let is_bound = |it: Session| it.id.get() >> 62 == 1 && it.epoch >= BOUND_EPOCH_MIN;

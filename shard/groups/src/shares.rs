@@ -14,8 +14,9 @@
 //! A queue is loaded from the offsets log when a member first fetches from it, and is unloaded when no member reads its
 //! topic. A tool that changes or deletes the offsets of an empty group therefore need not notify the coordinator.
 //!
-//! Unlike in Kafka, a queue is not kept on the core of its partition. That would save one message per fetch, but would
-//! need a second fence against former leaders, and a way to learn about membership changes and resets.
+//! Unlike in Kafka, a queue is not kept on the core of its partition. Keeping it there would save one message per
+//! fetch. However, it would need a second fencing mechanism against former leaders, and a way to learn about membership
+//! changes and offset resets.
 
 mod admin;
 pub(crate) mod queue;
@@ -111,8 +112,8 @@ struct Group {
     queues: BTreeMap<PartitionKey, (String, Queue)>,
 }
 
-/// A lock guard for reading and writing the offsets log. With one write at a time, an older state never overwrites a
-/// newer one.
+/// A lock guard for reading and writing the offsets log. It allows only one write at a time, so an older state never
+/// overwrites a newer state.
 struct OffsetsLogGuard<'a>(&'a Shares);
 
 impl Drop for OffsetsLogGuard<'_> {
@@ -184,8 +185,8 @@ impl Shares {
             if let Err(refused) = self.load(request, members).await {
                 tracing::debug!(%refused, "cannot load the offsets of a share group");
             }
-            // The start offset is persisted now. Otherwise a group that starts at the latest offset would skip records
-            // after a restart.
+            // Persist the start offset of the newly loaded queues now. Otherwise a group that starts at the latest
+            // offset would skip records after a restart.
             self.write().await?;
         }
         let (answer, has_changed) = self.apply_exchange(request, &members.borrow(), now);
@@ -195,8 +196,8 @@ impl Shares {
         Ok(answer)
     }
 
-    /// Applies an exchange to the in-memory state. Also returns whether changes must be written before the response is
-    /// sent.
+    /// Applies an `Exchange` request to the in-memory state. Also returns whether changes must be written before the
+    /// response is sent.
     fn apply_exchange(
         &self,
         request: &Exchange,
@@ -252,8 +253,8 @@ impl Shares {
         (answer, has_changed)
     }
 
-    /// Releases the locks that `over` selects in the `chosen` queues, drops records that have no attempts left, and
-    /// stages the changed queues for writing. Returns whether any queue changed.
+    /// In the `chosen` queues, releases the locks for which `over` returns `true`, and drops records that have no
+    /// delivery attempts left. Stages the changed queues for writing, and returns whether any queue changed.
     fn expire_and_stage(
         &self,
         name: &str,

@@ -6,11 +6,12 @@
 //! Empty --------------------> Ongoing ------------------> Ending(outcome) ------------> Ended(outcome)
 //! ```
 //!
-//! Records are appended to their partitions immediately, and become visible when a commit marker follows them there.
-//! The coordinator therefore persists the outcome first, then writes the markers to the partitions, and then applies
-//! the transaction's offset commits. The next coordinator completes any of these steps that are unfinished. Transaction
-//! states are records in the offsets log, next to those of groups and on the same core. The coordinator writes to that
-//! log in its own producer session. Its successor uses a higher epoch, which fences the old coordinator.
+//! Records are appended to their partitions immediately, and become visible once a commit marker follows them in the
+//! partition. To end a transaction, the coordinator first persists the outcome, then writes the markers to the
+//! partitions, and then applies the transaction's offset commits. The next coordinator completes any of these steps
+//! that are unfinished. Transaction states are stored as records in the offsets log, alongside the records of groups,
+//! and both coordinators run on the same core. The transaction coordinator writes to that log in its own producer
+//! session. Its successor uses a higher epoch, which fences the old coordinator.
 
 mod connections;
 mod epochs;
@@ -432,8 +433,8 @@ impl Transactions {
         (log, partition): PartitionKey,
         marker: &[u8],
     ) -> Result<(), CoordinatorError> {
-        // A transaction's records become visible once its marker is on stable storage. An in-memory log has no stable
-        // storage.
+        // A transaction's records become visible once its marker is on stable storage, so request `synced` durability
+        // first. An in-memory log rejects that level, so fall back to the log's own durability.
         for durability in [Some(Durability::Synced), None] {
             let append =
                 Append { log, partition: partition.into(), durability, acks: Acks::Quorum };
@@ -441,13 +442,15 @@ impl Transactions {
                 return Ok(());
             };
             match refused.code() {
-                // A log with proofs rejects the marker, but it has also rejected the transaction's records.
+                // A log with proofs rejects the marker. That is harmless, because such a log has also rejected the
+                // transaction's records.
                 Some(
                     ErrorCode::UnknownLog | ErrorCode::UnknownPartition | ErrorCode::InvalidRequest,
                 ) => return Ok(()),
                 Some(ErrorCode::SessionFenced) => return Err(self.journal.mark_replaced().into()),
                 Some(ErrorCode::DurabilityUnavailable) => {}
-                // The marker may still arrive, and then end the producer's next transaction. A new coordinator epoch fences it.
+                // The marker may still arrive later, and would then end the producer's next transaction. Replace this
+                // coordinator, so that the new coordinator epoch fences the marker.
                 Some(ErrorCode::DeadlineExceeded) => {
                     self.journal.mark_replaced();
                     return Err(CoordinatorError::ConcurrentTransaction);

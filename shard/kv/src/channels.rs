@@ -1,4 +1,5 @@
-//! Publish/subscribe. The first partition of a key-value space holds its channels, and a mailbox for each subscriber.
+//! Publish/subscribe. The first partition of a key-value space holds the space's channels, and a mailbox for each
+//! subscriber.
 //!
 //! A subscriber's connection polls its mailbox with a blocking command. Messages therefore reach other cores and nodes
 //! like any other reply.
@@ -30,8 +31,9 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// The command name prefixes for the three subscription kinds: channels, patterns and shard channels.
 pub const KINDS: [&str; 3] = ["", "p", "s"];
-const LOST: CommandError =
-    CommandError::of("ERR the subscriber has fallen too far behind, or its space was loaded again");
+const LOST: CommandError = CommandError::of(
+    "ERR the subscriber has fallen too far behind, or its key-value space was reloaded",
+);
 
 #[derive(Default)]
 struct Mailbox {
@@ -145,8 +147,8 @@ impl Channels {
         }
     }
 
-    /// Registers a request that waits for messages in a client's mailbox. Returns the reply to the request that it
-    /// replaces, if there is one.
+    /// Registers a request that waits for messages in a client's mailbox. If an earlier request was already waiting, it
+    /// is replaced, and its reply is returned.
     pub(crate) fn listen(
         &mut self,
         client: u64,
@@ -202,8 +204,8 @@ fn publish(call: &mut CommandContext<'_>, words: Words<'_>, is_spread: bool) -> 
     Ok(())
 }
 
-/// Handles `JOIN kind first|again name…`, and `LEAVE` with the same arguments. Both complete the pending `LISTEN`, and
-/// reply with any earlier messages that have not been sent.
+/// Handles `JOIN kind first|again name…`, and `LEAVE` with the same arguments. Both commands complete the client's
+/// pending `LISTEN`. Their reply contains any earlier messages that have not been sent yet.
 fn subscribe(call: &mut CommandContext<'_>, words: Words<'_>, joins: bool) -> CommandResult {
     let (client, channels) = (call.asked.client, &mut *call.channels);
     let kind = KINDS.iter().position(|kind| kind.as_bytes() == words[1]).ok_or(SYNTAX)?;

@@ -64,7 +64,7 @@ pub enum Keys {
     At(u8, i8, u8),
     /// The argument at this index is the number of keys that follow it.
     Counted(u8),
-    /// The first argument is a key, and is followed by a key count and that many keys.
+    /// The first argument is a key. It is followed by a key count and that many further keys.
     FirstAndCounted,
     /// The first half of the arguments after `STREAMS` are keys.
     Streams,
@@ -305,8 +305,8 @@ fn timeout(word: &[u8]) -> Result<u64, CommandError> {
 const POP_BYTES_MAX: usize = crate::limits::REPLY_BYTES_MAX - 2 * crate::limits::KEY_BYTES_MAX;
 
 /// Returns the byte limit for popped values. A standalone command pops fewer values than requested if they would not
-/// fit in one reply. In a transaction or script the next command may rely on the count, so all values are popped and an
-/// oversized reply causes a rollback.
+/// fit in one reply. In a transaction or script there is no limit, because the next command may rely on the number of
+/// values popped. An oversized reply then causes a rollback.
 fn pop_room(call: &CommandContext<'_>) -> usize {
     if call.table.is_in_transaction() { usize::MAX } else { POP_BYTES_MAX }
 }

@@ -8,8 +8,8 @@ declare_limits! {
     /// All limits, in the order in which they are printed.
     list LISTED;
 
-    /// Maximum length of a key, a field, a member, or a group name and consumer name combined. Each is stored in a
-    /// record key.
+    /// Maximum length of a key, a hash field or a set member. It also limits the combined length of a consumer group
+    /// name and a consumer name. Each of these is stored in a record key.
     pub const KEY_BYTES_MAX: usize = 60 << 10, "bytes";
 
     /// Maximum size of a string, an element or a stream entry. Each is stored as a record value.
@@ -28,7 +28,7 @@ declare_limits! {
     /// Maximum length of a command argument from an unauthenticated client, as in Redis.
     pub const STRANGER_WORD_BYTES_MAX: usize = 16 << 10, "bytes";
 
-    /// Maximum number of commands that a core executes in one step. Simple commands take about 0.2 ms in total.
+    /// Maximum number of commands that a core executes in one step. That many simple commands take about 0.2 ms.
     pub const STEP_COMMANDS_MAX: usize = 128, "commands";
 
     /// Maximum number of keys or elements processed in one step of scanning, expiring or freeing.
@@ -37,8 +37,8 @@ declare_limits! {
     /// Maximum length of a pattern. Matching can take time proportional to the pattern length times the key length.
     pub const PATTERN_BYTES_MAX: usize = 1 << 10, "bytes";
 
-    /// Maximum size of a partition's changes that are waiting to be appended to its log. Above it, writes are rejected.
-    /// Changing one bit of a long string writes the whole string.
+    /// Maximum size of a partition's changes that are waiting to be appended to its log. Above this size, writes are
+    /// rejected. Even a small command can add a lot, because changing one bit of a long string writes the whole string.
     pub const WAITING_BYTES_MAX: usize = 256 << 20, "bytes";
 
     /// Maximum size of the changes and messages of one transaction or script, counting 128 extra bytes for each. They
@@ -72,11 +72,13 @@ declare_limits! {
     /// Maximum number of scripts cached per partition. Clients resend a script that is no longer cached.
     pub const SCRIPTS_MAX: usize = 1000, "scripts";
 
-    /// Lease of a blocking command forwarded by another node. If that node does not renew it in time, the command pops
-    /// nothing. The lease is longer than a script can delay a renewal, and no longer than a link takes to fail.
+    /// Duration of the lease on a blocking command that another node has forwarded. If that node does not renew the
+    /// lease in time, the command pops nothing. The duration exceeds the time for which a running script can delay a
+    /// renewal. It does not exceed the time needed to detect a failed link.
     pub const WAIT_LEASE: Duration = Duration::from_secs(2), "ms";
 
-    /// Maximum time to retry a request that no partition leader could accept. It is longer than a failover takes.
+    /// Maximum time for which a request is retried while no partition leader can accept it. It is longer than a
+    /// failover takes.
     pub const PATIENCE: Duration = Duration::from_secs(5), "ms";
 }
 

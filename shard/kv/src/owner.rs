@@ -22,8 +22,8 @@ use crate::scripts::Scripts;
 use crate::table::{Changes, ImplicitKeyEvent, JournalMode, Table, UnrecognizedRecordError};
 use crate::words::{CommandError, Words, check_value, exceed, printable_argument};
 
-/// The reply size and the elapsed time after which the remaining commands of a request are deferred to the next
-/// request.
+/// Once a request's replies reach this size, or its execution has taken `STEP_TIME`, its remaining commands are
+/// deferred to the next request.
 const STEP_BYTES: usize = 256 << 10;
 const STEP_TIME: Duration = Duration::from_micros(500);
 
@@ -56,7 +56,8 @@ pub struct PartitionResponse {
     pub answered: SpaceAnswered,
     /// The encoded replies, one per executed command.
     pub replies: Vec<u8>,
-    /// The version that the log must reach before the replies may be sent, or 0 if they depend on no key.
+    /// The replies may be sent only after the log contains all changes up to this version. It is 0 if the replies
+    /// depend on no key.
     pub version: u64,
 }
 
@@ -140,7 +141,8 @@ impl Waiters {
 
     /// Extends the lease of a waiting client.
     pub(crate) fn renew(&mut self, client: u64, now: u64) {
-        // After the lease has expired, the client may have missed an element, so its command must be sent again.
+        // Do not renew a lease that has already expired. The client may have missed an element in the meantime, so its
+        // command must be sent again.
         if let Some(waiter) = self.all.get_mut(&client).filter(|it| it.lease >= now) {
             waiter.lease = now
                 + u64::try_from(WAIT_LEASE.as_millis())
@@ -224,8 +226,8 @@ impl CommandContext<'_> {
         if self.table.make_room(bytes) { Ok(()) } else { Err(FULL) }
     }
 
-    /// Fails if memory is over budget and eviction is disabled. It never evicts, so a command can call it to grow
-    /// slightly without losing the key that it is working on.
+    /// Fails if memory use is over budget and eviction is disabled. This check never evicts a key, so a command that
+    /// needs a little more memory can call it without losing the key that it is working on.
     pub(crate) fn check_room(&self) -> CommandResult {
         if self.table.is_over_budget() && self.config.evict == Eviction::Refuse {
             Err(FULL)
@@ -286,7 +288,7 @@ impl CommandContext<'_> {
     }
 
     /// Blocks the command for up to `ms` milliseconds (0 means forever), and retries it whenever one of `keys` changes.
-    /// The reply already written is used only where blocking is not allowed.
+    /// The reply that the command has already written is used only in contexts where blocking is not allowed.
     pub(crate) fn wait(&mut self, keys: Words<'_>, kind: Option<&'static str>, ms: u64) {
         let deadline = if ms == 0 { u64::MAX } else { self.table.now().saturating_add(ms) };
         let keys = keys.iter().map(|key| Box::from(*key)).collect();
@@ -329,8 +331,8 @@ impl Owner {
         self.config = config;
     }
 
-    /// Sets whether a write that exceeds one batch is written as a log transaction, which is the default. Otherwise a
-    /// crash may preserve only part of the write.
+    /// Sets whether a write that exceeds one batch is written as a log transaction. This is on by default. If it is
+    /// off, a crash may preserve only part of such a write.
     pub fn use_markers(&mut self, is_allowed: bool) {
         self.table.journal.may_use_markers = is_allowed;
     }
@@ -338,7 +340,8 @@ impl Owner {
     fn call<'c>(&'c mut self, asked: AskSpace, out: &'c mut ReplyWriter) -> CommandContext<'c> {
         let Self { table, channels, scripts, settings, config, place, waiters, answers } = self;
         scripts.budget.reset();
-        // A client that is blocked on any change of a key must also be woken when the key expires.
+        // Track implicit events also while clients are blocked, because a client that waits for any change of a key
+        // must be woken when the key expires.
         table.fates = (!settings.events.is_empty() || waiters.len() > 0).then(Vec::new);
         CommandContext {
             table,
@@ -355,9 +358,9 @@ impl Owner {
         }
     }
 
-    /// Executes the first commands of a request. The [response](Self::take_responses) is available at once, unless the request
-    /// is a single command that blocks. `has_gone` returns whether a request was cancelled. No element is popped for a
-    /// cancelled request.
+    /// Executes the first commands of a request. The [response](Self::take_responses) is available at once, unless the
+    /// request is a single command that blocks. The callback `has_gone` returns whether a request was cancelled, so
+    /// that no element is popped for a cancelled request.
     pub fn run(
         &mut self,
         ticket: Ticket,
@@ -498,8 +501,8 @@ impl Owner {
         std::mem::take(&mut self.answers)
     }
 
-    /// Returns the messages published on this partition, as commands to forward to the first partition, which hosts the
-    /// channels.
+    /// Returns the messages that were published on this partition, encoded as commands. The caller forwards them to the
+    /// first partition, which hosts the channels.
     pub fn published(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.channels.outbox)
     }
@@ -521,7 +524,8 @@ impl Owner {
         self.table.journal.version
     }
 
-    /// Notes that a client is reading the log. From now on, an in-memory space records which keys change.
+    /// Enables change tracking because a client is reading the log. From now on, an in-memory space writes the names of
+    /// changed keys to its log.
     pub fn enable_change_tracking(&mut self) {
         if self.table.journal.keeps == JournalMode::Nothing {
             self.table.journal.keeps = JournalMode::Keys;

@@ -34,8 +34,8 @@ pub fn read<'i>(
     read_appending(input, words, is_stranger)
 }
 
-/// Parses up to `most` commands, stopping at one that is incomplete or empty. Returns each command's range in `words`
-/// and its end offset in `input`.
+/// Parses up to `most` commands, and stops at the first incomplete or empty command. Returns each command's range in
+/// `words` and its end offset in `input`.
 pub(crate) fn read_all<'i>(
     input: &'i [u8],
     words: &mut Vec<&'i [u8]>,

@@ -1,5 +1,5 @@
-//! Lua 5.1 scripts, on which job queues and locks are built. Each partition creates its interpreter for its first
-//! script.
+//! Lua 5.1 scripts, which Redis job queues and locks rely on. Each partition creates its interpreter when it runs its
+//! first script.
 
 mod budget;
 mod libraries;
@@ -23,8 +23,8 @@ use crate::reply::ReplyWriter;
 use crate::words::{CommandError, Words, integer, lower, refuse};
 use budget::{ScriptBudget, is_out_of_memory, out_of_memory};
 
-/// The scripting commands. They count as reads, because each command that a script calls is authorized when it is
-/// called.
+/// The scripting commands. They need only read permission, because each command that a script calls is authorized
+/// separately.
 pub(crate) const COMMANDS: &[Command] = &[
     reads("eval", -3, Keys::Counted(2), |call, words| {
         call.atomically(words, |call, words| run(call, words, false, true))
@@ -151,7 +151,8 @@ impl Interpreter {
         let (environment, runner) =
             lua.load(include_str!("scripts/sandbox.lua")).set_name("@sandbox").call(native)?;
         lua.set_memory_limit(SCRIPT_BYTES_MAX)?;
-        // A library call counts as one instruction however long it takes, so the budget is also checked on each return.
+        // A library call counts as one instruction however long it takes, so the budget is also checked each time a
+        // function returns.
         let triggers = HookTriggers::new().every_nth_instruction(100).on_returns();
         lua.set_global_hook(triggers, move |_, _| hooked.check().map(|()| VmState::Continue))?;
         Ok(Self { lua, environment, runner, known: BTreeMap::new() })

@@ -1,8 +1,8 @@
 //! The in-memory table of a partition's keys, which commands read and modify.
 //!
 //! A change takes effect immediately and is recorded in the [journal](journal). Each change has a version. A reply that
-//! depends on a version is delayed until the log contains that version. [`Table::take_seen`] returns the version to
-//! wait for.
+//! depends on a change is delayed until the log contains that change. [`Table::take_seen`] returns the version to wait
+//! for.
 //!
 //! A 100-byte string with a 16-byte key uses a 136-byte cell and 10 to 21 bytes in the index. Reading it costs two CPU
 //! cache misses and no allocation.
@@ -36,8 +36,8 @@ pub(crate) use sorted::Sorted;
 use store::{NewValue, Object, Store};
 pub(crate) use value::{CollectionType, Hashes, Lists, Sets, SortedSets, Streams};
 
-/// The number of versions per millisecond since 2026. The first version is derived from the time at which the table is
-/// loaded. Versions stay below 2^53 for 69 years.
+/// The number of versions per millisecond. When a table is loaded, its first version is this number times the
+/// milliseconds since the start of 2026. Versions therefore stay below 2^53 for 69 years.
 const VERSIONS_PER_MS: u64 = 4096;
 const YEAR_2026_MS: u64 = 1_767_225_600_000;
 
@@ -174,7 +174,7 @@ impl Table {
         }
     }
 
-    /// Returns the cell of a key, and marks the key as used. An expired key is removed instead.
+    /// Returns the cell of a key, and marks the key as used. If the key has expired, removes it and returns `None`.
     fn find(&mut self, key: &[u8]) -> Option<(CellAddress, CellHeader)> {
         if let Some(place) = self.store.find(key) {
             let head = self.store.cells.head(place);

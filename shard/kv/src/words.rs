@@ -20,8 +20,8 @@ pub struct CommandError(pub Cow<'static, str>, pub Cause);
 pub enum Cause {
     /// An error that Redis also reports. The other commands keep their effects.
     Command,
-    /// An exceeded limit of this server. A program written for Redis does not expect it partway through, so everything
-    /// is rolled back.
+    /// A limit of this server was exceeded. A program written for Redis does not expect such an error partway through a
+    /// transaction or script, so the whole transaction or script is rolled back.
     Limit,
 }
 
@@ -204,7 +204,7 @@ pub(crate) fn float(word: &[u8]) -> Option<f64> {
         .then_some(number)
 }
 
-/// Returns the sum of two numbers, rounded to no more decimal places than they have, so that 0.1 + 0.2 is 0.3.
+/// Returns the sum of two numbers, rounded to no more decimal places than the operands have, so that 0.1 + 0.2 is 0.3.
 pub(crate) fn decimal_sum(first: f64, second: f64) -> Result<String, CommandError> {
     if !(first + second).is_finite() {
         return refuse("increment would produce NaN or Infinity");

@@ -1,9 +1,9 @@
 //! Offloads work on a core's buffers to its thread pool. The bytes are not copied, and the core keeps running.
 //!
-//! This is for long computations that only read bytes, such as hashing. It pays off only if a CPU is free for the
-//! thread ([`has_spare_cpu`]). On a core's own CPU the thread would preempt foreground work for milliseconds, whereas a
-//! background task yields within microseconds. Each core offloads one job at a time, so that the pool's other work,
-//! such as fsyncs, never waits in a queue of these jobs.
+//! Use this for long computations that only read bytes, such as hashing. It pays off only if a CPU is free for the pool
+//! thread ([`has_spare_cpu`]). If the thread shared a core's CPU, it would preempt foreground work for milliseconds,
+//! whereas a background task yields within microseconds. Each core offloads one job at a time, so that the pool's other
+//! work, such as fsyncs, never waits in a queue of these jobs.
 
 use crate::buffer::{Slice, lend};
 use crate::channel;

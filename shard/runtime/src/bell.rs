@@ -1,12 +1,13 @@
 //! A core's doorbell: the only way for other threads to wake the core.
 //!
-//! glommio counts a task's cross-thread wakers in 16 bits, and dropping the last one on another thread races with the
-//! task's own handle. The waker of an ordinary task therefore never leaves its core. Instead, every message from
-//! another thread rings the bell. The bell's task lives as long as the core, and notifies the local waiters. All rings
-//! between two runs of that task cause a single wake-up.
+//! The waker of an ordinary task never leaves its core, for two reasons: glommio counts a task's cross-thread wakers in
+//! only 16 bits, and dropping the last waker on another thread races with the task's own handle. Instead, every message
+//! from another thread rings the bell. The bell's task lives as long as the core, and notifies the local waiters. All
+//! rings between two runs of that task cause a single wake-up.
 //!
-//! The periodic pulse (see `limits::PULSE_PERIOD`) has its own waker, which is never consumed. In the glommio defect
-//! that the pulse works around, the bell's task is runnable but does not run, so its normal waker is already spent.
+//! The pulse thread (see `limits::PULSE_PERIOD`) works around a glommio defect in which the bell's task is runnable but
+//! does not run. In that state the task's normal waker has already been consumed, so the pulse thread has its own
+//! waker, which is never consumed.
 
 use crossbeam_queue::ArrayQueue;
 use futures_util::task::AtomicWaker;
@@ -20,7 +21,8 @@ pub(crate) struct Bell {
     rung: AtomicBool,
     /// The waker of the bell's task. It is empty between a ring and the task's next run.
     waker: AtomicWaker,
-    /// The pulse's waker for the same task. The queue holds at most one, which is removed only while the pulse uses it.
+    /// The waker that the pulse thread uses for the bell's task. The queue holds at most one waker, which the pulse
+    /// thread takes out only while using it.
     pulse: ArrayQueue<Waker>,
     /// Whether `pulse` has been filled, so that `retire` has a waker to remove.
     armed: AtomicBool,
@@ -53,12 +55,12 @@ impl Bell {
         }
     }
 
-    /// Registers the bell's task, and returns whether the bell was rung. Call only on the core.
+    /// Registers the waker of the bell's task, and returns whether the bell was rung. Call only on the core.
     pub(crate) fn poll(&self, context: &Context<'_>) -> bool {
         self.waker.register(context.waker());
         if !self.armed.load(Ordering::Relaxed) {
             let spare = self.pulse.push(context.waker().clone());
-            assert!(spare.is_ok(), "the pulse's waker is set once");
+            assert!(spare.is_ok(), "the pulse thread's waker must be set only once");
             self.armed.store(true, Ordering::SeqCst);
         }
         self.rung.swap(false, Ordering::SeqCst)
@@ -71,8 +73,8 @@ impl Bell {
 
     /// Records that a task other than the bell's own is running. Call only on the core.
     pub(crate) fn record_activity(&self) {
-        // Avoid the write if possible: a cache line that is only read stays in the core's cache until the pulse checks
-        // again.
+        // Skip the write if the flag is already set. Without writes, the cache line stays in the core's cache until the
+        // pulse thread checks the flag again.
         if !self.stirred.0.load(Ordering::Relaxed) {
             self.stirred.0.store(true, Ordering::Relaxed);
         }

@@ -63,8 +63,8 @@ pub struct BufferMut {
 }
 
 impl BufferMut {
-    /// Allocates an empty buffer from the core's pool. It holds at least `capacity` bytes, rounded up and aligned to 4
-    /// KiB.
+    /// Allocates an empty buffer from the core's pool. The buffer is aligned to 4 KiB, and its capacity is at least
+    /// `capacity` bytes, rounded up to a multiple of 4 KiB.
     #[must_use]
     pub fn with_capacity(capacity: usize) -> Self {
         let bytes = rounded(capacity);
@@ -207,7 +207,8 @@ impl fmt::Debug for Buffer {
     }
 }
 
-/// A range of bytes from a buffer or a file read, which keeps its memory alive. Clones share the memory.
+/// A range of bytes from a buffer or from the result of a file read. The slice keeps that memory alive, and clones
+/// share it.
 ///
 /// For a slice of a file, the memory address equals the file position modulo 4096.
 #[derive(Clone)]
@@ -243,9 +244,9 @@ impl Slice {
         Self { keeper: self.keeper.clone(), range: start + range.start..start + range.end }
     }
 
-    /// Creates a slice of `range` in bytes that are shared with another owner, such as a cache. Only the range counts
-    /// as in use while the slice lives. The slice keeps all the bytes alive, and their owner must bound that memory.
-    /// The bytes need not be aligned.
+    /// Creates a slice for `range` of `bytes`, which are shared with another owner, such as a cache. While the slice
+    /// lives, only the range counts as memory in use. However, the slice keeps all of `bytes` alive, so their owner
+    /// must limit that memory. The bytes need not be aligned.
     ///
     /// # Panics
     /// Panics if `range` is out of bounds.

@@ -22,8 +22,8 @@ use std::task::Waker;
 struct Waiters {
     slots: Vec<Slot>,
     vacant: Vec<usize>,
-    /// The keys and turn numbers, in the order in which the futures started waiting. Stale entries remain until they
-    /// reach the front or outnumber the slots.
+    /// The key and turn number of each waiting future, in the order in which the futures started waiting. Stale entries
+    /// remain until they reach the front or outnumber the slots.
     order: VecDeque<(usize, u64)>,
     turns: u64,
 }

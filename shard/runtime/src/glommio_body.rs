@@ -1,7 +1,7 @@
 //! The production backend: glommio 0.9, with workarounds for its pitfalls.
 //!
-//! The public types of this crate wrap the types defined here. This is the only directory that refers to glommio.
-//! Another backend provides the same names.
+//! The public types of this crate wrap the types defined here. This is the only directory that refers to glommio. An
+//! alternative backend must define items with the same names.
 
 mod descriptor;
 mod direct;

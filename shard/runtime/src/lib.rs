@@ -2,9 +2,9 @@
 //!
 //! The decision logic elsewhere in Pyralog operates on plain values, and all side effects go through this crate. The
 //! entry points are free functions ([`spawn()`], [`time::sleep`], [`file::DirectFile::open`], [`net::Listener::bind`]
-//! …) that look up the context of the current thread. Every public type is concrete and wraps a private backend, so the
-//! simulation backend implements the same interface without a type parameter or a `cfg` in any other crate. The
-//! production backend is glommio, in `glommio_body`. Only that directory and [`probe`] refer to glommio or `io_uring`.
+//! …) that look up the context of the current thread. Every public type is concrete and wraps a private backend. Other
+//! crates can therefore run on the simulation backend without a type parameter or a `cfg`. The production backend is
+//! glommio, in `glommio_body`. Only that directory and [`probe`] refer to glommio or `io_uring`.
 //!
 //! # The traps of glommio 0.9 and where each is handled
 //!
@@ -25,12 +25,12 @@
 //! | cloning an SPSC endpoint corrupts the heap; shared channels panic without a peer | custom lanes, [`mesh`] | `mesh` |
 //! | tasks that are alive when an executor ends leak their resources | every task is tracked and cancelled | `machine` |
 //! | a core that gets no CPU before its first task sleeps forever | [`start`] wakes it with a signal | unit tests of `glommio_body::executor` |
-//! | an unbound executor silently does not spin | a spinning executor is bound to all allowed CPUs | unit tests of `placement` |
+//! | an executor that is not bound to CPUs silently ignores the spin setting | a spinning executor is bound to all allowed CPUs | unit tests of `placement` |
 //! | queue shares do not account for tasks that wait for the reactor | background tasks pause after each run, `yield_now` | `task` |
 //! | `fdatasync` and `fallocate` on the ring are starved by a spinning core | they run on the blocking pool | - (measured) |
 //! | each executor leaks one eventfd | not fixed: it happens once per core and process | `traps` |
 //! | the blocking pool has one thread, pinned to the core's CPU | [`limits::BLOCKING_THREADS`] threads, on spare CPUs if there are any | `traps`, `machine` |
-//! | the first timer of a process fires late | one warm-up timer before `shard_main` | - (`traps` checks it, but once per process is too rare for a reliable test) |
+//! | the first timer of a process fires late | one warm-up timer before `shard_main` | - (`traps` checks it, but not reliably, because the delay occurs only once per process) |
 //! | glommio calls `exit(1)` if the kernel is too old | [`probe`] checks first and returns an error | `child` (the probe) |
 //! | `RLIMIT_MEMLOCK` | raised, and reported by [`Machine::memlock`] | `machine`, `child` |
 //! | exceeding the file size limit kills the process with SIGXFSZ | [`start`] handles the signal | `child` |

@@ -11,26 +11,27 @@ pub const ALIGNMENT_BYTES: usize = 4096;
 /// with one slot each. No available host has more than a few hundred hardware threads.
 pub const SHARDS_MAX: usize = 1024;
 
-/// Period of the pulse thread, which wakes an executor after two, four and eight periods in which none of its tasks
-/// ran.
+/// Period of the pulse thread. The thread wakes an executor once none of the executor's tasks has run for two, four and
+/// eight consecutive periods.
 ///
-/// glommio's parking defect can therefore delay a core by at most three periods. At that point the core has already
-/// waited [`PREEMPT_TIMER`] for a CPU. Each pulse costs the core a wake-up, a reactor iteration and its spin time: 160
-/// us with 50 us of spinning.
+/// The pulse works around glommio's parking defect, in which an executor sleeps despite runnable tasks, and limits the
+/// resulting delay to three periods. The defect occurs only after the core has already waited [`PREEMPT_TIMER`] for a
+/// CPU. Each pulse costs the core a wake-up, a reactor iteration and its spin time: 160 us in total if the spin time is
+/// 50 us.
 pub const PULSE_PERIOD: Duration = Duration::from_millis(10);
 
 /// Interval at which the pulse thread wakes an executor that has been idle for at least this long.
 ///
-/// On an idle core, the parking defect can only affect the first request after the idle time, and only if the core gets
-/// no CPU for [`PREEMPT_TIMER`] at that moment.
+/// On an idle core, glommio's parking defect (sleeping despite runnable tasks) can only delay the first request that
+/// arrives, and only if the core then gets no CPU time for [`PREEMPT_TIMER`].
 pub const PULSE_PERIOD_AT_REST: Duration = PULSE_PERIOD.saturating_mul(PULSES_AT_REST);
 
 /// Number of pulse periods without a running task after which a core counts as idle. An idle core is woken once per
 /// this many periods.
 pub(crate) const PULSES_AT_REST: u32 = 10;
 
-/// Preemption timer of every executor. Below 2 ms, hangs were reproduced within seconds. At 2 ms or more, none occurred
-/// in minutes. This value has a safety factor of five.
+/// Preemption timer of every executor. With a timer below 2 ms, executors hung within seconds in tests. With 2 ms or
+/// more, none hung in minutes of testing. This value is five times that threshold.
 pub const PREEMPT_TIMER: Duration = Duration::from_millis(10);
 
 /// Run time after which a task yields at its next [`yield_if_needed`](crate::yield_if_needed).
@@ -42,8 +43,8 @@ pub const RUN_TIME_MAX: Duration = Duration::from_micros(500);
 /// Run time after which a background task yields. This is the longest time that background work delays a request.
 pub const BACKGROUND_RUN_TIME_MAX: Duration = Duration::from_micros(200);
 
-/// Ratio of a background task's pause to its preceding run time, while other tasks have work. The task gets at most
-/// 1/21 of a busy core and all of an idle core.
+/// Ratio of a background task's pause to its preceding run time. The pause applies only while other tasks have work, so
+/// the task gets at most 1/21 of a busy core and all of an idle core.
 pub const BACKGROUND_REST_FACTOR: u32 = 20;
 
 /// Number of blocking pool threads per core. Most blocking calls wait for a sync, and the disk executes concurrent
@@ -51,8 +52,8 @@ pub const BACKGROUND_REST_FACTOR: u32 = 20;
 /// removing a large file, does not delay the others.
 pub const BLOCKING_THREADS: usize = 8;
 
-/// Number of `io_uring` rings per core. Each ring registers the core's buffers, and the kernel counts them as locked
-/// memory once per ring.
+/// Number of `io_uring` rings per core. Each ring registers the core's buffers, and the kernel counts the buffers as
+/// locked memory once per ring.
 pub(crate) const RINGS_PER_CORE: u64 = 3;
 
 /// Depth of the submission queue of each ring of a core, in entries.
@@ -66,8 +67,8 @@ pub const RECEIVE_BATCH_MAX: usize = 1024;
 /// kilobytes, and the whole content is held in memory.
 pub const SMALL_FILE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Maximum size in bytes of one read of a direct file. The kernel limits a transfer to 2 GiB minus one page, which a
-/// read of 1 GiB never reaches.
+/// Maximum size in bytes of one read of a direct file. 1 GiB stays well below the kernel's limit for one
+/// transfer, which is 2 GiB minus one page.
 pub const READ_BYTES_MAX: usize = 1 << 30;
 
 /// Minimum `RLIMIT_MEMLOCK` in bytes that glommio requires to start an executor.

@@ -33,8 +33,8 @@ pub struct MachineConfig {
     /// The CPU pinning policy.
     pub pin: Pin,
     /// Time that an idle core polls for work before it sleeps. Spinning uses CPU time but saves the 30 us needed to
-    /// wake a blocked thread on a virtual machine. Zero disables spinning. Ignored with [`Pin::Auto`] if there are more
-    /// cores than CPUs.
+    /// wake a blocked thread on a virtual machine. Zero disables spinning. With [`Pin::Auto`], this setting is ignored
+    /// if there are more cores than CPUs.
     pub spin: Duration,
     /// Direct I/O memory per core in bytes. It is registered with the kernel and faulted in at startup.
     pub buffer_bytes: usize,
@@ -160,8 +160,8 @@ pub struct MemlockReport {
 }
 
 impl MemlockReport {
-    /// Returns whether the buffers fit within the limit. If they do not and the process lacks `CAP_IPC_LOCK`, the
-    /// buffers are used without being registered, which makes each write slightly slower.
+    /// Returns whether the buffers fit within the locked memory limit. If they do not and the process lacks
+    /// `CAP_IPC_LOCK`, the buffers are not registered with the kernel, which makes each write slightly slower.
     #[must_use]
     pub fn is_enough(&self) -> bool {
         self.after.is_none_or(|limit| limit >= self.needed)
@@ -268,7 +268,7 @@ pub struct Machine {
     threads: Vec<CoreThread>,
     stopper: Stopper,
     memlock: MemlockReport,
-    /// The pulse thread. It outlives the cores, because a core could otherwise stay parked during its shutdown.
+    /// The pulse thread. It outlives the cores, because without its wake-ups a core could stay parked during shutdown.
     pulse: Option<Pulse>,
 }
 
@@ -460,7 +460,8 @@ fn launch_all(
     }
 }
 
-/// Removes the locked memory limit if the process may. Otherwise raises the soft limit to the hard limit.
+/// Removes the locked memory limit if the process has permission to do so. Otherwise raises the soft limit to the hard
+/// limit.
 fn raise_memlock(config: &MachineConfig) -> Result<MemlockReport, StartError> {
     let before = rustix::process::getrlimit(Resource::Memlock);
     if before.current.is_some() {
@@ -513,8 +514,8 @@ fn raise_open_files() -> Option<u64> {
 }
 
 /// Makes a write that exceeds the file size limit return an error instead of killing the process. [`start`] also does
-/// this, but a process should call it before writing anything, because standard error may be a file that has reached
-/// the limit.
+/// this. A process should still call this function before it writes anything, because standard error may be a file that
+/// has reached the limit.
 pub fn install_file_size_signal_handler() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -1,8 +1,9 @@
 //! The memory limit of this process: the host's memory, or a lower cgroup limit such as that of a container.
 //!
-//! A process belongs to one cgroup per controller (v1) or to a single cgroup (v2), and every ancestor cgroup also has a
-//! limit. `/proc/self/cgroup` gives the path as the host sees it, while a container sees its own cgroup as the root.
-//! This module therefore reads every existing limit on the path to the root and uses the lowest.
+//! A process belongs to one cgroup per controller (v1) or to a single cgroup (v2), and the limit of every ancestor
+//! cgroup also applies. `/proc/self/cgroup` gives the cgroup's path as the host sees it. That path may not exist inside
+//! a container, which sees its own cgroup as the root. This module therefore reads every limit that exists between that
+//! path and the root, and uses the lowest.
 
 use std::path::{Path, PathBuf};
 

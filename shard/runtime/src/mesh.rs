@@ -1,5 +1,5 @@
-//! Bounded lanes between cores. Messages are moved, stay in order within a lane, and are returned to the sender if the
-//! lane is full.
+//! Bounded lanes (queues) between cores. Messages are moved rather than copied, and stay in order within a lane. If a
+//! lane is full, the sender gets its message back.
 //!
 //! There is one lock-free queue per ordered pair of cores, plus one per core for all other threads. A message wakes the
 //! receiving core through its `Bell`. Wake-ups are coalesced, so a burst causes only one, and the receiver takes
@@ -89,7 +89,8 @@ impl<M> Shared<M> {
             return Err(Refused::Closed(message));
         }
         port.lanes[origin].queue.push(message).map_err(Refused::Full)?;
-        // A core that has not joined yet has no `Bell`. It checks its lanes after setting one, so no message is missed.
+        // A core that has not joined the mesh yet has no `Bell` to ring. It checks its lanes after setting its `Bell`,
+        // so it cannot miss this message.
         std::sync::atomic::fence(Ordering::SeqCst);
         if let Some(bell) = port.bell.get() {
             bell.ring();
@@ -121,7 +122,8 @@ impl<M: Send + 'static> Mesh<M> {
         Self { shared: Arc::new(Shared { ports: (0..shards).map(|_| port()).collect() }) }
     }
 
-    /// Returns the sending and receiving ends for this core. Messages sent before the call are waiting in the inbox.
+    /// Returns the sending and receiving ends for this core. Messages that were sent to this core before the call are
+    /// already in the inbox.
     ///
     /// # Panics
     /// Panics if the core has already joined, or if the mesh was created for a different number of shards.
@@ -176,8 +178,8 @@ impl<M: Send + 'static> Lanes<M> {
         self.shared.push(self.shard, to, message)
     }
 
-    /// Waits for room and completes when the message is in the lane. If the future is dropped earlier, the message is
-    /// dropped too. Waiting senders proceed in no particular order.
+    /// Waits for room and completes when the message is in the lane. If the future is dropped before it completes, the
+    /// message is dropped too. Waiting senders proceed in no particular order.
     ///
     /// # Errors
     /// Returns the message if the receiver was dropped.
@@ -191,8 +193,8 @@ impl<M: Send + 'static> Lanes<M> {
         };
         let world = world::current();
         loop {
-            // Set the flag, then retry. The receiver checks the flag after taking messages, so either the retry finds
-            // room or the receiver sees the flag.
+            // Set the `starved` flag, then retry. The receiver checks the flag after taking messages, so either the
+            // retry finds room, or the receiver sees the flag and wakes this core.
             let rung = world.rung.listen();
             self.shared.ports[to].lanes[self.shard].starved.store(true, Ordering::SeqCst);
             match self.try_send(to, unsent) {
@@ -237,9 +239,9 @@ pub struct Inbox<M> {
 }
 
 impl<M: Send + 'static> Inbox<M> {
-    /// Waits for messages and appends them to `messages`: at least one and at most [`RECEIVE_BATCH_MAX`], in order per
-    /// origin. Dropping the future never loses a message. Receive in a dedicated task, because a task that also sends
-    /// to a full lane could deadlock.
+    /// Waits for messages and appends at least one and at most [`RECEIVE_BATCH_MAX`] to `messages`. Messages from the
+    /// same origin stay in order. Dropping the future never loses a message. Call this from a dedicated task, because a
+    /// task that also waits to send to a full lane could deadlock.
     ///
     /// # Panics
     /// Panics if called outside this core.

@@ -19,8 +19,8 @@ pub use identity::{NodeIdentity, PeerKey};
 pub use secure::Peers;
 pub use std::net::Shutdown;
 
-/// Maximum number of buffers passed to the kernel in one call. The kernel accepts 1024, but each buffer is processed
-/// again after a partial send.
+/// Maximum number of buffers passed to the kernel in one call. The kernel accepts 1024, but after a partial send all
+/// unsent buffers must be processed again, so a lower limit is cheaper.
 const PARTS_MAX: usize = 64;
 
 /// Options of a listener.
@@ -47,7 +47,7 @@ impl Default for ListenOptions {
 pub struct StreamOptions {
     /// Sends small segments immediately (`TCP_NODELAY`).
     pub nodelay: bool,
-    /// Size of the kernel's send buffer in bytes. The kernel doubles the value. With `None`, it tunes the size
+    /// Size of the kernel's send buffer in bytes. The kernel doubles the value. With `None`, the kernel tunes the size
     /// automatically.
     pub send_buffer: Option<usize>,
     /// Size of the kernel's receive buffer in bytes. The kernel doubles the value; see `send_buffer`.
@@ -241,7 +241,7 @@ impl Stream {
     }
 
     /// Shuts down the given direction, so that the peer or the local reader sees the end of the stream. If an encrypted
-    /// stream is dropped without this call, the peer reads `UnexpectedEnd`, because an attacker could also have
+    /// stream is dropped without this call, the peer gets `UnexpectedEnd`, because it cannot rule out that an attacker
     /// truncated the stream.
     ///
     /// # Errors
@@ -315,8 +315,8 @@ pub struct WriteHalf {
 
 impl WriteHalf {
     /// Waits for room for at least one byte, writes as much of `parts` as fits, and returns the number of bytes
-    /// written. The future may be dropped at any time, in which case nothing was sent. On an encrypted stream, the next
-    /// write must then start with the same bytes.
+    /// written. The future may be dropped before it completes, and then nothing counts as written. After such a drop on
+    /// an encrypted stream, the next write must start with the same bytes.
     ///
     /// # Errors
     /// Fails if the connection is broken.

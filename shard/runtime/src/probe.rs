@@ -33,8 +33,8 @@ pub struct UringFeatures {
     pub no_drop: bool,
     /// Whether sockets are polled inside the kernel rather than by a worker (Linux 5.7).
     pub fast_poll: bool,
-    /// Whether workers are threads of the process (Linux 5.12). Older workers cannot see `/proc/self`, so a data file
-    /// cannot be opened.
+    /// Whether the kernel's `io_uring` workers are threads of this process (since Linux 5.12). On older kernels, the
+    /// workers cannot see `/proc/self`, through which data files are opened.
     pub native_workers: bool,
 }
 
@@ -171,8 +171,8 @@ pub fn memlock_limit() -> ProcessLimit {
     process_limit(Resource::Memlock)
 }
 
-/// Returns the locked memory in bytes that `shards` cores need to register `buffer_bytes` of buffers each with the
-/// kernel.
+/// Returns the locked memory in bytes that `shards` cores need in total, if each registers `buffer_bytes` of buffers
+/// with the kernel.
 #[must_use]
 pub fn memlock_needed(buffer_bytes: usize, shards: usize) -> u64 {
     (buffer_bytes as u64).saturating_mul(shards as u64).saturating_mul(RINGS_PER_CORE)

@@ -1,7 +1,7 @@
 //! The tasks of a core, their latency classes, and panic handling.
 //!
-//! A panic ends only the task in which it occurs. The exception is a durable task ([`spawn_durable`]): its panic aborts
-//! the process, which could not safely continue with unknown state on disk.
+//! A panic ends only the task in which it occurs. The exception is a durable task ([`spawn_durable`]), whose panic
+//! aborts the process, because the state on disk is then unknown and it is unsafe to continue.
 
 use crate::channel::oneshot;
 use crate::world::{self, CoreContext};
@@ -41,14 +41,14 @@ impl Panicked {
         &self.message
     }
 
-    /// Returns whether the task did not panic but was cancelled because its core shut down.
+    /// Returns whether the task was cancelled because its core shut down, rather than ended by a panic.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.cancelled
     }
 
     pub(crate) fn cancelled() -> Self {
-        Self { message: "the core shut down first".to_owned(), cancelled: true }
+        Self { message: "the core shut down before the task finished".to_owned(), cancelled: true }
     }
 
     pub(crate) fn from_payload(payload: Box<dyn Any + Send>) -> Self {
@@ -76,8 +76,8 @@ impl fmt::Display for Panicked {
 
 impl std::error::Error for Panicked {}
 
-/// A spawned task. Await it for its value, or [`detach`](Task::detach) it. Dropping it, or a future that awaits it,
-/// cancels the task at its current `await`.
+/// A spawned task. Await it for its value, or [`detach`](Task::detach) it. Dropping this handle, or a future that
+/// awaits the handle, cancels the task at its current `await`.
 #[must_use = "dropping a task cancels it: await, hold or detach it"]
 pub struct Task<T> {
     outcome: Rc<Outcome<T>>,
@@ -179,7 +179,8 @@ struct Contained<T> {
 }
 
 impl<T> Contained<T> {
-    /// Drops the future and catches a panic in its destructor, on which glommio would abort.
+    /// Drops the future and catches any panic in its destructor, because such a panic would make glommio abort the
+    /// process.
     fn discard(&mut self) -> Result<(), Panicked> {
         let future = self.future.take();
         catch_unwind(AssertUnwindSafe(move || drop(future))).map_err(Panicked::from_payload)
@@ -246,8 +247,8 @@ impl<T> Drop for Contained<T> {
     }
 }
 
-/// Aborts the process after a panic that makes it unsafe to continue. Returns only in a simulation, where the node
-/// crashes when the running task yields.
+/// Aborts the process after a panic that makes it unsafe to continue. In a simulation this function returns instead,
+/// and the node crashes as soon as the running task yields.
 fn abort(name: &'static str, panicked: &Panicked) {
     if sim::report_task_panic(Some(name), panicked.message()) {
         return;
@@ -331,8 +332,8 @@ pub async fn yield_now() {
     loop {
         let before = world.runs_of_others.get();
         body::yield_to_reactor().await;
-        // Queue shares cannot provide this throttling: a task that waits for the reactor leaves its queue, and the
-        // accounting of an empty queue is reset.
+        // Throttle background tasks here, because glommio's queue shares cannot: a task that waits for the reactor
+        // leaves its queue, and glommio resets the accounting of an empty queue.
         let others_ran = world.runs_of_others.get() != before;
         if !background || !others_ran || time::now().since(started) >= rest {
             return;
@@ -384,8 +385,9 @@ fn spawn_blocking_erased(
         let world = world::current();
         let Some(pass) = world.blocking.enter() else { return Err(Panicked::cancelled()) };
         let (sender, receiver) = oneshot();
-        // Use a separate task, because the pool thread sends its result to this core even if the caller is dropped.
-        // Catch panics, because a panic on that thread would leave the caller waiting forever.
+        // Wait in a separate task that outlives the caller, because the pool thread sends its result to this core even
+        // if the caller is dropped. Catch panics, because a panic on that thread would leave the caller waiting
+        // forever.
         let asking = world.body.spawn(world.class.get(), async move {
             let call = move || catch_unwind(AssertUnwindSafe(call)).map_err(Panicked::from_payload);
             let result = body::blocking(call).await;

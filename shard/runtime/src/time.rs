@@ -44,8 +44,8 @@ impl Monotonic {
         Self(self.0.saturating_add(nanos(duration)))
     }
 
-    /// Returns the first later point that is a multiple of `step` after the start of the clock. Tasks that need no
-    /// exact time use this to wake together, because each wake-up costs a core 0.1 ms.
+    /// Returns the next instant after `self` that is a whole multiple of `step`, counted from the start of the clock.
+    /// Tasks that do not need exact timing use this to wake up together, because each wake-up costs a core 0.1 ms.
     #[must_use]
     pub fn next(self, step: Duration) -> Self {
         let step = nanos(step).max(1);

@@ -15,7 +15,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-/// The state of one core. It exists on the core's thread from before `shard_main` until after the last task.
+/// The state of one core. It exists on the core's thread from before `shard_main` starts until after the last task has
+/// ended.
 pub(crate) struct CoreContext {
     pub(crate) shard: usize,
     pub(crate) seed: u64,

@@ -164,7 +164,7 @@ impl Schema {
     }
 
     fn read_record(&mut self, object: &Map<String, Value>, space: &str) -> Result<Type, String> {
-        // The record is defined before its fields are parsed, because it may be recursive.
+        // Register the record type before parsing its fields, because the fields may refer to the type recursively.
         let (index, space) = self.define(object, space, NamedTypeKind::Record(Vec::new()))?;
         let record = self.named[index].name.clone();
         let mut fields: Vec<Field> = Vec::new();
@@ -487,7 +487,8 @@ mod tests {
         assert!(reads(&one, &two) && !reads(&two, &one) && reads(&two, &safe));
     }
 
-    /// The type `X` differs between the schemas, but the fields that contain its definition are never compared.
+    /// The type `X` differs between the schemas. The fields that define it have different names and are never compared,
+    /// so the difference must be found through the field that only references `X`.
     #[test]
     fn types_are_compared_also_where_they_are_only_mentioned() {
         let of = |first: &str, kind: &str| {

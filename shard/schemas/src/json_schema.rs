@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::pairs::ComparedPairs;
 
-/// Keywords whose meaning does not depend on other keywords. Equal values in both schemas are enough for compatibility.
+/// Keywords whose meaning does not depend on other keywords. Such a keyword is compatible if it has the same value in
+/// both schemas.
 const INDEPENDENT_KEYWORDS: [&str; 10] = [
     "dependencies",
     "dependentRequired",
@@ -286,7 +287,8 @@ impl<'s> Comparison<'s> {
     }
 }
 
-/// Checks that the writer's schema implies a keyword that has no subschemas, or whose subschemas are not analyzed.
+/// Checks that the writer's schema implies one keyword of the reader's schema. The keyword either has no subschemas, or
+/// its subschemas are not analyzed.
 fn check_simple_keyword(
     writer: &Value,
     reader: &Value,
@@ -364,7 +366,8 @@ fn unproven_keyword_error(keyword: &str) -> String {
     format!("{keyword} may be stricter in the reader's schema, so compatibility cannot be proven")
 }
 
-/// Returns whether two schemas are equal and contain no references, whose meaning would depend on the context.
+/// Returns whether two schemas are equal and contain no references. References are excluded because their meaning
+/// depends on the surrounding document.
 fn same(one: &Value, other: &Value) -> bool {
     let is_reference =
         |name: &str, _: &Value| matches!(name, "$ref" | "$dynamicRef" | "$recursiveRef");

@@ -21,10 +21,12 @@ declare_limits! {
     /// Maximum number of schemas that one schema references, directly or indirectly.
     pub const SCHEMA_REFERENCES_MAX: usize = 500, "schemas";
 
-    /// Maximum nesting depth of types in a schema comparison. It fits a 2 MiB stack with some margin.
+    /// Maximum nesting depth of types in a schema comparison. At this depth, the recursion fits in a 2 MiB stack with
+    /// some margin.
     pub const SCHEMA_NESTING_MAX: usize = 500, "types";
 
-    /// Maximum number of type pairs examined when two schemas are compared. That many take a few tenths of a second.
+    /// Maximum number of type pairs examined when two schemas are compared. Examining that many takes a few tenths of a
+    /// second.
     pub const SCHEMA_STEPS_MAX: usize = 1_000_000, "pairs";
 }
 

@@ -357,7 +357,8 @@ fn resolve_references(
     schema: &Arc<Schema>,
 ) -> Result<ResolvedSchema, RegistryError> {
     let mut parts: Vec<(String, Arc<Schema>)> = Vec::new();
-    // A stack of the schemas still to add. The flag is set once a schema's references are resolved.
+    // A stack of the schemas that remain to be added. An entry's flag is set once its references have been pushed above
+    // it, so a schema is added after the schemas that it references.
     let mut open = vec![(String::new(), Arc::clone(schema), false)];
     while let Some((name, schema, is_ready)) = open.pop() {
         if !is_ready && parts.iter().any(|(known, _)| *known == name) {
@@ -452,7 +453,7 @@ fn schema_fields(
 ) -> Result<Map<String, Value>, RegistryError> {
     let mut fields = Map::new();
     fields.insert("schema".to_owned(), json!(text(state, asked, schema)?));
-    // Avro omits `schemaType`, because clients that predate the other formats do not know the field.
+    // The `schemaType` field is omitted for Avro, because clients that predate the other formats do not know the field.
     if !schema.format.is_avro() {
         fields.insert("schemaType".to_owned(), json!(schema.format));
     }

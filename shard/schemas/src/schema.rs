@@ -81,8 +81,9 @@ impl Format {
 }
 
 impl CompatibilityLevel {
-    /// Returns `[backward, forward, transitive]`: whether the new schema must read data of older versions, whether they
-    /// must read its data, and whether all versions are checked.
+    /// Returns `[backward, forward, transitive]`. Backward means that the new schema must be able to read data written
+    /// with older versions. Forward means that older versions must be able to read data written with the new schema.
+    /// Transitive means that all older versions are checked.
     fn check_directions(self) -> [bool; 3] {
         match self {
             Self::None => [false, false, false],

@@ -164,7 +164,8 @@ impl State {
         });
         listed.versions += 1;
         let schema = Arc::clone(&listed.schema);
-        // Data copied from another registry may have one schema under two ids. New registrations get the first.
+        // Data copied from another registry may have the same schema under two ids. If that schema is registered again,
+        // it gets the first id.
         self.ids.entry(schema.identity).or_insert(id);
         self.highest_id = self.highest_id.max(id);
         self.bytes += schema.memory_bytes();
@@ -274,8 +275,8 @@ mod tests {
 
     use super::*;
 
-    /// Pins the record format. Confluent Schema Registry writes it, copies of its topic must be readable, and existing
-    /// data directories contain these bytes.
+    /// Guards the record format against changes. Confluent Schema Registry writes this format, so copies of its topic
+    /// must stay readable. Existing data directories also contain these bytes.
     #[test]
     fn the_format_is_what_it_was() {
         let mut state = State::default();

@@ -66,8 +66,8 @@ pub(crate) enum CompletionAction {
     Record(Box<audit::AuditedChange>),
 }
 
-/// Authorizes a request. Returns it if the caller should execute it. Otherwise this function sends the response, now or
-/// from a task.
+/// Authorizes a request. Returns the request if the caller should execute it. Otherwise this function sends the
+/// response itself, either immediately or from a spawned task.
 pub(crate) async fn admit(
     mut pending: PendingRequest,
     request: &Request,
@@ -162,8 +162,8 @@ async fn authorize_request(
     }
 }
 
-/// Authenticates the principal of a request from another thread with the credentials in `guest`. A server without
-/// accounts ignores the password.
+/// Authenticates a request that comes from another thread, using the credentials in `guest`. A server without accounts
+/// ignores the password.
 pub(crate) async fn authenticate_guest(
     shard: &Rc<Shard>,
     visitor: &Principal,
@@ -180,8 +180,8 @@ pub(crate) async fn authenticate_guest(
     }
 }
 
-/// Handles the account requests that have no principal, and returns all others. The server itself has no account and
-/// has all rights.
+/// Responds to account requests that the server itself has sent, which have no principal. Returns any other request to
+/// the caller. The server has no account and has all rights.
 fn answer_for_server(pending: PendingRequest, request: &Request) -> Option<PendingRequest> {
     let answer = match request {
         Request::Login(_) => Err(ErrorCode::NoAccounts.into()),
@@ -193,8 +193,8 @@ fn answer_for_server(pending: PendingRequest, request: &Request) -> Option<Pendi
     None
 }
 
-/// Delays a request until the node has caught up with its cluster. Otherwise the node would forward the request with
-/// its own authority.
+/// Delays a request until a new member has caught up with its cluster. Before that, its catalog may lack the accounts,
+/// so it would forward the request unchecked, with the node's own authority.
 async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
     let deadline = time::now() + LEADER_WAIT;
     let is_own = matches!(
@@ -226,7 +226,8 @@ pub(crate) fn charge(shard: &Shard, visitor: &Principal, reply: CoreReply) -> Co
     reply
 }
 
-/// Authorizes a waiting request again. Returns how long the result stays valid unless the catalog changes.
+/// Authorizes a waiting request again. Returns how long the authorization stays valid, provided that the catalog does
+/// not change.
 ///
 /// # Errors
 /// Fails if the login has ended or the permission was revoked.
@@ -261,7 +262,7 @@ fn accounts(shard: &Shard, list: &ListAccounts, limited: Option<&Rights>) -> Res
     Response::ListAccounts(AccountPage { accounts, more: shown.next().is_some() })
 }
 
-/// Returns the next page of logs or counters that has an entry which the account may see.
+/// Returns the next page of logs or counters. Skips pages that contain no entry that the account may see.
 async fn list_visible_entries(
     shard: Rc<Shard>,
     rights: Rc<Rights>,

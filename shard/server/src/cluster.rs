@@ -69,7 +69,8 @@ pub(crate) struct Cluster {
     host: Host,
     /// The bootstrap information that the node had before it contacted other members.
     first: RefCell<BootstrapInfo>,
-    /// The seed addresses at which members were found. They override the addresses that the cluster has committed.
+    /// The members that were found at a seed address, with that address. It overrides the address that the cluster has
+    /// committed for the member.
     moved: RefCell<BTreeMap<NodeId, String>>,
     global: Group<machine::GlobalStateMachine>,
     machine: Rc<machine::GlobalStateMachine>,
@@ -84,7 +85,7 @@ pub(crate) struct Cluster {
     clocks: RefCell<DiskClocks>,
     /// The members that have reported this node's disk clock to the current process.
     witnesses: RefCell<BTreeSet<NodeId>>,
-    /// The others have removed this node, or its data directory is an old copy.
+    /// Whether this node must stop, because the other members have removed it or its data directory is an old copy.
     must_stop: Cell<bool>,
 }
 
@@ -178,8 +179,8 @@ impl Cluster {
         status.leader.filter(|node| is_ready && view.has_quorum() && is_fit(node))
     }
 
-    /// Waits until `is_so` returns true. Gives up after a timeout, or when the node is stopping, because it then
-    /// receives no updates from other nodes.
+    /// Waits until `is_so` returns true. Gives up after a timeout. Also gives up when the node is stopping, because a
+    /// stopping node receives no updates from other nodes.
     async fn until(&self, is_so: impl Fn() -> bool) {
         let deadline = time::now() + CALL_WAIT;
         while time::now() < deadline {
@@ -221,8 +222,8 @@ impl Cluster {
         }
     }
 
-    /// Reacts to changes of the members and their health: updates the addresses of the links, opens copysets, and
-    /// triggers an election in Raft groups whose leader's process has exited.
+    /// Reacts to changes of the members and their health. Updates the addresses of the links and opens copysets. If the
+    /// process of a Raft group's leader has exited, triggers an election in that group.
     async fn track_members(self: Rc<Self>) {
         let mut known = None;
         loop {
@@ -230,8 +231,8 @@ impl Cluster {
             let addresses = self.addresses();
             let health: Vec<_> =
                 addresses.iter().map(|address| self.links.health(address.node)).collect();
-            // This makes every partition led by this node contact its replicas, so it runs only when addresses or
-            // health change, not on every epoch change.
+            // The calls below make every partition led by this node contact its replicas. Make them only when addresses
+            // or health change, not on every epoch change.
             let now = Some((addresses, health));
             if known != now {
                 self.broadcast_member_addresses();

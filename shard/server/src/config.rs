@@ -50,7 +50,7 @@ pub struct ServerConfig {
     pub redis: Option<RedisConfig>,
     /// The certificate files for client TLS.
     pub tls: TlsConfig,
-    /// Whether all protocols serve remote hosts without accounts and TLS, as the native protocol does.
+    /// Whether every protocol serves remote hosts even without accounts and TLS. The native protocol always does.
     pub insecure: bool,
     /// The time for which an idle core polls for work before it parks. Zero parks immediately.
     pub spin: Duration,
@@ -98,7 +98,8 @@ pub struct ClusterConfig {
     pub beat: Duration,
     /// The time without a response after which a node counts as unresponsive, and other nodes take over its leadership.
     pub silence: Duration,
-    /// The limits that the node accepts from other nodes. They are those of its release, and lower in tests.
+    /// The limits on the data that this node accepts from other nodes. They are fixed by its release, except that tests
+    /// may lower them.
     pub takes: NodeLimits,
 }
 
@@ -124,7 +125,8 @@ pub struct TierConfig {
     pub store: StoreConfig,
     /// The size of each core's cache for data read from the object store, in bytes.
     pub cache_bytes: u64,
-    /// Whether a copied data directory takes over the objects of the original, which must never run again.
+    /// Whether a copy of a data directory may take over the original's objects in the object store. The original must
+    /// then never run again.
     pub accept_copy: bool,
 }
 
@@ -137,15 +139,15 @@ impl TierConfig {
     }
 }
 
-/// The settings for issuing ids: the node's slots, and how far it trusts its clock.
+/// The settings for issuing ids: the node's id slots, and how far the node trusts its clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdsConfig {
     /// The node's id slots. No other node of the cluster may use them.
     pub slots: SlotSet,
-    /// Whether to trust the clock at startup even if it is far ahead of the ids issued so far.
+    /// Whether to trust the clock at startup even if it is far ahead of the timestamps in the ids issued so far.
     pub accept_clock: bool,
-    /// The earliest time of any issued id, in milliseconds since the Unix epoch. Used when a node takes over the slots
-    /// of another.
+    /// The earliest timestamp that an issued id may have, in milliseconds since the Unix epoch. Used when a node takes
+    /// over the id slots of another node.
     pub not_before_unix_ms: u64,
 }
 
@@ -179,14 +181,15 @@ impl DataConfig {
     }
 }
 
-/// The default time for which an idle core polls for work before it sleeps. On a virtual machine, waking a thread costs
-/// at least 30 us, and 150 us were measured. A client that waits for each response sends its next request within this
-/// time. An idle core wakes a hundred times a second, so polling costs it 0.5 % of a CPU.
+/// The default time for which an idle core polls for work before it sleeps. Polling avoids waking the thread, which on
+/// a virtual machine costs at least 30 us and was measured at up to 150 us. The default is long enough for a client
+/// that waits for each response to send its next request. An idle core wakes a hundred times a second, so polling costs
+/// it 0.5 % of a CPU.
 const SPIN: Duration = Duration::from_micros(50);
 
-/// The default size of a core's I/O buffer pool, in bytes. It holds the tail caches (half of it), the write groups that
-/// wait for the disk, and reads. With a smaller pool, buffers come from the heap, where every first access to a page is
-/// expensive on a virtual machine.
+/// The default size of a core's I/O buffer pool, in bytes. Half of the pool is for the tail caches, and the rest is for
+/// reads and for write groups that wait for the disk. A smaller pool would run out, and buffers would then come from
+/// the heap, where the first access to each page is expensive on a virtual machine.
 const IO_BYTES: usize = 256 << 20;
 
 /// The memory budgets of each core, in bytes.
@@ -194,17 +197,18 @@ const IO_BYTES: usize = 256 << 20;
 pub struct MemoryConfig {
     /// The buffer pool for direct I/O, allocated at startup.
     pub io_bytes: usize,
-    /// The limit on appends and forwarded requests in flight. Above it the core responds with `Busy`.
+    /// The limit on the bytes of appends and forwarded requests in flight. Above it, the core responds with `Busy`.
     pub in_flight_bytes_max: u64,
-    /// The limit on records that were acknowledged from memory but not yet written. Above it, appends with `memory`
-    /// durability wait for the disk. Zero selects an eighth of the host's or container's memory, at most 8 GiB, split
-    /// over the cores.
+    /// The limit on the bytes of records that were acknowledged from memory but not yet written. Above it, appends with
+    /// `memory` durability wait for the disk. Zero selects the default: an eighth of the host's or container's memory,
+    /// but at most 8 GiB, divided among the cores.
     pub unwritten_bytes_max: u64,
     /// The limit on fetched records that wait for slow sockets.
     pub fetched_bytes_max: u64,
     /// The total size of the tail caches, split over the core's partitions.
     pub tail_bytes: u64,
-    /// The limit on the records of all in-memory logs of a durable node. Memory-only nodes use `max_memory` instead.
+    /// The limit on the bytes of records in all in-memory logs of a durable node. Memory-only nodes use `max_memory`
+    /// instead.
     pub memory_log_bytes_max: u64,
 }
 

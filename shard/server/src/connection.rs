@@ -1,9 +1,9 @@
 //! A client connection: its protocol state machine, its send queue and its deadlines.
 //!
-//! Three tasks on the connection's core share it: a reader ([`crate::connection::reader`]), a writer
-//! ([`crate::connection::writer`]), and the task that completes a request. They communicate through [`Connection`].
-//! Responses are encoded into the outbox immediately and the writer is woken, so all responses of a group commit cost
-//! one wake-up and one system call.
+//! Three tasks on the connection's core work on a connection: a reader ([`crate::connection::reader`]), a writer
+//! ([`crate::connection::writer`]), and the task that completes a request. They communicate through [`Connection`]. The
+//! completing task encodes each response into the outbox immediately and wakes the writer, so all responses of a group
+//! commit together cost one wake-up and one system call.
 //!
 //! Deadlines need no timer per request, because the core's watchdog checks all connections periodically
 //! ([`Connection::overdue`]).
@@ -70,7 +70,8 @@ pub(crate) struct Connection {
     peer: Option<SocketAddr>,
     port: ListenerKind,
     pub(crate) visitor: Rc<Principal>,
-    /// The key with which the peer node authenticated, and the links that know the members' keys.
+    /// The key with which the peer node authenticated, and the `Links` that can check whether this key belongs to a
+    /// member.
     node: OnceCell<(Links, PeerKey)>,
     /// Set once the other node has requested that this node relay its requests.
     pub(crate) relay: Cell<Option<Relay>>,
@@ -161,7 +162,8 @@ impl Connection {
         self.node.get().is_some_and(|(links, key)| links.is_member_key(*key))
     }
 
-    /// Returns whether the connection carries requests of another node's clients, which that node has authorized.
+    /// Returns whether another node uses this connection to forward the requests of its clients. That node has already
+    /// authorized them.
     fn is_proxy(&self) -> bool {
         self.relay.get() == Some(Relay { to: None })
     }
@@ -283,8 +285,8 @@ impl Connection {
         self.protocol.borrow_mut().outbox.take(pieces);
     }
 
-    /// Recycles sent pieces: keeps their buffers for later responses, and returns their memory budget to the core.
-    /// Returns whether any budget was released.
+    /// Recycles the outbox pieces that were sent: keeps their buffers for later responses, and returns their memory
+    /// budget to the core. Returns whether any budget was released.
     pub(crate) fn recycle(&self, pieces: &mut Vec<Piece>) -> bool {
         let mut protocol = self.protocol.borrow_mut();
         let mut released = false;
@@ -327,7 +329,8 @@ impl Connection {
         self.grown.set(grown);
     }
 
-    /// Returns and clears the watchdog's request to shrink the receive buffer of an idle connection.
+    /// Returns whether the watchdog has requested that this idle connection's receive buffer be shrunk, and clears the
+    /// request.
     pub(crate) fn take_shrink(&self) -> bool {
         self.shrink.replace(false)
     }
@@ -363,8 +366,8 @@ impl Connection {
 }
 
 impl Caller for Connection {
-    /// Encodes the response into the outbox. Its memory budget is released once the socket has accepted it. Does
-    /// nothing if the connection has failed in the meantime.
+    /// Encodes the response into the outbox. The response's memory budget is released once the socket has accepted the
+    /// response. Does nothing if the connection has failed in the meantime.
     fn answer(&self, _shard: &Shard, number: u64, outcome: Outcome) {
         let token = RequestToken::new(number);
         let mut protocol = self.protocol.borrow_mut();
@@ -418,7 +421,8 @@ impl Caller for Connection {
         self.is_member()
     }
 
-    /// Also returns true if the client has closed only its sending direction, because the client may be gone.
+    /// Returns whether the connection is closing. A client that has closed only its sending direction also counts as
+    /// leaving, because it may be gone.
     fn is_leaving(&self) -> bool {
         self.end.get() != CloseState::Open
     }

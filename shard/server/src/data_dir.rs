@@ -33,8 +33,8 @@ use crate::limits::{LOCK_FILE_BYTES_MAX, NODE_FILE_BYTES_MAX, NODE_ID_MAX};
 
 /// The directory format of a standalone node.
 pub const FORMAT: u32 = 1;
-/// The directory format of a cluster member. Releases without cluster support reject it, because they would serve an
-/// outdated catalog, and treat replicas as the only copies.
+/// The format version of a cluster member's data directory. Releases without cluster support reject this version. If
+/// they opened the directory, they would serve an outdated catalog and treat replicas as the only copies.
 pub const FORMAT_OF_MEMBERS: u32 = 2;
 
 /// The subdirectory for the high-water marks of ids.
@@ -211,7 +211,9 @@ impl fmt::Display for DataDirError {
                 "{path} already belongs to a node of a cluster: start it with `pyralog serve --data-dir {path}`"
             ),
             Self::OtherFormat { found, .. } => format!(
-                "{path} has format {found}, this build reads the formats {FORMAT} and {FORMAT_OF_MEMBERS}: run the version that wrote it, or choose another data directory"
+                "{path} has format {found}, but this build reads only formats {FORMAT} and \
+                 {FORMAT_OF_MEMBERS}: run the version that wrote it, or choose another data \
+                 directory"
             ),
             Self::OtherNode { found, asked, .. } => format!(
                 "{path} belongs to node {found}, not to node {asked}: correct the node id or the data directory"
@@ -275,7 +277,7 @@ impl std::error::Error for DataDirError {
     }
 }
 
-/// The contents of `node.toml`. Ids are at most [`NODE_ID_MAX`], which TOML and JSON represent exactly.
+/// The contents of `node.toml`. Ids are at most [`NODE_ID_MAX`], so that TOML and JSON represent them exactly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     /// The node's id, generated at its first start. Never zero.
@@ -299,7 +301,8 @@ impl Identity {
     }
 }
 
-/// The node and cluster that the settings require a directory to belong to. A new directory gets these ids.
+/// The node id and cluster id that a data directory must have according to the settings. A new directory gets these
+/// ids.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ExpectedOwner {
     /// The required node id, if any.
@@ -337,7 +340,8 @@ impl NodeFile {
     }
 }
 
-/// The part of `node.toml` common to all formats, read first so that a newer file is not reported as corrupt.
+/// The part of `node.toml` that all format versions share. It is parsed first, so that a file in a newer format is not
+/// reported as corrupt.
 #[derive(Debug, Deserialize)]
 struct AnyNodeFile {
     format: u32,
@@ -356,7 +360,8 @@ impl DataDir {
     /// Opens and locks the directory at `path`. If it is missing or empty, creates it with the identity `fresh`.
     ///
     /// # Errors
-    /// Returns a [`DataDirError`]. An existing directory is then unchanged, except for an empty `lock` file.
+    /// Returns a [`DataDirError`]. After an error, an existing directory is unchanged, except that an empty `lock` file
+    /// may have been created.
     pub fn open(path: &Path, asked: ExpectedOwner, fresh: Identity) -> Result<Self, DataDirError> {
         create_directory(path)?;
         if !blocking::exists(&path.join(NODE_FILE)).unwrap_or(false) {
@@ -385,7 +390,7 @@ impl DataDir {
     /// Opens and locks an existing data directory.
     ///
     /// # Errors
-    /// Returns a [`DataDirError`], which is `Damaged` if `path` is not a data directory. Nothing is created then.
+    /// Returns a [`DataDirError`]. If `path` is not a data directory, the error is `Damaged` and nothing is created.
     pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
         let Some(identity) = identity_of(path)? else {
             return Err(damaged(path, "the file does not exist".to_owned()));
@@ -422,7 +427,8 @@ impl DataDir {
     }
 }
 
-/// A locked directory that is being turned into a data directory. No server accepts it before [`PendingDataDir::finish`].
+/// A locked directory that is being turned into a data directory. No server starts on it until
+/// [`PendingDataDir::finish`] has completed.
 #[derive(Debug)]
 pub struct PendingDataDir {
     path: PathBuf,
@@ -433,7 +439,8 @@ impl PendingDataDir {
     /// Locks the directory at `path`, which must be missing or empty.
     ///
     /// # Errors
-    /// Returns [`DataDirError::NotOurs`] or [`DataDirError::Taken`] if it is not empty. Also fails on an I/O error.
+    /// Returns [`DataDirError::NotOurs`] or [`DataDirError::Taken`] if the directory is not empty. Also fails on an I/O
+    /// error.
     pub fn prepare_directory(path: &Path) -> Result<Self, DataDirError> {
         create_directory(path)?;
         if blocking::exists(&path.join(NODE_FILE)).unwrap_or(false) {
@@ -470,9 +477,9 @@ fn create_subdirectories(path: &Path) -> Result<(), DataDirError> {
     blocking::sync_dir(path).map_err(|source| failed(path, source))
 }
 
-/// Syncs the subdirectories of `folder`. Files that a crashed process moved there are visible, but a power failure
-/// could still undo the move and bring back a replaced segment. Partitions sync only the subdirectory in current use,
-/// and earlier releases used one per core.
+/// Syncs all subdirectories of `folder`. A crashed process may have moved files into them without a sync. Those files
+/// are visible, but a power failure could still undo the move and bring back a replaced segment. Partitions sync only
+/// the subdirectory that is in use now, which is not enough because earlier releases used one subdirectory per core.
 fn sync_folders(folder: &Path) -> Result<(), DataDirError> {
     let entries = blocking::list_dir(folder).map_err(|source| failed(folder, source))?;
     for entry in entries.iter().filter(|entry| entry.is_dir) {
@@ -543,7 +550,8 @@ fn take_lock(directory: &Path) -> Result<FileLock, DataDirError> {
     match lock.write(format!("{}\n", blocking::process_id()).as_bytes()) {
         Ok(()) => Ok(lock),
         Err(error) if error.kind() == ErrorKind::StorageFull => {
-            // A full disk must not stop a node from serving its data. A new directory fails later, at its node file.
+            // A full disk must not stop a node from serving its data. If the directory is new, the start still fails
+            // later, when `node.toml` is written.
             Ok(lock)
         }
         Err(source) => Err(failed(&path, source)),

@@ -1,9 +1,9 @@
 //! Encryption at rest: the sources of master keys, and the two places where records are encrypted and decrypted.
 //!
-//! The core that owns a partition encrypts appended records and decrypts fetched ones. All layers below it see only
-//! encrypted bodies: files, replicas, the object store and backups. Besides the cipher, an append or a fetch costs one
-//! more copy and one more checksum. `docs/internals/decisions/0022-encryption-at-rest.md` explains why encryption
-//! happens here.
+//! The core that owns a partition encrypts appended records and decrypts fetched ones. All lower layers (files,
+//! replicas, the object store and backups) see only encrypted bodies. Besides running the cipher, an append or a fetch
+//! costs one more copy and one more checksum. `docs/internals/decisions/0022-encryption-at-rest.md` explains why
+//! encryption happens at this layer.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -36,7 +36,8 @@ use crate::shard::Shard;
 pub struct EncryptionConfig {
     /// A directory with one file per master key.
     pub keys: Option<PathBuf>,
-    /// A program that prints the master key named by its argument. It takes precedence over the directory.
+    /// A program that receives the name of a master key as its argument and prints that key. It takes precedence over
+    /// the key directory.
     pub command: Option<PathBuf>,
     /// The default master key for new logs.
     pub default: Option<String>,
@@ -85,7 +86,7 @@ impl EncryptionConfig {
             format!("cannot get the master key {name} from {}: {problem}", source.display())
         };
         let bytes = bytes.map_err(|problem| failed(&problem))?;
-        // Strip a byte order mark and whitespace, because an editor may add them and the key must stay the same.
+        // Strip a byte order mark and surrounding whitespace, so that the key does not change if an editor adds them.
         let key = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).trim_ascii();
         if key.len() < MASTER_KEY_BYTES_MIN || bytes.len() > MASTER_KEY_BYTES_MAX {
             let sizes = format!("{MASTER_KEY_BYTES_MIN} to {MASTER_KEY_BYTES_MAX}");
@@ -97,7 +98,7 @@ impl EncryptionConfig {
     }
 }
 
-/// Runs a key command and returns its standard output. Its standard error goes to the server's.
+/// Runs a key command and returns its standard output. The command inherits the server's standard error.
 fn run(program: &Path, name: &str) -> Result<Vec<u8>, String> {
     let started =
         Command::new(program).arg(name).stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
@@ -160,7 +161,7 @@ impl Shard {
             .retain(|_, (read, _)| time::now().since(*read) < MASTER_KEY_KEPT);
     }
 
-    /// Wraps the key of `log` with a master key. Generates a new key if `log` is `None`.
+    /// Wraps the key of `log` with a master key. If `log` is `None`, generates a new log key and wraps that.
     ///
     /// # Errors
     /// Fails if a master key is unavailable, or the log is not encrypted.
@@ -210,8 +211,8 @@ pub(crate) fn encrypt_for_append(
     Ok(Some(encrypted))
 }
 
-/// Decrypts the records of a fetch response. The response ends before the first batch that cannot be decrypted. If that
-/// is its first batch, the fetch fails with a corruption error.
+/// Decrypts the records of a fetch response. The response is truncated before the first batch that cannot be decrypted.
+/// If no batch remains, the fetch fails with a corruption error.
 pub(crate) async fn decrypt_fetch_reply(owned: &OwnedPartition, mut reply: CoreReply) -> Outcome {
     let partition = owned.partition()?;
     let Some(key) = &partition.config().key else { return Ok(reply) };

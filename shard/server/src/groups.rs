@@ -71,8 +71,8 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    /// Makes the coordinator recheck its term, because another node may lead the offsets log now or may have led it in
-    /// between.
+    /// Makes the coordinator recheck its term, because another node may now lead the offsets log, or may have led it
+    /// since the last check.
     pub(crate) fn recheck_term(&self) {
         self.changed.notify_all();
     }
@@ -118,8 +118,8 @@ impl Coordinator {
         }
         let appends = batches.into_iter().map(async |(name, batch)| {
             match term.append(shard, batch).await {
-                // Consumers must be able to read even if the disk is full. The group is stored when space is available
-                // again.
+                // Ignore a full disk, because consumers must still be able to read. The consumer group's state is
+                // stored when space is available again.
                 Err(error) if error.is(ErrorCode::NoSpace) => {
                     self.groups.borrow_mut().mark_changed(name);
                     Ok(())

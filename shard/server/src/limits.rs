@@ -11,49 +11,50 @@ declare_limits! {
     /// All limits, in the order in which they are printed.
     list LISTED;
 
-    /// The maximum number of cores in one process. Lanes between cores grow quadratically (65 536 for 256 cores), and
-    /// hosts with more cores run several nodes.
+    /// The maximum number of cores in one process. The number of lanes between cores grows quadratically (65 536 for
+    /// 256 cores). A host with more cores should run several nodes.
     pub const SHARDS_MAX: usize = 256, "cores";
     /// The default connection limit per shard: 1024 receive buffers of 64 KiB use 64 MiB.
     pub const CONNECTIONS_PER_SHARD: usize = 1024, "connections";
-    /// The highest configurable connection limit per shard: the default maximum of file descriptors for one process.
+    /// The highest configurable connection limit per shard. It equals the default maximum number of file descriptors
+    /// for one process.
     pub const CONNECTIONS_PER_SHARD_MAX: usize = 65_536, "connections";
-    /// The bytes of appends and forwarded requests that one core holds before it responds with `Busy`: four connections
-    /// at full credit.
+    /// The bytes of appends and forwarded requests that one core holds before it responds with `Busy`. This is enough
+    /// for four connections that use all their credit.
     pub const IN_FLIGHT_BYTES: u64 = 4 * wire::CREDIT_BYTES, "bytes";
-    /// The bytes of fetched records that one core holds for sockets that have not accepted them yet: four connections
-    /// with full outboxes.
+    /// The limit on the bytes of fetched records that one core buffers until sockets accept them. This is enough for
+    /// four connections with full outboxes.
     pub const FETCHED_BYTES: u64 = 4 * wire::OUTBOX_BYTES_MAX, "bytes";
-    /// The smallest memory grant for a fetch. A fetch waits instead of accepting less, because the per-request overhead
-    /// would dominate.
+    /// The smallest memory budget that a fetch is granted. If less is available, the fetch waits, because the
+    /// per-request overhead would dominate a smaller fetch.
     pub const FETCH_GRANT_BYTES_MIN: u64 = 64 << 10, "bytes";
-    /// The divisor for the share of a core's free fetch budget that one fetch may use. Slow readers thus get ever
-    /// smaller shares, and never the whole budget.
+    /// One fetch may use at most the core's free fetch budget divided by this number. Each further slow reader thus
+    /// gets a smaller share, and no reader gets the whole budget.
     pub const FETCH_GRANT_SHARE: u64 = 8, "divisor";
     /// The maximum size of a fetch that is forwarded to another core. It is small because the fetch holds its budget
     /// while it waits at the tail.
     pub const FORWARDED_FETCH_BYTES_MAX: u32 = 1 << 20, "bytes";
     /// The time for which a fetch waits for memory budget on its core before it fails with `Busy`.
     pub const GRANT_WAIT: Duration = Duration::from_secs(5), "ms";
-    /// The time for which a connection's reader waits for a full partition before it responds with `Busy`: a few group
-    /// commits.
+    /// The time for which a connection's reader waits for room in a partition's buffers before it responds with `Busy`.
+    /// This is long enough for a few group commits.
     pub const APPEND_WAIT: Duration = Duration::from_millis(50), "ms";
     /// The retry delay that a `Busy` response suggests to the client: a few group commits.
     pub const BUSY_RETRY: Duration = Duration::from_millis(20), "ms";
-    /// The capacity of a lane between two cores: twice the full credit of a connection. 256 x 256 such lanes stay below
-    /// 1 GiB.
+    /// The capacity of a lane between two cores: twice the number of requests that a connection's credit allows. All
+    /// lanes of 256 cores (256 x 256) together use less than 1 GiB.
     pub const LANE_MESSAGES: usize = 512, "messages";
-    /// The maximum number of requests in flight from all threads that are not cores: enough for a few dozen readers
-    /// that each wait on many partitions.
+    /// The maximum number of requests in flight from all threads that are not cores. This is enough for a few dozen
+    /// readers that each wait on many partitions.
     pub const THREAD_REQUESTS_MAX: usize = 4096, "requests";
     /// The maximum bytes of appends in flight from threads that are not cores: two payloads of the largest size, or the
     /// same total in small ones.
     pub const THREAD_APPEND_BYTES_MAX: usize = 2 * wire::PAYLOAD_BYTES_MAX as usize, "bytes";
-    /// The connections from other nodes that a shard accepts in addition to client connections: a few from each core of
-    /// each node.
+    /// The number of connections from other nodes that a shard accepts in addition to client connections. This allows a
+    /// few from each core of each node.
     pub const NODE_CONNECTIONS_MAX: usize = 4096, "connections";
-    /// The default interval between heartbeats, so that six fit in the time after which a node counts as unresponsive.
-    /// Heartbeats are most of an idle node's work.
+    /// The default interval between heartbeats. Six heartbeats fit in the time after which a node counts as
+    /// unresponsive. Heartbeats are most of an idle node's work.
     pub const BEAT: Duration = Duration::from_millis(150), "ms";
     /// The default time without a response after which a node counts as unresponsive. It is longer than the pauses that
     /// a busy host or a neighbour's garbage collection causes.
@@ -63,19 +64,21 @@ declare_limits! {
     /// The maximum number of partitions in one response about log sizes, unless a single log has more. At 45 bytes
     /// each, they fill a third of a message body.
     pub const PARTITIONS_MEASURED_MAX: u32 = 8192, "partitions";
-    /// The maximum number of node problems that are listed to clients. Each is one sentence, and a message body could
-    /// hold more than anyone would read.
+    /// The maximum number of node problems that are reported to clients. Each problem is one sentence, so a message
+    /// body could hold far more problems than anyone would read.
     pub const PROBLEMS_TOLD_MAX: usize = 100, "problems";
     /// The maximum number of calls in flight from one core to other cores.
     pub const CALLS_IN_FLIGHT_MAX: usize = 1024, "questions";
-    /// The interval at which a core without an id generator tries to open one while ids are requested.
+    /// The minimum interval between a core's attempts to open its id generator. A core without a generator retries only
+    /// when ids are requested.
     pub const IDS_RETRY: Duration = Duration::from_secs(1), "ms";
     /// The maximum number of counters per core. Their names are held in memory, and use at most 16 MiB.
     pub const COUNTERS_PER_SHARD_MAX: usize = 65_536, "counters";
     /// The maximum number of open counters per core. Each uses a file descriptor, and a process has 1024 by default.
     pub const COUNTERS_OPEN_MAX: usize = 128, "counters";
-    /// The highest log id that can be restored. Every unused id below it costs two catalog commands, to create and
-    /// delete a log, which takes a minute at this limit. A backup with a higher id was edited by hand.
+    /// The highest log id that can be restored. For every unused id below a restored one, the restore must create and
+    /// delete a placeholder log, which takes a minute at this limit. A backup with a higher id must have been edited by
+    /// hand.
     pub const RESTORED_LOG_ID_MAX: u64 = 1 << 20, "id";
     /// The number of partitions that one core opens concurrently at startup: enough to keep a disk busy with scans.
     pub const OPENING_AT_ONCE: usize = 8, "partitions";
@@ -95,7 +98,7 @@ declare_limits! {
     pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5), "ms";
     /// The time for which a request for a metrics snapshot waits for a core.
     pub const SNAPSHOT_WAIT: Duration = Duration::from_secs(2), "ms";
-    /// The time for which a socket may accept no bytes before its connection is closed. A client that slow has stopped
+    /// A connection is closed if its socket accepts no bytes for this long. A client that is this slow has stopped
     /// reading.
     pub const SEND_STALL_MAX: Duration = Duration::from_mins(1), "ms";
     /// The time for which a core waits for another core's response to an administrative call.
@@ -107,22 +110,23 @@ declare_limits! {
     pub const BOOT_WAIT: Duration = Duration::from_hours(24), "ms";
     /// The time for which each shutdown step waits for a shard that makes no progress.
     pub const STOP_WAIT: Duration = Duration::from_mins(1), "ms";
-    /// The time for which a closing connection is still read, so that the close does not destroy the last response in
-    /// transit.
+    /// The time for which the server keeps reading from a closing connection, so that the close does not destroy the
+    /// last response in transit.
     pub const LINGER: Duration = Duration::from_millis(250), "ms";
     /// The backoff before accepting connections again when the process has run out of file descriptors.
     pub const ACCEPT_RETRY: Duration = Duration::from_millis(100), "ms";
-    /// The time for which startup waits for its ports. After a process is killed, the kernel needs a moment to release
-    /// the sockets that its `io_uring` still references: 5 to 100 ms were measured.
+    /// The time for which startup waits for its ports to become free. After a process is killed, the kernel needs a
+    /// moment (measured at 5 to 100 ms) to release the sockets that the process's `io_uring` still references.
     pub const PORT_RELEASE_WAIT: Duration = Duration::from_secs(2), "ms";
-    /// The direct I/O buffers of a core on a memory-only node. In-memory logs store their records elsewhere, and an
-    /// operator who sizes a host by `max_memory` does not expect a second large pool.
+    /// The size of a core's direct I/O buffer pool on a memory-only node. The pool is small, because in-memory logs
+    /// store their records elsewhere, and an operator who sizes a host by `max_memory` does not expect a second large
+    /// pool.
     pub const MEMORY_ONLY_IO_BYTES: usize = 8 << 20, "bytes";
     /// The interval at which startup checks whether a port has become free.
     pub const PORT_RELEASE_STEP: Duration = Duration::from_millis(10), "ms";
 
-    /// The number of attempts to bind an optional port. Every start makes all of them while another program uses that
-    /// port.
+    /// The number of attempts to bind an optional port. If another program uses the port, every start is delayed by all
+    /// of these attempts.
     pub const OPTIONAL_PORT_TRIES: u32 = 15, "tries";
     /// The maximum number of rejected connections that are sent an error at the same time. Further ones are closed
     /// without an error.
@@ -131,28 +135,28 @@ declare_limits! {
     pub const MASTER_KEY_BYTES_MIN: usize = 32, "bytes";
     /// The maximum length of a master key. A longer file or command output is not a key.
     pub const MASTER_KEY_BYTES_MAX: usize = 4096, "bytes";
-    /// The time for which a core caches a master key, or the error from reading it: long enough to open the next
-    /// partition.
+    /// The time for which a core caches a master key, or the error from reading it. This is long enough to reuse the
+    /// result when the next partition is opened.
     pub const MASTER_KEY_KEPT: Duration = Duration::from_secs(2), "ms";
     /// The timeout of the command that prints a master key.
     pub const KEY_COMMAND_WAIT: Duration = Duration::from_secs(5), "ms";
-    /// The delay before a wrong password is rejected, and before the next attempt with that name from that address is
-    /// checked.
+    /// The delay before a wrong password is rejected. The next login attempt with the same name from the same address
+    /// is not checked until this delay has passed.
     pub const LOGIN_PAUSE: Duration = Duration::from_millis(500), "ms";
     /// The maximum time for which a throttled login waits. It is well within the time that a connection has to log in.
     pub const LOGIN_WAIT: Duration = Duration::from_secs(3), "ms";
-    /// The number of pairs of name and address that a core distinguishes when it throttles logins.
+    /// The number of slots in a core's login throttling table. Each pair of name and address maps to one slot.
     pub const LOGIN_SLOTS: u16 = 4096, "slots";
     /// The pause after hashing a wrong plain password. Hashing takes 5 to 10 ms, so wrong passwords use less than a
     /// tenth of a CPU.
     pub const HASHING_REST: Duration = Duration::from_millis(100), "ms";
-    /// The size after which a page of accounts ends. Even with the largest possible account added, the page fits in a
-    /// message body.
+    /// A page of accounts ends once it exceeds this size. The page fits in a message body even if its last account has
+    /// the largest possible size.
     pub const ACCOUNT_PAGE_BYTES: usize = 512 << 10, "bytes";
-    /// The burst allowance: a user may consume at once what the quota allows in this time.
+    /// The burst allowance: a user may consume this much time's worth of quota at once.
     pub const QUOTA_BURST: Duration = Duration::from_secs(1), "ms";
-    /// The time for which a request waits for its quota before it is rejected. Cluster clients give up on an
-    /// unresponsive node after a second.
+    /// The time for which a request waits for its quota before it is rejected. It is below one second, after which
+    /// cluster clients give up on an unresponsive node.
     pub const QUOTA_WAIT: Duration = Duration::from_millis(500), "ms";
     /// The time for which the response to a change waits for its record in the audit log.
     pub const AUDIT_WAIT: Duration = Duration::from_secs(2), "ms";
@@ -162,11 +166,11 @@ declare_limits! {
     pub const AUDIT_WAITING_MAX: usize = 4096, "records";
     /// The interval within which identical logins and denials are written as one audit record and a count.
     pub const AUDIT_NOTES_TIME: Duration = Duration::from_mins(1), "ms";
-    /// The maximum number of distinct logins and denials that a core audits per interval. A flood then adds a few
-    /// hundred megabytes per day and core.
+    /// The maximum number of distinct logins and denials that a core audits per interval. With this limit, a flood of
+    /// them adds a few hundred megabytes per day and core to the audit log.
     pub const AUDIT_NOTES_MAX: usize = 500, "records";
-    /// The longest interval between the watchdog's checks of connections. Within its bounds, the interval is a quarter
-    /// of the shortest connection timeout.
+    /// The longest interval between the watchdog's checks of connections. The interval is a quarter of the shortest
+    /// connection timeout, clamped to the range from `WATCH_PERIOD_MIN` to this value.
     pub const WATCH_PERIOD: Duration = Duration::from_secs(1), "ms";
     /// The shortest interval between the watchdog's checks, used by tests with short timeouts.
     pub const WATCH_PERIOD_MIN: Duration = Duration::from_millis(10), "ms";
@@ -197,16 +201,18 @@ declare_limits! {
     pub const LEADER_WAIT: Duration = Duration::from_secs(2), "ms";
     /// The interval at which a waiting request checks for a leader.
     pub const LEADER_LOOK: Duration = Duration::from_millis(10), "ms";
-    /// The id slots of each cluster node: an equal share for 32 nodes, and one per core on most hosts.
+    /// The number of id slots of each cluster node. This divides the slots equally among 32 nodes, and gives each core
+    /// its own slot on most hosts.
     pub const ID_SLOTS_PER_NODE: u16 = 32, "slots";
     /// The maximum size of `first.toml`, which lists the members of a node's cluster: 256 members of 200 bytes each.
     pub const FIRST_FILE_BYTES_MAX: usize = 64 << 10, "bytes";
     /// The size of `tier/home`: a timestamp and its checksum.
     pub const TIER_HOME_BYTES: usize = 12, "bytes";
-    /// The bytes of the lock file that are read to get the holder's process id: more than any process id needs.
+    /// The number of bytes that are read from the lock file to get the holder's process id. This is more than any
+    /// process id needs.
     pub const LOCK_FILE_BYTES_MAX: usize = 32, "bytes";
-    /// The I/O buffers of the core that runs offline operations. It handles one partition at a time, and reads one
-    /// write group of at most 16 MiB while it writes another.
+    /// The size of the I/O buffer pool of the core that runs offline operations. That core handles one partition at a
+    /// time, and reads one write group of at most 16 MiB while it writes another.
     pub const OFFLINE_BUFFER_BYTES: usize = 64 << 20, "bytes";
     /// The bytes of a backup file that a restore reads at a time. A longer batch is read whole.
     pub const RESTORE_READ_BYTES: u64 = 4 << 20, "bytes";
@@ -221,9 +227,9 @@ declare_limits! {
     ///
     /// One minute gives an unavailable object store time to recover, and no request waits for the cleanup.
     pub const OBJECTS_RETRY_AFTER: Duration = Duration::from_mins(1), "ms";
-    /// The time for which no object of a deleted log must be found before its cleanup ends.
+    /// The cleanup of a deleted log ends once its checks have found no objects for this long.
     ///
-    /// Five minutes is more than twice the time after which the object store client abandons a call.
+    /// Five minutes is more than twice the timeout after which the object store client abandons a call.
     pub const OBJECTS_LATE_MAX: Duration = Duration::from_mins(5), "ms";
 }
 
@@ -239,7 +245,7 @@ const _: () = assert!(PARTITIONS_TOTAL_MAX >= wire::PARTITIONS_MAX as u64);
 // bounds for lengths, tags and fixed fields.
 const _: () = {
     let counters = replication::COUNTERS_MAX * (wire::COUNTER_NAME_BYTES_MAX + 32);
-    // A log has at least one partition, so each partition is counted with a log of its own.
+    // Every log has at least one partition, so the worst case is one log per partition.
     let places = PARTITIONS_TOTAL_MAX * (40 + 8 * replication::REPLICAS_MAX as u64);
     let member = (wire::NODE_SHARDS_MAX + 4) * (wire::NODE_TEXT_BYTES_MAX + 8);
     let members = replication::MEMBERS_MAX as usize * member;

@@ -25,7 +25,8 @@ pub use snapshot::{GroupLag, NodeSnapshot, PartitionSnapshot, ShardSnapshot};
 const LATENCY_US_MAX: u64 = 60_000_000;
 /// The highest number of records per batch that the histogram distinguishes.
 const BATCH_RECORDS_MAX: u64 = pyralog_log::limits::RECORDS_PER_BATCH_MAX as u64;
-/// The histograms' precision in significant digits. Two digits give an error of one percent at 20 KiB per histogram.
+/// The histograms' precision in significant digits. With two digits, the error is one percent and each histogram uses
+/// 20 KiB.
 const DIGITS: u8 = 2;
 
 macro_rules! counters {
@@ -224,7 +225,8 @@ impl Metrics {
         histograms.batch_records.saturating_record(records);
     }
 
-    /// Records that a write group of `bytes` was written to a segment file, and to stable storage if `synced`.
+    /// Records that a write group of `bytes` bytes was written to a segment file. `synced` is whether it also reached
+    /// stable storage.
     pub fn record_group_write(&self, bytes: u64, took: Duration, synced: bool) {
         self.add(Counter::Groups, 1);
         self.add(Counter::GroupBytes, bytes);
@@ -250,7 +252,7 @@ impl Metrics {
     /// Records a rejected or failed request, or a rejected or failed connection if `kind` is `None`.
     pub fn failed(&self, kind: Option<Kind>, code: u16) {
         let key = (kind.map_or(0, Kind::number), code);
-        // The map is bounded by kinds times codes, and the peer controls neither set.
+        // The map has at most one entry per request kind and error code, and a peer cannot add new kinds or codes.
         *self.failures.borrow_mut().entry(key).or_default() += 1;
     }
 

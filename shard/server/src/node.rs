@@ -40,7 +40,8 @@ use crate::shard::inbox;
 use crate::shard::message::Message;
 use crate::shard::{NodeSettings, Phase, Shard};
 
-/// The time for which a new member waits for the catalog before it reports its start: several elections.
+/// The time for which a new member waits to receive the catalog before it reports that it has started. This is long
+/// enough for several elections.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
 /// The description of a node that has started serving.
@@ -70,8 +71,8 @@ enum Stores {
 
 /// An opened node: its settings are validated, its data directory is locked, and its lanes are created.
 ///
-/// It belongs to the thread that opened it, which need not be a core. It must outlive all writes of its cores, because
-/// dropping it releases the lock of the data directory.
+/// A `Node` belongs to the thread that opened it, which need not be a core. It must outlive all writes of its cores,
+/// because dropping it releases the lock of the data directory.
 #[derive(Debug)]
 pub struct Node {
     config: ServerConfig,
@@ -81,8 +82,8 @@ pub struct Node {
     /// The member state, if the node belongs to a cluster.
     member: Option<MemberProcess>,
     mesh: Mesh<Message>,
-    /// The sender for the startup result. [`Node::main`] passes it to the cores, and no result can arrive once all of
-    /// them have dropped it.
+    /// The sender for the startup result. [`Node::main`] passes it to the cores. Once all cores have dropped it, no
+    /// result can arrive.
     reporter: Option<mpsc::Sender<Outcome>>,
     /// The receiver for the startup result, until the result has arrived.
     #[expect(
@@ -92,7 +93,8 @@ pub struct Node {
     report: Option<mpsc::Receiver<Outcome>>,
     data: Option<DataDir>,
     stores: Option<Stores>,
-    /// The TLS certificates. Only a [`Server`](crate::Server) has any, because a thread must watch their files.
+    /// The TLS certificates. Only a node that runs in a [`Server`](crate::Server) has certificates, because a thread
+    /// must watch their files.
     pub(crate) certificates: Certificates,
 }
 
@@ -110,8 +112,8 @@ impl Node {
         Self::open_in(config, store.map(Stores::Opened))
     }
 
-    /// Opens a node like [`Node::open`], with an object store that the caller provides. `config.tier` enables the store
-    /// and sets its cache size, and its URL is ignored.
+    /// Opens a node like [`Node::open`], with an object store that the caller provides. `config.tier` still enables the
+    /// store and sets its cache size, but the URL in `config.tier` is ignored.
     ///
     /// # Errors
     /// Fails in the same cases as [`Node::open`].
@@ -168,8 +170,9 @@ impl Node {
         self.identity
     }
 
-    /// Reuses the previous inter-node port if the configured port is 0 and the previous one is free. After a restart of
-    /// the whole cluster, nodes look for each other at their old addresses. Blocks.
+    /// Reuses the previous inter-node port if the configured port is 0 and the previous port is free. This matters
+    /// after a restart of the whole cluster, when nodes look for each other at their old addresses. Blocks the calling
+    /// thread.
     pub(crate) fn reuse_previous_port(&mut self, is_free: impl FnOnce(SocketAddr) -> bool) {
         let (node, listen) = (self.identity.node_id, self.config.cluster.listen);
         let (Some(member), Some(data)) = (&mut self.member, &self.data) else { return };
@@ -209,9 +212,9 @@ impl Node {
         }
     }
 
-    /// Returns the main function for each core of the runtime. It starts the node, serves until the runtime is stopped,
-    /// and shuts down gracefully: requests in flight complete, and all acknowledged records are synced. A node that
-    /// cannot serve stops the runtime itself.
+    /// Returns the main function for each core of the runtime. That function starts the node, serves until the runtime
+    /// is stopped, and shuts down gracefully: requests in flight complete, and all acknowledged records are synced. If
+    /// the node cannot serve, it stops the runtime itself.
     ///
     /// # Panics
     /// Panics if it is called twice, because a node runs only once.
@@ -233,7 +236,7 @@ impl Node {
     }
 
     /// Polls the result of startup without waiting. Success means that every shard listens and every partition is open.
-    /// Returns the result once, and `None` before and after that.
+    /// The result is returned only once: all earlier and later calls return `None`.
     ///
     /// # Errors
     /// The result is a [`StartError`] if startup failed. The cores are then stopping.
@@ -250,7 +253,8 @@ impl Node {
     /// Blocks until the result of [`Node::try_started`] is available.
     ///
     /// # Panics
-    /// Panics if the result was already returned, or [`Node::main`] was never called. It would otherwise wait forever.
+    /// Panics if the result was already returned or [`Node::main`] was never called, because no result could ever
+    /// arrive.
     pub(crate) fn started(&mut self) -> Result<StartedNode, StartError> {
         assert!(self.reporter.is_none(), "Node::main must be called before waiting for the start");
         let report = self.report.take().expect("the startup result is taken only once");
@@ -368,7 +372,8 @@ async fn shard_main(
 }
 
 /// A guard that breaks the reference cycles between a core and its requests, partitions and Raft groups when the core
-/// ends. A core may also end by a panic or a simulated crash, both of which the process survives.
+/// ends. It is a guard because a core may also end through a panic or a simulated crash, and the process keeps running
+/// after both.
 struct ShardCleanupGuard(Rc<Shard>);
 
 impl Drop for ShardCleanupGuard {
@@ -393,7 +398,8 @@ async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Send
     };
     let (outcome, changes) = match booted {
         Ok((mut serving, changes)) => {
-            // A new member is ready once it can authorize clients. After a timeout, `/readyz` reports why it cannot.
+            // A new member is ready once it has the catalog and can authorize clients. If this wait times out, startup
+            // continues, and `/readyz` reports why the node is not ready.
             let catching_up = time::timeout(CATCH_UP_WAIT, shard.until_caught_up());
             select(pin!(catching_up), pin!(core.stopping())).await;
             serving.has_accounts = !shard.catalog.borrow().accounts().has_no_users();
@@ -402,7 +408,7 @@ async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Send
         Err(error) => (Err(error), None),
     };
     let failed = outcome.is_err();
-    // An error means that the caller no longer waits for the start, and will stop the runtime.
+    // An error means that the caller is no longer waiting for startup. It will stop the runtime.
     reporter.send(outcome).ok();
     if failed {
         core.stopper().stop();

@@ -1,13 +1,13 @@
 //! Assigns partitions and counters to cores with the [Ankh ring](pyralog_seq::ankh). The owner is a pure function of
 //! the name and the number of cores.
 //!
-//! The ring orders the cores for each log, and partition *p* goes to the *p*-th core, wrapping around after the last.
-//! So the cores' shares of a log differ by at most one partition. Directories are named only by log and partition, so a
-//! restart with a different number of cores changes ownership but moves no data. The catalog partition (log 0) always
-//! belongs to shard 0.
+//! For each log, the ring defines an order of the cores. Partition *p* goes to the *p*-th core in that order, wrapping
+//! around after the last core. The cores' shares of a log therefore differ by at most one partition. Directory names
+//! depend only on the log and the partition, so a restart with a different number of cores changes ownership but moves
+//! no data. The catalog partition (log 0) always belongs to shard 0.
 //!
-//! Decision 6 (`docs/internals/decisions`) describes which partitions change their owner then, and compares the cost
-//! with modulo assignment.
+//! Decision 6 (`docs/internals/decisions`) describes which partitions change their owner when the number of cores
+//! changes, and compares the cost with that of modulo assignment.
 
 use std::cell::RefCell;
 
@@ -20,8 +20,8 @@ pub const CATALOG_LOG: LogId = LogId::ZERO;
 pub const CATALOG_SHARD: usize = pyralog_links::CONTROL_SHARD;
 
 thread_local! {
-    /// The cached ring of the last lookup. A core always uses the same number of shards, and looks up the partitions of
-    /// one log in runs.
+    /// The cached ring of the last lookup. One entry is enough, because a core always uses the same number of shards,
+    /// and usually looks up several partitions of one log in a row.
     static PREPARED: RefCell<Option<CachedRing>> = const { RefCell::new(None) };
 }
 
@@ -142,7 +142,8 @@ mod tests {
         assert_eq!(questions.map(|(log, partition, shards)| ask(log, partition, shards)), alone);
     }
 
-    /// Files do not depend on ownership, so the assignment may change, but not unnoticed.
+    /// Files do not depend on ownership, so a release may change the assignment. This test ensures that such a change
+    /// is deliberate.
     #[test]
     fn owners_are_those_of_the_last_release() {
         let of_log = |log| {

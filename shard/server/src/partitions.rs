@@ -1,7 +1,8 @@
 //! The partitions that a core owns: opened at startup or creation, closed at shutdown, and removed at deletion.
 //!
-//! A partition that cannot be opened, or whose file has failed, stays in the list with the cause. Its requests fail
-//! with that cause and the node is not ready, but all other partitions are served.
+//! A partition that cannot be opened, or whose file has failed, stays in the core's list together with the cause.
+//! Requests for it fail with that cause, and the node reports that it is not ready, but all other partitions are
+//! served.
 
 pub(crate) mod deleted_logs;
 pub(crate) mod disk_space;
@@ -56,7 +57,7 @@ pub(crate) struct Partitions {
     pub(crate) space: Rc<DiskSpaceMonitor>,
     /// Notified when a reader finds corrupt records that another replica has.
     pub(crate) damaged: Event,
-    /// Serializes opening, so that a partition is opened only once if two tasks find it missing.
+    /// Serializes the opening of partitions, so that a partition is opened only once even if two tasks find it missing.
     opening: Turns,
     owned: RefCell<HashMap<Key, Rc<OwnedPartition>>>,
 }
@@ -183,7 +184,8 @@ impl OwnedPartition {
 
     /// Returns the cause and the remedy if the partition temporarily rejects appends.
     fn space_problem(&self) -> Option<String> {
-        // A disk space problem of one durable partition affects the next append of all others on its core.
+        // If one durable partition runs out of disk space, the next append to any other durable partition on the core
+        // is affected too.
         let has_files = self.config.get().storage == LogStorage::Durable;
         let is_open = matches!(*self.state.borrow(), State::Open(_));
         self.space.problem().filter(|_| has_files && is_open).map(str::to_owned)
@@ -225,7 +227,7 @@ impl OwnedPartition {
             low: watermarks.low,
             high: watermarks.high,
             end: watermarks.end,
-            // The records that a durable log has in memory are also in its files, so they are counted once.
+            // Count only the files of a durable log, because the records that it has in memory are also in its files.
             bytes: if stats.segments > 0 { stats.file_bytes } else { stats.memory_bytes },
             segments: stats.segments,
             sessions: stats.sessions,
@@ -312,8 +314,8 @@ pub(crate) fn recovery_line(report: &RecoveryReport) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-/// Returns the directory of recycled segment files, which all cores share. Earlier releases had one per core. This one
-/// was the first of them, so those releases also find the files here.
+/// Returns the directory of recycled segment files, which all cores share. Earlier releases had one such directory per
+/// core. The shared directory has the name of the first of those, so earlier releases also find the files in it.
 pub(crate) fn recycle_folder(data: &Path) -> PathBuf {
     data.join("recycle").join(RECYCLE_SHARED)
 }
@@ -333,7 +335,8 @@ fn lifecycle_of(config: &LogConfig) -> SegmentLifecycle {
     SegmentLifecycle { segment_age: time(config.segment_age_ms), retention }
 }
 
-/// Returns the configuration of a log's partition, with the tail cache size of a partition without readers.
+/// Returns the configuration of a log's partition. The tail cache gets the size that is used for a partition without
+/// readers.
 pub(crate) fn partition_config(
     entry: &LogEntry,
     partition: PartitionId,
@@ -370,8 +373,8 @@ pub(crate) fn log_folder(data: &Path, log: LogId) -> PathBuf {
 }
 
 impl Shard {
-    /// Opens this core's partitions of these logs that are not open yet, a few at a time. Returns one line for each
-    /// partition that did not open cleanly.
+    /// Opens this core's partitions of the given logs, a few at a time, and skips those that are already open. Returns
+    /// one line for each partition that did not open cleanly.
     pub(crate) async fn open_logs(self: &Rc<Self>, logs: &[LogEntry]) -> Vec<String> {
         let _turn = self.partitions.opening.take().await;
         let left_over = self.unassigned_local_partitions(logs).await;
@@ -496,8 +499,8 @@ impl Shard {
         self.metrics.add(Counter::DamagedRanges, report.damaged.len() as u64);
     }
 
-    /// Applies a log's new configuration to its partitions, and retries those that failed to open. Returns any
-    /// problems.
+    /// Applies a log's new configuration to its partitions, and tries again to open the partitions that failed to open.
+    /// Returns any problems.
     pub(crate) async fn alter_log(self: &Rc<Self>, entry: &LogEntry) -> Vec<String> {
         let mut problems = Vec::new();
         let memory = match entry.config.storage {
@@ -512,7 +515,8 @@ impl Shard {
             if let State::Open(partition) = &state {
                 let before = owned.config.replace(entry.config).compaction;
                 if before != entry.config.compaction {
-                    // A compaction run may take hours. If one is still needed, the next run uses the new settings.
+                    // Stop the current compaction run, because it may take hours. If compaction is still needed, the
+                    // next run uses the new settings.
                     partition.stop_compaction();
                 }
                 partition.index_keys(entry.config.key_index);

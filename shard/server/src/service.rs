@@ -12,7 +12,7 @@
 //!
 //! An append runs in the caller's task, and is copied from the caller's bytes into the partition's buffer without an
 //! allocation. Any other request that must wait gets its own task, so that a fetch at the tail never delays the next
-//! request on its connection. The callers limit the number of such tasks.
+//! request on its connection. Each caller is responsible for limiting the number of such tasks.
 
 pub(crate) mod asking;
 mod nodes;
@@ -296,8 +296,8 @@ async fn append(mut pending: PendingRequest, append: Append, payload: &[u8]) {
     }
 }
 
-/// Submits an append if there is buffer space now. Appends to a partition without a leader are queued in order until it
-/// has one.
+/// Submits an append if there is buffer space now. If the partition has no leader, its appends are queued in order
+/// until a leader is chosen.
 fn try_append(
     pending: PendingRequest,
     append: Append,
@@ -452,8 +452,8 @@ fn forward_to_node(
     payload: Vec<u8>,
 ) {
     let links = pending.shard().links.clone();
-    // Only `JoinCluster` is forwarded a second time. A node that announces its address may have no route to the leader,
-    // nor the leader to it.
+    // A request from another node is not forwarded again, except for `JoinCluster`. A node that announces its address
+    // with that request may have no direct route to or from the leader.
     let may_go_on = !pending.is_from_node() || matches!(request, Request::JoinCluster(_));
     let Some(links) = links.filter(|_links| may_go_on) else {
         return pending.refuse(ErrorCode::NotOwner);
@@ -501,8 +501,8 @@ async fn reserve_for_forwarding(
     Ok(())
 }
 
-/// Executes a request that another core forwarded, in lane order. The forwarding core does the waiting for buffer
-/// space, so an append is accepted or rejected immediately.
+/// Executes a request that another core forwarded. Requests are executed in lane order. An append is accepted or
+/// rejected immediately, because it is the forwarding core that waits for buffer space.
 pub(crate) fn handle_forwarded(shard: &Rc<Shard>, from: usize, forward: Forward) {
     let pending = PendingRequest::forwarded(shard, from, &forward);
     let Forward { request, payload, .. } = forward;
@@ -528,11 +528,12 @@ impl Caller for OtherCore {
 }
 
 impl Shard {
-    /// Decides where a request is executed. A log that this core does not know may be new, so shard 0 is consulted.
+    /// Decides where a request is executed. If this core does not know the log, the request goes to shard 0, because
+    /// the log may have just been created.
     fn locate(&self, pending: &PendingRequest, request: &Request) -> RequestRoute {
         let (kind, subject) = (request.kind(), RequestTarget::of(request));
-        // The cluster leader issues counter numbers whatever its role, on behalf of the nodes whose role is to serve
-        // them.
+        // Skip the role check for counter requests from other nodes. The cluster leader issues counter numbers
+        // regardless of its own role, on behalf of the nodes whose role is to serve counters.
         let is_for_others = pending.is_from_node() && is_about_counters(request);
         let permitted = if is_for_others { Ok(()) } else { permit(kind, self.config.role) };
         let is_member = self.links.is_some();

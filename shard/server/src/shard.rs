@@ -96,8 +96,8 @@ pub(crate) struct Shard {
     pub(crate) metrics: Metrics,
     /// The budget for the bytes of requests in flight.
     pub(crate) in_flight: Budget,
-    /// The budget, across all partitions, for bytes that were acknowledged with `memory` durability and are not written
-    /// yet.
+    /// The budget for bytes that were acknowledged with `memory` durability but are not written yet. All partitions of
+    /// this core share it.
     pub(crate) unwritten: Budget,
     /// The budget for fetched record bytes that are waiting to be sent.
     pub(crate) fetched: Budget,
@@ -134,7 +134,8 @@ pub(crate) struct Shard {
     pub(crate) objects_left: Event,
     /// Shard 0 only: the queue of catalog changes.
     pub(crate) changes: RefCell<Option<Sender<QueuedChange>>>,
-    /// The callers that represent the node's cores, by index. `threads` holds those for requests from other threads.
+    /// One `Caller` for each core of the node, indexed by core. `threads` holds the callers for requests from other
+    /// threads.
     pub(crate) cores: Vec<Rc<dyn Caller>>,
     pub(crate) threads: RefCell<HashMap<u64, Rc<ThreadCaller>>>,
     lanes: Lanes<Message>,
@@ -236,8 +237,8 @@ impl Shard {
         self.directory.as_ref().expect("the node belongs to a cluster")
     }
 
-    /// Returns whether this is a new member that has not applied its own admission yet. Its catalog may still lack the
-    /// accounts, so it must not assume that the cluster needs no authentication.
+    /// Returns whether this node is a new member that has not yet applied the command that admitted it. Its catalog may
+    /// still lack the accounts, so it must not assume that the cluster needs no authentication.
     pub(crate) fn is_catching_up(&self) -> bool {
         self.directory.as_ref().is_some_and(|directory| {
             let members = directory.members();
@@ -298,7 +299,8 @@ impl Shard {
         self.relief.notify_all();
     }
 
-    /// Calls `take` now and whenever budget may have been freed, until it succeeds or `most` has elapsed.
+    /// Calls `take` immediately, and again whenever memory budget may have been freed, until it succeeds or the
+    /// duration `most` has elapsed.
     pub(crate) async fn wait_for(
         &self,
         most: Duration,
@@ -316,8 +318,8 @@ impl Shard {
         }
     }
 
-    /// Sends a message to another core. If the lane is full, the message waits in a queue on this core. Use this only
-    /// for messages that are bounded elsewhere: responses and catalog changes.
+    /// Sends a message to another core. If the lane is full, the message waits in an unbounded queue on this core. Use
+    /// this only for messages whose number is limited by other means: responses and catalog changes.
     pub(crate) fn post(&self, to: usize, message: Message) {
         if !self.late.borrow().is_empty() {
             self.late.borrow_mut().push_back((to, message));
@@ -401,7 +403,7 @@ impl Shard {
         join_all(answers).await.into_iter().collect()
     }
 
-    /// Sends a query to another core. Returns `None` if it has ended or does not respond within [`CALL_WAIT`].
+    /// Sends a query to another core. Returns `None` if that core has ended or does not respond within [`CALL_WAIT`].
     pub(crate) async fn call_shard(
         &self,
         to: usize,
@@ -432,9 +434,9 @@ impl Shard {
         answer.ok().flatten()
     }
 
-    /// Sends another core a message that must not be lost, in order after all earlier ones. The response has no
-    /// timeout, and is an error if the core has ended. As with [`Shard::post`], use this only for messages that are
-    /// bounded elsewhere.
+    /// Sends another core a message that must not be lost. It arrives after all earlier messages. The wait for the
+    /// response has no timeout, and fails if the core has ended. As with [`Shard::post`], use this only for messages
+    /// whose number is limited by other means.
     pub(crate) fn call_shard_reliably(
         &self,
         to: usize,
@@ -460,7 +462,8 @@ impl Shard {
         let limits = &self.config.limits;
         let mut granted = ProtocolConfig::default();
         if port == ListenerKind::Nodes {
-            // An inter-node connection carries the requests of many clients, some of which wait for new records.
+            // Grant the maximum credit, because an inter-node connection carries the requests of many clients, some
+            // of which wait for new records.
             granted.limits.credit_requests = CREDIT_REQUESTS_MAX;
             return granted;
         }

@@ -1,8 +1,8 @@
 //! The partitions of key-value spaces that this core leads. This module executes the decisions of an [`Owner`].
 //!
-//! Commands run synchronously with their request. Their replies wait until the [keeper](keeper) has appended the
-//! changes that they depend on. If the append fails, or another node becomes the leader, the table is dropped and
-//! reloaded from the log. The table is therefore never ahead of the log for long.
+//! Commands are executed synchronously when their request arrives. A reply is held back until the [keeper](keeper) has
+//! appended the changes that the reply depends on. If the append fails, or another node becomes the leader, the
+//! in-memory table is dropped and reloaded from the log. The table is therefore never ahead of the log for long.
 
 pub(crate) mod blocking;
 mod keeper;
@@ -38,8 +38,8 @@ pub(crate) struct Spaces {
     pub(crate) connections: Cell<usize>,
 }
 
-/// The in-memory table for a partition of a key-value space. It exists while this node leads the partition in one
-/// epoch.
+/// The in-memory table for a partition of a key-value space. It exists for one epoch in which this node leads the
+/// partition.
 #[derive(Debug)]
 struct Table {
     owned: Rc<OwnedPartition>,
@@ -133,8 +133,8 @@ pub(crate) fn tick(shard: &Rc<Shard>) {
     }
 }
 
-/// Records that a client reads a partition. If it belongs to an in-memory key-value space, the space starts
-/// logging which keys change.
+/// Notes that a client is reading a partition. If the partition belongs to an in-memory key-value space, the space
+/// starts logging which keys change.
 pub(crate) fn enable_change_logging(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) {
     if shard.serves(owned)
         && let Some(table) = table(shard, owned)
@@ -163,8 +163,8 @@ pub(crate) fn handle_space_request(
     let commands = commands.to_vec();
     let waiting = async move {
         match Box::pin(keeper::until_settled(pending.shard(), &table, &commands)).await {
-            // The client may have disconnected during loading, and must not pop an element then. A connected client
-            // retries.
+            // Reject a blocking command that had to wait for the table to load. Its client may have disconnected
+            // meanwhile, and then no element must be popped for it. A client that is still connected retries.
             Ok(true) if asked.client != 0 => {
                 pending.refuse(busy("the key-value space was loading"))
             }
@@ -254,7 +254,8 @@ impl Table {
         if self.epoch.is_none() || answer.version == 0 {
             return self.send(answer);
         }
-        // This reply needed no append, so nothing has proven that this node still leads.
+        // This reply needed no append, so nothing has proven that this node is still the leader. Confirm the leadership
+        // before responding.
         let (Some(pending), owned) =
             (self.pending.borrow_mut().remove(&answer.ticket), Rc::clone(&self.owned))
         else {
@@ -293,8 +294,8 @@ fn reply(answer: PartitionResponse) -> CoreReply {
     }
 }
 
-/// Delivers messages that a script or an event has published to the partition that holds the channels. As in Redis, a
-/// message may be lost.
+/// Takes the messages that a script or an event has published, and delivers them to the partition that holds the
+/// pub/sub channels. As in Redis, a message may be lost.
 async fn publish(shard: Rc<Shard>, log: LogId, mut commands: Vec<u8>) {
     let asked =
         AskSpace { log, partition: PartitionId::ZERO, client: 0, may_write: true, is_resp3: false };

@@ -77,7 +77,8 @@ pub(crate) struct Args {
     /// The number of shards of each server at its first start.
     #[arg(long, value_name = "N")]
     shards: Option<usize>,
-    /// Keep only these of the seed's logs, with the given partition counts: log-0:1,log-2:3.
+    /// Keep only these of the logs that the seed generates, with the given partition counts, for example
+    /// log-0:1,log-2:3.
     #[arg(long, value_name = "LOG:N,…", value_delimiter = ',')]
     logs: Option<Vec<String>>,
     /// Do not create, alter or delete logs during the run.

@@ -5,9 +5,9 @@
 //!                    \--(every request and its end)--> journal --> history
 //! ```
 //!
-//! A workload calls the production client, and does not need to report anything. [`Producer`] and [`Reader`] add two
-//! things that the wire does not show: which records are generated, and that the application receives the same result
-//! as the server sent.
+//! A workload calls the production client, and does not need to report anything. [`Producer`] and [`Reader`] cover two
+//! things that are not visible on the wire. They record which records are generated, and they check that the
+//! application receives the result that the server sent.
 //!
 //! This module uses no entropy and no clock except the core's, so a seed reproduces a run.
 

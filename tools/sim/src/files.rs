@@ -1,8 +1,9 @@
 //! The classes of files in a data directory, and which faults each class must survive or only detect.
 //!
 //! *Survive* means that no guaranteed data is lost, and the server continues or reports what failed. *Detect* means
-//! that data may be lost, but the loss is reported and incorrect bytes are never served. A fault that a class neither
-//! survives nor detects is not injected into it, and `why` gives the justification.
+//! that data may be lost, but the loss is reported and incorrect bytes are never served. If a class of files neither
+//! survives nor detects a fault, that fault is not injected into those files, and the class's `why` field gives the
+//! justification.
 
 use std::path::Path;
 

@@ -185,7 +185,8 @@ impl RaftGroupSimulation {
         let opened = self.open(at, &list).await;
         let group = match opened {
             Ok(group) => group,
-            // A power failure may be in progress. If the member never starts, the final agreement check fails.
+            // Opening may fail because a power failure is in progress, so this is not a violation. If the member never
+            // starts, the final agreement check fails.
             Err(error) => return note(format!("member {at} failed to start: {error}")),
         };
         self.lists.borrow_mut().insert(at, Rc::clone(&list));
@@ -292,7 +293,8 @@ impl RaftGroupSimulation {
 }
 
 impl NumberList {
-    /// Appends a number, which must match that of every other member at this position. Returns the new length.
+    /// Appends a number, and checks that every other member has the same number at this position. Returns the new
+    /// length.
     fn push(&self, number: u64) -> usize {
         let mut numbers = self.numbers.borrow_mut();
         let at = numbers.len();

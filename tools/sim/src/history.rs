@@ -13,17 +13,19 @@
 //! Rules for recording a history:
 //! - [`Kind::AppendBegun`] precedes the append's [`Kind::AppendSent`]s, which precede its [`Kind::AppendEnded`]. An
 //!   append ends at most once. If it never ends, its outcome is unknown.
-//! - [`Kind::AppendSent`] is recorded before the first byte is sent. An abandoned attempt may still arrive within a
-//!   minute, even at a restarted process. No attempt arrives at a later process than the one that acknowledged the
-//!   append.
-//! - [`Outcome::Refused`] covers all attempts. If any attempt has no response, the outcome is [`Outcome::Unknown`]. The
-//!   same rule applies to [`CatalogResponse::Refused`].
+//! - [`Kind::AppendSent`] is recorded before the first byte is sent. An abandoned attempt may still reach the server
+//!   within a minute, even if the server process has restarted. However, once a process has acknowledged an append, no
+//!   attempt of that append reaches a later process.
+//! - [`Outcome::Refused`] means that every attempt was rejected. If any attempt has no response, the outcome is
+//!   [`Outcome::Unknown`]. The same rule applies to [`CatalogResponse::Refused`].
 //! - [`Kind::Ended`] is recorded when the process exits, before any event of the next process.
 //! - [`Kind::Struck`] is recorded before a reader can encounter the corruption. [`Kind::CallFailed`] is recorded before
 //!   the affected process exits.
-//! - [`Kind::FinalRead`] is recorded only if the partition's `high` had reached its `end` before the first request.
+//! - [`Kind::FinalRead`] is recorded only if the partition's high watermark (`high`) had reached its end offset (`end`)
+//!   before the read's first request.
 //! - The watermarks of a partition that failed to open are placeholders and are not recorded.
-//! - A new log's settings are recorded as the server applies them: [`Storage::Memory`] on a diskless node.
+//! - A new log's settings are recorded as the server applies them, not as requested. For example, a diskless node uses
+//!   [`Storage::Memory`].
 //! - [`Kind::CounterAsked`] is recorded before the first byte is sent, and precedes its [`Kind::CounterAnswered`]. A
 //!   request without a response may have consumed its numbers, or may still do so.
 //! - [`Kind::Keyed`] is recorded between the start of an append and its first attempt. [`Kind::TruncateAsked`] is
@@ -347,8 +349,9 @@ pub enum Kind {
     Watermarks(Watermarks),
     /// A leader reported a partition's watermarks after a quorum had confirmed its leadership.
     Confirmed(Watermarks),
-    /// The database is a cluster. From now on, an unconfirmed response may describe the state up to `ns` nanoseconds
-    /// before its request, because a paused or partitioned leader does not learn of its successor immediately.
+    /// The database is a cluster. From now on, a response that no quorum has confirmed may describe the state up to
+    /// `ns` nanoseconds before its request, because a paused or partitioned leader does not learn of its successor
+    /// immediately.
     MayLag {
         /// The maximum staleness in nanoseconds.
         ns: u64,
@@ -400,8 +403,8 @@ pub enum Kind {
     Ended {
         /// The way in which the process or its host stopped.
         end: ProcessExit,
-        /// Whether the disk was replaced by an empty one before the next start. Always true for a diskless node. Log
-        /// ids are reused from then on.
+        /// Whether the disk was replaced by an empty one before the next start. Always true for a diskless node. After
+        /// a wipe, log ids are reused.
         wiped: bool,
     },
     /// The database process started and is serving requests.

@@ -14,7 +14,7 @@ const MARKS: &str = "/data/scarab";
 const COUNTERS: &str = "/data/obelisk";
 /// The byte offset in a sidecar file of the stride's base-2 logarithm.
 const STRIDE_AT: usize = 14;
-/// The byte offset in a sidecar file of the lower bound that the sidecar attests.
+/// The byte offset in a sidecar file of the bound: a value that the obelisk is known to have reached.
 const BOUND_AT: usize = 40;
 
 /// The contents of an obelisk's directory.
@@ -55,7 +55,8 @@ impl ObeliskRollback {
         &self.0.directory
     }
 
-    /// Replaces the obelisk's files with one that encodes less than the sidecar attests, or with no file at all.
+    /// Replaces the obelisk's generation files with a file whose value is below the sidecar's bound, or deletes them
+    /// without a replacement.
     pub fn roll_back(&self, rng: &mut Rng) {
         let ObeliskFiles { directory, stride, bound, files } = &self.0;
         for (path, _) in files {

@@ -14,7 +14,8 @@ use pyralog_runtime::{spawn, time};
 /// returns is then spawned.
 pub(crate) type Job<P> = Box<dyn FnOnce(&Rc<P>) -> Pin<Box<dyn Future<Output = ()>>>>;
 
-/// The maximum time in milliseconds until a sender notices a lost message, as it would notice a broken connection.
+/// The maximum time in milliseconds until a sender notices that a message was lost. This models the detection of a
+/// broken connection.
 const LOSS_DETECTION_MS_MAX: u64 = 100;
 
 /// The lossy transport between nodes. `P` is the state of a node's process.

@@ -1,5 +1,5 @@
-//! The nemesis injects the faults that a scenario allows until it is stopped. With several servers it targets one at a
-//! time, so the others keep running while one is down or partitioned.
+//! The nemesis injects the faults that a scenario allows, until it is stopped. If there are several servers, it targets
+//! one at a time, so that the others keep running while one is down or partitioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -207,8 +207,8 @@ impl Nemesis {
             Fault::PowerLossAfterMessage => server.die_after_messages(self.rng.below(60)),
             Fault::Restart | Fault::OtherShards => server.stop(),
             Fault::Wipe => {
-                // A cluster can replace one lost node, which takes time. Early in a run, the other nodes may not have
-                // discovered each other yet.
+                // In a cluster, wipe at most one node, because replacing a lost node takes time. Do not wipe early in a
+                // run, when the other nodes may not have discovered each other yet.
                 let is_node = self.scenario.world == Topology::Cluster;
                 let is_young = now < Duration::from_secs(1);
                 if self.rng.below(3) == 0 && !(is_node && (self.has_lost || is_young)) {
@@ -247,7 +247,7 @@ impl Nemesis {
             }
             Fault::NetCut => self.partition_network(now, server.id()),
             Fault::NoSpace => {
-                // The server preallocates blocks, so the free space must be small for it to run out soon.
+                // Leave very little free space. The server preallocates blocks, so it would not run out soon otherwise.
                 let room = self.rng.below(2) * self.rng.below(2 << 20);
                 let used = self.sim.used_space(server.id());
                 self.sim.set_disk_capacity(server.id(), Some(used + room));
@@ -316,8 +316,8 @@ impl Nemesis {
         }
     }
 
-    /// Returns a random clock jump in microseconds, in either direction: within 10 s of the one-hour threshold, between
-    /// 3 s and about a minute, or up to two hours.
+    /// Returns a random clock jump in microseconds, in either direction. Its size is in one of three ranges: within 10
+    /// s of one hour (the server's threshold), from 3 s to about a minute, or up to two hours.
     fn leap(&mut self) -> i64 {
         let ms = match self.rng.below(3) {
             0 => 3_600_000 + self.rng.below(20_000) - 10_000,
@@ -339,8 +339,8 @@ impl Nemesis {
     }
 
     /// Injects bit rot into a random file. On a cluster node it corrupts only partition files, and spares the newest
-    /// segments. Corruption there looks like a torn write, and the records are lost if the only other replica that has
-    /// them is unavailable (docs/internals/replication.md).
+    /// segments. Corruption in a newest segment looks like a torn write, so its records would be lost if the only other
+    /// replica that has them is unavailable (docs/internals/replication.md).
     fn rot(&self, server: &mut Server) {
         server.refresh_corrupt_manifests();
         let newest = self.rotten.map(|_| self.sim.on_node(server.id(), stored::newest_segments));
@@ -356,7 +356,8 @@ impl Nemesis {
         }
     }
 
-    /// Copies a valid batch exactly over another one. Random misdirected writes almost never align like this.
+    /// Copies a valid batch to the exact position of another batch. Random misdirected writes almost never align like
+    /// this.
     fn misplace(&mut self, server: &Server) {
         let may = |path: &Path| class(path).name == "segment";
         let mut choose = |bytes: &[u8]| misplaced(bytes, &mut self.rng);
@@ -424,7 +425,8 @@ impl Nemesis {
     /// Ends all active faults and stops fault injection.
     pub fn stop(&mut self, servers: &mut [Server]) {
         for server in servers {
-            // A start after a clean shutdown does not scan these batches, so readers encounter the corruption.
+            // Misplace some batches now. A start after a clean shutdown does not scan them, so readers rather than
+            // recovery encounter the corruption.
             if self.scenario.has(Fault::Misdirected) {
                 (0..3).for_each(|_| self.misplace(server));
             }
@@ -450,8 +452,8 @@ impl Nemesis {
     }
 }
 
-/// Chooses the pages of a random batch, and the page to copy them to so that the batch starts exactly where another one
-/// does. Half of the time the target is the segment's first batch, where most readers start.
+/// Chooses the pages of a random batch, and a target page such that the copy starts exactly where another batch starts.
+/// Half of the time the target is the segment's first batch, where most readers start.
 fn misplaced(segment: &[u8], rng: &mut Rng) -> Option<Misplaced> {
     let header = |at: usize| {
         let header = BatchHeader::parse(&segment[at..]).ok()?;

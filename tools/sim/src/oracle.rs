@@ -1,9 +1,9 @@
 //! The properties that every history must satisfy, regardless of the injected faults.
 //!
-//! Each property has its own file, separate from the code that it checks, which explains why the property must hold. An
-//! oracle reads only a history, so it is tested with handwritten histories: valid ones that it must accept, and one
-//! that it must reject for each kind of violation. `evidence` holds the analysis that all oracles share, and explains
-//! why they report no false positives. `ids` and `counters` hold the shared analysis of ids and counters.
+//! Each property has its own file, separate from the code under test, and that file explains why the property must
+//! hold. An oracle reads only a history, so it is tested with handwritten histories: valid ones that it must accept,
+//! and one that it must reject for each kind of violation. `evidence` holds the analysis that all oracles share, and
+//! explains why they report no false positives. `ids` and `counters` hold the shared analysis of ids and counters.
 //!
 //! To add a property, write a file with a function from the evidence to violations, and list the function in [`ALL`].
 

@@ -38,7 +38,8 @@ pub(crate) use accounts::{PASSWORD, ROOT};
 const KAFKA_PORT: u16 = 9092;
 /// The port of every node's Redis listener.
 const REDIS_PORT: u16 = 6379;
-/// The session timeout of group members: the shortest that Kafka allows by default, so that some sessions expire in a run.
+/// The session timeout of consumer group members. It is the shortest that Kafka allows by default, so that some
+/// sessions expire in a simulation run.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The backoff before a retry, like Kafka's `retry.backoff.ms`.
@@ -240,7 +241,8 @@ async fn connect(address: SocketAddr) -> Option<Stream> {
     time::timeout(CONNECT_TIMEOUT, connecting).await.ok()?.ok()
 }
 
-/// Draws a client's request timeout. Short ones abandon requests that the server still executes; long ones see the server's errors.
+/// Picks a random request timeout for a client. With a short timeout, the client abandons requests that the server
+/// still executes. With a long one, it receives the server's errors.
 fn draw_timeout(rng: &mut Rng) -> Duration {
     Duration::from_millis([700, 3_000, 10_000][below(rng, 3)])
 }

@@ -5,11 +5,12 @@
 //!   | client | sequence | body: at least 8 bytes, drawn from a generator |
 //! ```
 //!
-//! The body's generator is seeded with the identity *and the length of the value*. A value that was truncated, mixed
-//! with another or changed in any bit is therefore invalid, except with a probability of 2^-64.
+//! The random generator for a value's body is seeded with the record's identity *and the length of the value*. A value
+//! that was truncated, mixed with another or changed in any bit is therefore invalid, except with a probability of
+//! 2^-64.
 //!
 //! The seed of a keyed record also includes the key, so a value under another key is invalid. A tombstone has no value,
-//! so a header carries the shortest value that the record would have had.
+//! so it carries its identity in a header instead, encoded as a value of minimum length.
 
 use std::fmt;
 
@@ -191,7 +192,7 @@ fn draw_len(lengths: Lengths, rng: &mut Rng) -> usize {
     }
 }
 
-/// Returns a value of `len` bytes for the record `id`, but of at least [`VALUE_BYTES_MIN`] bytes.
+/// Returns a value for the record `id`. Its length is `len` bytes, but at least [`VALUE_BYTES_MIN`].
 #[must_use]
 pub fn encode_to(id: RecordId, len: usize) -> Vec<u8> {
     encode_keyed(id, len, None)

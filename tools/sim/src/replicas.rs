@@ -1,11 +1,11 @@
 //! Simulates the replicas of one partition, using the production leader and followers, with a script instead of
 //! consensus.
 //!
-//! The script elects a leader for each epoch as a quorum would, sometimes two, and makes clients append and read. The
-//! leader replicates its records and advances the commit point on its own. Leaders are partitioned from other replicas,
-//! but not from clients. Requests and responses are lost, delayed or duplicated. Replicas are killed, lose power and
-//! fail to write at any point. Some epochs change the set of replicas. The script holds elections even if the last
-//! leader is alive, so several leaders often run without being aware of each other.
+//! The script elects a leader for each epoch as a quorum would, and sometimes two. It also makes clients append and
+//! read. The leader replicates its records and advances the commit point on its own. Network partitions separate
+//! leaders from other replicas, but not from clients. Requests and responses are lost, delayed or duplicated. At any
+//! point, a replica may be killed, lose power or fail to write. Some epochs change the set of replicas. The script
+//! holds elections even if the last leader is alive, so several leaders often run without being aware of each other.
 //!
 //! | invariant | reason |
 //! |---|---|
@@ -164,8 +164,8 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     }
 }
 
-/// Injects one of the scenario's faults into a node, except faults that occur on their own. A power failure sometimes
-/// affects all nodes.
+/// Injects one of the scenario's faults into a node. Faults that occur on their own are never chosen. A power failure
+/// sometimes affects all nodes.
 pub(crate) fn inject_node_fault(
     sim: &Simulation,
     scenario: &Scenario,

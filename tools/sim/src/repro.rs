@@ -38,7 +38,8 @@ pub fn line(scenario: &Scenario) -> String {
     if scenario.faults != drawn.faults {
         let names: Vec<_> = scenario.faults.iter().map(ToString::to_string).collect();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(",") };
-        // Faults that the seed does not generate were added by hand, and must be forced.
+        // If the scenario has faults that the seed does not generate, they were added by hand and need
+        // `--force-faults`.
         let flag = if scenario.faults.is_subset(&drawn.faults) { "faults" } else { "force-faults" };
         put(&mut line, format_args!(" --{flag} {names}"));
     }

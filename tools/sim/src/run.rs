@@ -87,8 +87,8 @@ struct Run {
     replacement: Rc<Replacement>,
 }
 
-/// Runs a scenario and checks its histories. The run gets its own thread, because cores reject work based on their
-/// thread's memory usage, and an earlier run may have left memory allocated.
+/// Runs a scenario and checks its histories. Each run gets a new thread, because cores reject work based on their
+/// thread's memory usage, and an earlier run on the same thread may have left memory allocated.
 ///
 /// # Panics
 /// Panics if the simulation panics.
@@ -224,8 +224,8 @@ impl Run {
         for shared in &self.shared {
             record(&shared.history, Kind::FaultsStopped);
         }
-        // Permanent failures require a restart, as their error messages state. So does a node that lost a file to a
-        // full disk.
+        // Restart the servers if a fault may have caused a permanent failure, as the error messages of such failures
+        // instruct. A node that lost a file to a full disk also needs a restart.
         if self.scenario.faults.iter().any(|fault| wants_restart(*fault)) {
             all.clone().for_each(|at| self.shut_down_cleanly(at));
         }
@@ -250,8 +250,8 @@ impl Run {
         }
     }
 
-    /// Checks that a server's guaranteed data survives one more process exit, of a kind that no client could
-    /// anticipate.
+    /// Checks that a server's guaranteed data survives one more process exit. The kind of exit is chosen at random, so
+    /// no client can anticipate it.
     fn check_after_restart(&mut self, at: usize) {
         match self.rng.below(4) {
             0 => {}
@@ -276,8 +276,8 @@ impl Run {
         self.servers[at].set_clock_right();
         self.servers[at].leap(GRACE_US);
         self.serve(at);
-        // Retention keeps removing old records, and their objects are deleted shortly afterward. One clean comparison
-        // is therefore enough.
+        // Poll until one comparison is clean, and accept that. Retention keeps removing old records, whose objects are
+        // briefly orphaned until they are deleted.
         let end = self.sim.now() + SWEEP_WAIT;
         let compared = loop {
             self.advance_until(SWEEP_POLL_INTERVAL, |_| false);

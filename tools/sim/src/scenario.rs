@@ -1,8 +1,8 @@
 //! Derives a scenario from a seed: the servers, their logs, the clients and the enabled faults.
 //!
 //! Every scenario omits some faults ("swarm testing"), because a run in which everything fails at once hides bugs that
-//! appear only when most things work. A scenario can be reduced by hand or by [`shrink`](crate::shrink). The remaining
-//! parts are generated as before, so the reduced run still resembles the original.
+//! appear only when most things work. A scenario can be reduced by hand or by [`shrink`](crate::shrink). The parts that
+//! remain are generated exactly as before, so the reduced run still resembles the original.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -143,8 +143,8 @@ impl Fault {
         Self::Moves,
     ];
 
-    /// Returns the probability in percent that a scenario of single servers includes the fault. Faults that corrupt
-    /// stored bytes are rarer, because they weaken all other checks.
+    /// Returns the probability in percent that a scenario with standalone servers includes the fault. Faults that
+    /// corrupt stored bytes are rarer, because they weaken all other checks.
     fn chance(self) -> u64 {
         match self {
             Self::Kill | Self::PowerLoss | Self::OtherShards | Self::DeathInStep => 50,
@@ -314,7 +314,8 @@ impl Scenario {
             safety: Duration::from_millis(500 + rng.below(6_000)),
             faults: BTreeSet::new(),
         };
-        // One run in eight has no faults, because constant faults would hide bugs that occur without any.
+        // One run in eight has no faults, because injecting faults in every run would hide bugs that occur only without
+        // them.
         if rng.below(8) > 0 {
             let struck = |fault: &Fault| rng.below(100) < fault.chance();
             scenario.faults = Fault::ALL.iter().copied().filter(struck).collect();

@@ -68,7 +68,8 @@ pub struct Server {
     /// The total offset of the wall clock from the true time, in microseconds.
     clock_off_us: i64,
     interrupted: BTreeMap<Step, u64>,
-    /// The scheduled crash: its step, the number of calls before it, and its kind.
+    /// The scheduled crash: the maintenance step in which it occurs, the number of calls before it, and the kind of
+    /// process exit.
     ordered: Option<(Step, u64, ProcessExit)>,
     /// The interval of background maintenance on partitions.
     housekeeping: Duration,
@@ -78,8 +79,8 @@ pub struct Server {
     silence: Duration,
     /// The plan of the Kafka and Redis clients, if it serves any.
     protocols: Option<ProtocolPlan>,
-    /// The manifests that may have one corrupt copy. A manifest stores its content twice, so it survives only one
-    /// corruption until it is rewritten.
+    /// The manifests in which one of the two copies may be corrupt. A manifest stores its content twice, so it survives
+    /// one corruption, but not a second one before it is rewritten.
     hurt: Rc<RefCell<BTreeSet<PathBuf>>>,
     /// The server's object store, if it has one.
     store: Option<Store>,
@@ -88,7 +89,7 @@ pub struct Server {
     member: u64,
     /// The id of the cluster node that was lost with this disk, until a new node replaces it.
     lost: Option<u64>,
-    /// The cluster's history, which receives the events that clients cannot see but that may affect their observations.
+    /// The cluster's history. It receives the events that clients cannot see but that may affect their observations.
     of_cluster: Option<Rc<RefCell<History>>>,
 }
 
@@ -157,8 +158,8 @@ impl Server {
         }
     }
 
-    /// Makes the server a node of the cluster with this history. From now on, that history receives the server's clock
-    /// jumps, and its stored batches whenever its process exits.
+    /// Makes the server a node of the cluster whose history is `history`. From now on, that history receives the
+    /// server's clock jumps. It also receives the server's stored batches whenever the server's process exits.
     pub fn belongs_to(&mut self, history: &Rc<RefCell<History>>) {
         self.of_cluster = Some(Rc::clone(history));
     }
@@ -322,7 +323,8 @@ impl Server {
         }
     }
 
-    /// Compares the object store with the manifests. Reports missing objects, and unlisted objects from before `grown`.
+    /// Compares the object store with the manifests. Reports missing objects, and unlisted objects that were written
+    /// before the time `grown`.
     #[must_use]
     pub fn compare(&self, grown: Option<Timestamp>) -> Kind {
         let compare = |store: &Store| store.compare(self.cluster, grown);
@@ -491,8 +493,9 @@ impl Server {
         }
     }
 
-    /// Schedules a process crash or a power failure `calls` calls after `step` next begins, even if the process
-    /// restarts first. A crash that is already scheduled takes precedence.
+    /// Schedules a process crash or a power failure. It occurs once the maintenance step `step` next begins and `calls`
+    /// more calls have been made, even if the process restarts before that. A crash that is already scheduled takes
+    /// precedence.
     pub fn crash_in_step(&mut self, step: Step, calls: u64, end: ProcessExit) {
         self.ordered.get_or_insert((step, calls, end));
         self.arm_step_crash();

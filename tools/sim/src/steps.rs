@@ -1,5 +1,5 @@
-//! Identifies log maintenance steps by the files and object store calls that they use, in order to crash a server
-//! during each step and to count those crashes.
+//! Identifies log maintenance steps by the files and object store calls that they use. This allows a simulation to
+//! crash a server during each step, and to count those crashes.
 
 use std::fmt;
 use std::path::Path;
@@ -13,7 +13,8 @@ pub enum Step {
     Roll,
     /// A segment is written to replace other segments.
     Swap,
-    /// The manifest records which segments are deleted, swapped or uploaded. The deleted ones are removed afterward.
+    /// The manifest is updated to show which segments are deleted, swapped or uploaded. The files of deleted segments
+    /// are removed afterward.
     Manifest,
     /// Nodes are appended to the Merkle tree.
     Tree,

@@ -26,7 +26,8 @@ use crate::scenario::below;
 use crate::steps::Step;
 use crate::stored::{self, SMALL_FILE_BYTES_MAX};
 
-/// The minimum time between two incorrect results for the same object, so that an immediate retry gets the correct one.
+/// The minimum time between two incorrect results for the same object, so that an immediate retry gets the correct
+/// result.
 const WRONG_RESULT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The latency of a correct result that replaces a suppressed incorrect one.
@@ -62,13 +63,14 @@ struct Shared {
     away_until: Cell<Duration>,
     /// Whether fault injection has stopped and calls have low latency.
     is_well: Cell<bool>,
-    /// The scheduled crash: its step, and the number of that step's calls that precede it.
+    /// The scheduled crash: the maintenance step in which it occurs, and the number of that step's calls that precede
+    /// it.
     ordered: Cell<Option<(Step, u64)>>,
     is_deadly: Cell<bool>,
     /// For each step, the virtual time until which one of its calls is in flight.
     under_way: RefCell<BTreeMap<Step, Duration>>,
     struck: RefCell<BTreeMap<&'static str, u64>>,
-    /// The objects that had an incorrect result, each with the earliest time for the next one.
+    /// The objects that have had an incorrect result, each with the earliest time at which it may have another.
     lied: RefCell<BTreeMap<String, Duration>>,
     /// The keys of the objects that suffered bit rot.
     rotted: RefCell<BTreeSet<String>>,
@@ -196,7 +198,7 @@ impl Store {
     }
 
     /// Compares the store with the manifests on the current node's disk. Reports listed objects that are missing or
-    /// differ from the upload, and unlisted objects from before `grown`.
+    /// differ from the upload, and unlisted objects that were written before the time `grown`.
     #[must_use]
     pub fn compare(&self, cluster: u64, grown: Option<Timestamp>) -> Kind {
         let (mut missing, mut named) = (Vec::new(), BTreeSet::new());
@@ -305,8 +307,8 @@ impl Shared {
         fate
     }
 
-    /// Returns whether a call on `key` may produce an incorrect result. The server has to trust a result that it gets
-    /// twice in a row.
+    /// Returns whether a call on `key` may produce an incorrect result. Two incorrect results in a row are not allowed,
+    /// because the server has to trust a result that it gets twice.
     fn may_lie(&self, key: &str, now: Duration) -> bool {
         let mut lied = self.lied.borrow_mut();
         let may = lied.get(key).is_none_or(|again| *again <= now);

@@ -13,8 +13,8 @@ use crate::history::{LogPartition, StoredBatch};
 
 /// The directory that contains the partitions.
 const LOGS: &str = "/data/logs";
-/// The directory in which the server marks deleted logs. Their objects are removed first, so their files may still
-/// exist.
+/// The directory in which the server stores marker files for deleted logs. The objects of such a log are removed first,
+/// so its local files may still exist.
 const DELETED: &str = "/data/tier";
 /// The maximum number of bytes to read from a small file. No small file grows this large in a run.
 pub(crate) const SMALL_FILE_BYTES_MAX: usize = 1 << 20;

@@ -35,19 +35,20 @@ const REGRESSION_SEEDS: &[(u64, &[Fault])] = &[
     (2_778, &[]),
     // A log whose create request got no response was expected to exist on every core.
     (4_005_398, &[]),
-    // A lost header write in a recycled file made the newest segment appear to belong elsewhere.
+    // After a header write to a recycled file was lost, the newest segment appeared to belong elsewhere.
     (1_000_328, &[]),
     // Changing a log's durability lost records that were acknowledged with `memory` durability.
     (1_001_210, &[]),
     // Requests waited for their timeout if their connection was reset while it was being established.
     (1_002_676, &[]),
-    // The catalog lost its last command, and a new log inherited the records of the log that this command had created.
+    // The catalog lost its last command, which had created a log. A new log then inherited the records of that log.
     (30_000_662, &[]),
     // The catalog oracle confused logs from before and after corruption.
     (60_000_146, &[BitRot, Kill, PowerLoss, Restart]),
     // A read from a timestamp skipped records of clients with clock skew.
     (70_000_244, &[]),
-    // An append that was served from memory and then rejected for lack of disk space was reported as a violation.
+    // An oracle reported a violation for an append that was served from memory and then rejected for lack of disk
+    // space.
     (90_000_643, &[]),
     // A read-ahead block was served after the low watermark had passed it.
     (700_000_431, &[]),
@@ -59,7 +60,7 @@ const REGRESSION_SEEDS: &[(u64, &[Fault])] = &[
     (710_005_605, &[]),
     // The compaction oracle confused records that had held the same offset at different times.
     (59_347_091_601, &[]),
-    // A Merkle tree that could not be read when it was opened was reported as nonexistent.
+    // A Merkle tree was reported as nonexistent after a read error while it was being opened.
     (274_112_035_384, &[]),
     // The length of a counter's file was reported as durable before an fsync.
     (974_327_520_382, &[]),
@@ -73,12 +74,13 @@ const REGRESSION_SEEDS: &[(u64, &[Fault])] = &[
 /// - 20038: replicas that share an object store were compared in a range for which one of them had no local files.
 /// - 42045: readers saw part of an append, because a replica had caught up only to the middle of it.
 /// - 91433: files of a deleted log reappeared after a power failure and were never removed.
-/// - 100077: a node that resumed issuing numbers within its earlier leadership did not know of new counters.
+/// - 100077: a node resumed issuing counter numbers under its earlier leadership, and did not know of counters created
+///   in the meantime.
 const CLUSTERS: [u64; 10] = [1, 7, 14, 603, 20_038, 42_045, 70_177, 70_226, 91_433, 100_077];
 
 /// Cluster seeds that need their full duration to reproduce their bug.
 ///
-/// - 90383: a leader had corrupt records that no other replica had, so no replica could follow it.
+/// - 90383: a leader had corrupt records of which no other replica had a copy, so no replica could follow that leader.
 /// - 91167: a stopping node waited for leaders that it could no longer learn about.
 const LONG_CLUSTERS: [u64; 2] = [90_383, 91_167];
 
@@ -88,7 +90,7 @@ const LONG_CLUSTERS: [u64; 2] = [90_383, 91_167];
 /// - 33: a node that had just joined served unauthenticated clients.
 /// - 48: a fenced producer's late batch was committed by the next transaction.
 /// - 156: a node that had just started forwarded appends out of order.
-/// - 913: an idle leader whose follower rejected its commit point never served a linearizable read again.
+/// - 913: after a follower rejected an idle leader's commit point, the leader never served a linearizable read again.
 const PROTOCOLS: [u64; 9] = [1, 2, 5, 6, 14, 33, 48, 156, 913];
 
 /// Returns the cluster scenario for `seed` with a shorter duration. At full length it would take longer than all other

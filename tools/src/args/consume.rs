@@ -33,7 +33,7 @@ pub(crate) struct ReadConsistencyArgs {
     /// Consistency level of reads in a cluster
     #[arg(long, value_name = "LEVEL", value_enum, default_value_t)]
     read_level: ReadLevelArg,
-    /// Read from the nearest replica that has at least the writes covered by this token from `produce --token`
+    /// Read from the nearest replica that has all writes covered by this token, as printed by `produce --token`
     #[arg(long, value_name = "TOKEN", conflicts_with = "read_level")]
     after: Option<SessionToken>,
 }
@@ -115,20 +115,21 @@ pub(crate) struct ConsumeArgs {
     /// and \\ are escapes, {{ is a literal brace
     #[arg(long, value_name = "TEXT", required_if_eq("format", "template"))]
     pub(crate) template: Option<Template>,
-    /// Verify records against the log's Merkle tree. `every` checks each batch before output, so records wait until a
-    /// checkpoint covers them; `sampled` checks one in N batches after output. Requires a log created with --integrity
+    /// Verify records against the log's Merkle tree. `every` checks each batch before printing it, so records are
+    /// delayed until a checkpoint covers them; `sampled` checks one in N batches after printing it. Requires a log
+    /// created with --integrity
     #[arg(long, value_name = "off|sampled[:N]|every", default_value = "off", value_parser = verify, hide_default_value = true)]
     pub(crate) verify: Verify,
     /// Public key that must have signed the checkpoints, as shown by `pyralog key` on the server; repeat the flag if
     /// the key has changed. By default the first key seen is trusted
     #[arg(long, value_name = "HEX")]
     pub(crate) key: Vec<String>,
-    /// File that stores the accepted checkpoints, so that a log that is later rolled back or forked is rejected;
+    /// File that stores the accepted checkpoints, so that a later rollback or fork of the log is detected and rejected;
     /// created if it does not exist
     #[arg(long, value_name = "FILE")]
     pub(crate) trust: Option<PathBuf>,
-    /// Reject a log whose newest checkpoint is older than this (at least 1min), because its newest records may be
-    /// withheld
+    /// Reject a log whose newest checkpoint is older than this (at least 1min), because the server may be withholding
+    /// its newest records
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) max_staleness: Option<Duration>,
     /// The consistency level of reads.

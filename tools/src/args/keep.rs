@@ -66,7 +66,8 @@ pub(crate) struct BackupArgs {
     /// Remove the files of records and logs that the server has since deleted
     #[arg(long)]
     pub(crate) prune: bool,
-    /// Skip the accounts, whose backup requires admin:server; accounts already in the directory are unchanged
+    /// Skip the accounts, because backing them up requires admin:server; accounts that are already in the backup
+    /// directory are kept
     #[arg(long)]
     pub(crate) no_accounts: bool,
     /// Do not show progress

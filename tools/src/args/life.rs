@@ -18,10 +18,11 @@ pub(crate) struct LifecycleArgs {
     /// Delete the oldest segments when a partition exceeds this size
     #[arg(long, value_name = "SIZE|none", value_parser = size_or_none)]
     pub(crate) retention_size: Option<u64>,
-    /// Delete the local file of a segment at this age, if the segment is in the object store
+    /// Delete the local file of a segment once the segment reaches this age, if it is in the object store
     #[arg(long, value_name = "DURATION|none", value_parser = millis_or_none)]
     pub(crate) local_retention: Option<u64>,
-    /// Delete the oldest local files that are in the object store when a partition's local data exceeds this size
+    /// When a partition's local data exceeds this size, delete the oldest local files of segments that are in the
+    /// object store
     #[arg(long, value_name = "SIZE|none", value_parser = size_or_none)]
     pub(crate) local_retention_size: Option<u64>,
     /// Keep only the newest record of each key; segments in the object store are no longer compacted

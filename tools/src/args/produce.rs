@@ -87,7 +87,7 @@ pub(crate) struct ProduceArgs {
     /// hexadecimal code. Blank lines are skipped
     #[arg(long, value_name = "TEXT", value_parser = separator)]
     pub(crate) key_separator: Option<String>,
-    /// Write a tombstone, which deletes the key, instead of an empty value if a line has nothing after the separator
+    /// If a line has nothing after the separator, write a tombstone, which deletes the key, instead of an empty value
     #[arg(long, short = 'Z', requires = "key_separator")]
     pub(crate) tombstones: bool,
     /// Treat values as text: skip blank lines, and remove the carriage returns and byte order mark of a Windows file

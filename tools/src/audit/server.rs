@@ -57,8 +57,8 @@ impl Source for ServerPartitionSource<'_> {
         self.reader.seek(from);
         match self.reader.next() {
             Ok(Stored::Batches(batches)) => Ok(Read::Batches(batches.bytes.to_vec())),
-            // An offset below the low watermark means that records were removed. An offset past the end is treated as
-            // the end of the log.
+            // A requested offset below the low watermark means that records were removed. An offset past the end is
+            // treated as the end of the log.
             Ok(Stored::OutOfRange { low, .. }) if low > from => Ok(Read::Removed { low }),
             Ok(Stored::End | Stored::OutOfRange { .. }) => Ok(Read::End),
             Ok(Stored::Damaged { next, .. }) => Ok(Read::Damaged { next }),
@@ -96,8 +96,8 @@ impl Source for ServerPartitionSource<'_> {
     ) -> Result<Option<ConsistencyProof>, Failure> {
         match self.client.prove_consistency(self.log, self.partition, (first, second)) {
             Ok(proof) => Ok(Some(proof)),
-            // The proof is only needed as evidence, so a server must not be able to suppress the alarm by rejecting the
-            // request.
+            // Continue without the proof. It is only needed as evidence, and a server must not be able to suppress the
+            // alarm by rejecting the request.
             Err(ClientError::Server(_)) => Ok(None),
             Err(error) => Err(explain(&error)),
         }

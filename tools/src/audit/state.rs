@@ -169,7 +169,7 @@ impl PartitionAuditState {
         let write = || {
             let mut file =
                 OpenOptions::new().write(true).create(true).truncate(false).open(&self.entries)?;
-            // An earlier run may have left entries beyond its checkpoint, so they are overwritten.
+            // Discard any entries beyond the saved checkpoint, which an earlier run may have left.
             file.set_len(start)?;
             file.seek(SeekFrom::Start(start))?;
             file.write_all(&new)?;

@@ -163,8 +163,8 @@ pub(super) fn walk_each(
     Ok(BatchFileScan { file: gathered.file(), last: gathered.last.clone(), fault })
 }
 
-/// Returns whether a batch directly follows a file that covers all offsets before `next`. A compacted batch may also
-/// cover earlier offsets, whose records were copied before compaction removed them.
+/// Returns whether a batch directly follows a file that covers all offsets before `next`. A compacted batch may overlap
+/// the file: it can also cover earlier offsets, whose records were copied before compaction removed them.
 pub(super) fn continues(header: &BatchHeader, next: u64) -> bool {
     header.covered_from().get() <= next && next <= header.owner.base_offset.get()
 }

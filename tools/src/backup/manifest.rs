@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Files that the manifest does not list are not part of the backup. A log's configuration is stored as the catalog
-//! command that creates the log, so any release that can read a catalog of the same age can read the backup.
+//! command that creates the log, so a release can read a backup if it can read a catalog written at the same time.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -43,7 +43,7 @@ pub(crate) struct Manifest {
     pub(crate) cluster: u64,
     /// The start time of the backup on the server's clock, in microseconds since the Unix epoch.
     pub(crate) taken_us: i64,
-    /// Ids with a timestamp up to and including this one may have been issued, in milliseconds since the Unix epoch.
+    /// The latest timestamp that an issued id may have (inclusive), in milliseconds since the Unix epoch.
     pub(crate) ids_until_ms: u64,
     /// The logs, sorted by id.
     pub(crate) logs: Vec<LogBackup>,
@@ -84,7 +84,7 @@ pub(crate) struct LogBackup {
     /// The replica count, if the log has several replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replication: Option<Replication>,
-    /// The partitions that were unavailable. The backup has only what an earlier run had copied of them.
+    /// The partitions that were unavailable. For these partitions, the backup has only what an earlier run copied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) skipped: Vec<u32>,
     /// The number of stored records that a node without a quorum could not confirm as committed, and that the backup lacks.
@@ -108,7 +108,8 @@ pub(crate) struct PartitionBackup {
     pub(crate) files: Vec<BatchFile>,
     /// The half-open offset ranges that the server could not read, in order.
     pub(crate) holes: Vec<(u64, u64)>,
-    /// The header of the last copied batch, in hex. A later backup uses it to check that it continues the same log.
+    /// The header of the last copied batch, in hex. A later backup uses this header to check that it is continuing the
+    /// same log.
     pub(crate) last: Option<String>,
     /// The Merkle tree, if the log has proofs and the partition has a checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -165,7 +166,7 @@ pub(crate) struct CounterBackup {
     pub(crate) block: u64,
     /// The interval between syncs in `unsafe-interval` mode, in milliseconds.
     pub(crate) interval_ms: u32,
-    /// An upper bound on the numbers that had been issued when the backup ended.
+    /// An upper bound on the numbers that the counter had issued when the backup ended.
     pub(crate) value: u64,
 }
 
@@ -412,7 +413,8 @@ impl TreeBackup {
         }
         if checkpoint.tree_size > 1 << 62 || at != nodes_before(checkpoint.tree_size) {
             return Err(format!(
-                "the files have {at} nodes, which does not match the checkpoint's tree size"
+                "the files have {at} Merkle tree nodes, which does not match the checkpoint's \
+                 tree size"
             ));
         }
         Ok(checkpoint)
@@ -426,7 +428,9 @@ impl CounterBackup {
     /// Fails if the mode name is unknown.
     pub(crate) fn mode(&self) -> Result<CounterMode, String> {
         let named = CounterMode::NAMES.iter().find(|(_, name)| *name == self.mode);
-        named.map(|(mode, _)| *mode).ok_or_else(|| format!("mode {} is unknown", self.mode))
+        named
+            .map(|(mode, _)| *mode)
+            .ok_or_else(|| format!("the counter mode {} is unknown", self.mode))
     }
 }
 

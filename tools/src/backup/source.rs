@@ -1,7 +1,8 @@
 //! Determines what a backup can copy: checks the account's grants, and lists the server's logs, counters and accounts.
 //!
-//! Listings show only what an account may see, so a backup that trusted them would look complete and prune the rest. The grants are
-//! therefore checked first. A node without a quorum is backed up from its own copy of the catalog and from its own replicas.
+//! Listings show only what an account may see. A backup that relied on them could look complete despite missing logs,
+//! and prune those logs' files. The account's grants are therefore checked first. A node without a quorum is backed up
+//! from its own copy of the catalog and from its own replicas.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +26,8 @@ use crate::connect::{Connected, explain};
 use crate::log_command::describe_available;
 use crate::stopwatch::{Stopwatch, pause};
 
-/// Backoff between requests that describe a log while it is being created or deleted, which takes a few milliseconds.
+/// Backoff between attempts to describe a log that is being created or deleted. Creation and deletion take a few
+/// milliseconds.
 const DESCRIBE_RETRY: Duration = Duration::from_millis(20);
 
 /// The server to back up, as seen by the account that runs the backup.
@@ -81,7 +83,8 @@ pub(super) fn require_grants(client: &Client, args: &BackupArgs) -> Result<Right
         missing.join(" ")
     );
     Err(Failure::failed(text).hint(if lacks_accounts {
-        "add them with `pyralog grant`. admin:server includes the others and is needed only to copy the accounts: --no-accounts skips them"
+        "add them with `pyralog grant`. admin:server includes the other grants and is needed only \
+         to copy the accounts; use --no-accounts to skip the accounts"
     } else {
         "add them with `pyralog grant`, or copy single logs with --log"
     }))
@@ -100,12 +103,12 @@ impl<'c> BackupSource<'c> {
         self.connected.client.export_catalog(section).map_err(|error| explain(&error))
     }
 
-    /// Returns whether the node has no quorum, so that its replicas may lack the newest records.
+    /// Returns whether the node has no quorum, in which case its replicas may lack the newest records.
     pub(super) fn is_isolated(&self) -> bool {
         self.exported.as_ref().is_some_and(|it| it.is_isolated)
     }
 
-    /// Returns the logs in `wanted`, or all logs if it is empty, with the watermarks that bound the backup.
+    /// Returns the logs in `wanted`, or all logs if `wanted` is empty, with the watermarks that bound the backup.
     pub(super) fn logs(&self, wanted: &[String]) -> Result<Vec<SourceLog>, Failure> {
         let exported = self.exported.as_ref().map(|it| &it.logs);
         let names: BTreeSet<String> = match exported {
@@ -168,7 +171,7 @@ impl<'c> BackupSource<'c> {
         Ok(SourceLog { description: log, space, replication, watermarks, unconfirmed: 0 })
     }
 
-    /// Requests the space configuration and the replica count of a log that was not exported.
+    /// Requests the key-value space configuration and the replica count of a log that is not in the catalog export.
     fn fetch_space_and_replication(
         &self,
         log: &LogDescription,

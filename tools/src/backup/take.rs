@@ -61,7 +61,8 @@ struct PartitionCopier<'a> {
     folder: PathBuf,
     reader: StoredReader,
     backup: PartitionBackup,
-    /// The offset ranges of the previous backup's files, which must not change until the next manifest is written.
+    /// The offset ranges of the previous backup's files. Those files must not change until the next manifest is
+    /// written.
     named: Vec<(u64, u64)>,
     part: Option<PartialBatchFile>,
     /// The next offset to copy. Every earlier offset is in a file, in a hole, or below the low watermark.
@@ -120,8 +121,8 @@ impl PartitionBackup {
     }
 }
 
-/// Scans a partition's backup directory. Returns the files in the manifest, the later files that an interrupted backup
-/// completed, and the partial file that it was writing.
+/// Scans a partition's backup directory. Returns three things: the files in the manifest, the later files that an
+/// interrupted backup completed, and the partial file that the interrupted backup was writing.
 fn scan_existing_files(
     folder: &std::path::Path,
     known: Option<&PartitionBackup>,
@@ -177,8 +178,8 @@ fn scan_existing_files(
 }
 
 impl PartitionCopier<'_> {
-    /// Resumes after the existing backup if it has the same history as the server's log. If it cannot be continued,
-    /// starts at the low watermark.
+    /// Resumes after the end of the existing backup, provided that the backup has the same history as the server's log.
+    /// If the backup cannot be continued, restarts at the low watermark.
     fn resume_from(&mut self, end: Option<u64>) -> Result<(), Failure> {
         let Some(end) = end else { return Ok(()) };
         if end > self.target.high {
@@ -203,8 +204,8 @@ impl PartitionCopier<'_> {
         Ok(())
     }
 
-    /// Discards the copied data and restarts at `low`, because records between the backup and the server's remaining
-    /// data were deleted.
+    /// Discards the copied data and restarts at `low`. This is needed when the server has deleted records between the
+    /// end of the backup and its remaining data.
     fn restart_at(&mut self, low: u64) -> Result<(), Failure> {
         if let Some(part) = self.part.take() {
             part.finish()?; // No manifest will list this file.
@@ -229,8 +230,9 @@ impl PartitionCopier<'_> {
         })
     }
 
-    /// Compares the newest batch that both the backup and the server have. This is an earlier batch if compaction has
-    /// removed the backup's last one. Returns `false` if no common batch remains.
+    /// Compares the newest batch that both the backup and the server have. That is the backup's last batch, or an
+    /// earlier one if compaction has removed the last batch from the server. Returns `false` if no common batch
+    /// remains.
     ///
     /// # Errors
     /// Fails if the server has a different batch at that offset, which means that its history differs from the
@@ -399,7 +401,8 @@ impl PartitionCopier<'_> {
         self.complete()?;
         let Self { mut backup, target, position, .. } = self;
         backup.partition = target.partition;
-        // If retention has passed the high watermark from the start of the backup, the partition's backup is empty.
+        // If retention has moved past the high watermark that the partition had when the backup started, the
+        // partition's backup is empty.
         backup.high = target.high.max(position);
         backup.low = match backup.files.first() {
             Some(first) => target.low.max(first.first),

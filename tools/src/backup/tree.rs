@@ -57,8 +57,8 @@ impl ServerCheckpoint {
         (stated, state.fault)
     }
 
-    /// Returns whether the checkpoint belongs to `log`. The name alone is not enough, because another log may have
-    /// reused it.
+    /// Returns whether the checkpoint belongs to `log`. Compares ids rather than names, because another log may have
+    /// reused the name.
     pub(super) fn belongs_to_log(&self, log: &LogDescription, cluster: u64) -> bool {
         (self.checkpoint.cluster, self.checkpoint.log) == (cluster, log.id)
     }
@@ -72,8 +72,8 @@ impl ServerCheckpoint {
 /// Copies the nodes of the checkpoint's tree that the backup does not have yet.
 ///
 /// # Errors
-/// Fails if the nodes do not extend the backed-up tree to the checkpoint's tree, the server does not send them, or they
-/// cannot be written.
+/// Fails if the server does not send the nodes, if they cannot be written, or if adding them to the backed-up tree does
+/// not produce the checkpoint's tree.
 pub(super) fn copy_tree_nodes(
     client: &Client,
     target: &BackupTarget,
@@ -120,7 +120,7 @@ pub(super) fn copy_tree_nodes(
     }
     let grown = growth.finish().map_err(|error| differs(&error.to_string()))?;
     if grown.root() != stated.checkpoint.tree() {
-        return Err(differs("the nodes do not match the checkpoint's root hash"));
+        return Err(differs("the Merkle tree nodes do not match the checkpoint's root hash"));
     }
     if first < next {
         files.push(writer.finish(folder, first, next)?);
@@ -234,7 +234,8 @@ impl BackupTreeVerifier {
         bytes: &[u8],
     ) -> Result<(), BackupFileError> {
         let (base, next) = (header.owner.base_offset, header.next_offset());
-        // The tree covers the decrypted batches that readers receive, and only the server can decrypt.
+        // An encrypted batch cannot be checked: the tree covers the decrypted batches that readers receive, and only
+        // the server can decrypt.
         if base >= self.checkpoint.end_offset || header.body_kind == BodyKind::Encrypted {
             return Ok(());
         }
@@ -262,7 +263,7 @@ impl BackupTreeVerifier {
         if grown.root() == self.checkpoint.tree() {
             return Ok(());
         }
-        Err((folder, "the nodes do not match the checkpoint's root hash".to_owned()))
+        Err((folder, "the Merkle tree nodes do not match the checkpoint's root hash".to_owned()))
     }
 
     /// Reads nodes up to the next leaf. Returns `false` at the end of the tree.

@@ -87,7 +87,8 @@ fn read(
         match consumer.next() {
             Ok(None) => return Ok(records),
             Ok(Some(batch)) => {
-                // The running maximum preserves the order within a partition even if the clock was set back.
+                // Use the running maximum of the append times. It preserves the order within a partition even if the
+                // clock was set back.
                 latest = latest.max(batch.append_time());
                 for record in batch.records() {
                     records.push_back((latest, record.offset));

@@ -15,8 +15,8 @@ use crate::connect::explain;
 use crate::output::{Output, Tone};
 use crate::stopwatch::Stopwatch;
 
-/// Interval between offset commits. A crash redelivers at most the records of one interval, plus those in flight. Each
-/// commit is a write to the server's disk.
+/// Interval between offset commits. After a crash, at most the records of one interval are redelivered, plus those that
+/// were in flight. Each commit costs a write to the server's disk.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A consumer's membership in its consumer group.
@@ -31,8 +31,8 @@ pub(super) struct OffsetCommitter {
 }
 
 impl OffsetCommitter {
-    /// Wraps a joined member, and prints a note if the log was replaced, the group was taken over, or its offsets were
-    /// set back.
+    /// Wraps a member that has joined its consumer group. Prints a note if the log was replaced, if this member took
+    /// the group over from another consumer, or if the group's offsets were set back.
     pub(super) fn new(inner: GroupMember, log: &str, output: Output) -> Self {
         let note = |text: &str| {
             output.note(&format!("{} {text}", output.paint_note(Tone::Caution, "note:")));
@@ -68,8 +68,8 @@ impl OffsetCommitter {
         self.committed.elapsed() >= COMMIT_INTERVAL
     }
 
-    /// Commits the written offsets, and checks that this consumer still owns the group. If the server is unavailable,
-    /// the next commit includes these offsets.
+    /// Commits the offsets of the written records, and checks that this consumer still owns the group. If the server is
+    /// unavailable, the next commit includes these offsets.
     pub(super) fn commit(&mut self) -> Result<(), Failure> {
         let committed = self.inner.commit(self.written.clone());
         self.committed = Stopwatch::start();
@@ -96,7 +96,7 @@ impl OffsetCommitter {
 pub(super) fn uncommitted(error: &ClientError) -> Failure {
     let failure = explain(error);
     let text = format!("the last offsets were not committed: {}", failure.message());
-    Failure::new(failure.status(), text).hint("the next run writes some records again")
+    Failure::new(failure.status(), text).hint("the next run will output some records again")
 }
 
 /// Installs signal handlers. The first Ctrl-C or SIGTERM sets `interrupted`, so that the written offsets can be

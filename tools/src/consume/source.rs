@@ -1,5 +1,5 @@
-//! The source of the batches of `consume`: partitions that it selects itself, or partitions that its consumer group
-//! assigns.
+//! The source of the batches that `consume` reads: either partitions that the command selects itself, or partitions
+//! that its consumer group assigns.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use pyralog_client::{ClientError, FetchedBatch, PartitionId, StartFrom};
 
 pub(super) enum ConsumeSource {
     Chosen(Box<Consumer>),
-    /// A group consumer. Requesting a batch commits all earlier batches, so they must be written first.
+    /// A group consumer. Requesting a batch commits the offsets of all earlier batches, so those must be written to the
+    /// output first.
     Assigned(Box<GroupConsumer>),
 }
 

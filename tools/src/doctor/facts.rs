@@ -108,8 +108,8 @@ fn clock() -> Clock {
     }
 }
 
-/// Reads a short kernel file. Returns `None` if this system does not have it, and the check then reports the value as
-/// unknown.
+/// Reads a short kernel file. Returns `None` if this system does not have the file, in which case the check reports the
+/// value as unknown.
 fn first_line(path: &str) -> Option<String> {
     std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned())
 }

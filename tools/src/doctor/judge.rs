@@ -64,8 +64,8 @@ impl DoctorCheckResult {
     }
 }
 
-/// Number of file descriptors for a useful number of connections. Partitions hold descriptors only while they are in
-/// use.
+/// The recommended minimum limit on open files. It is sized for a useful number of connections, because partitions hold
+/// descriptors only while they are in use.
 const OPEN_FILES_WANTED: u64 = 1024;
 
 /// The free disk space, in bytes, below which the server rejects appends.
@@ -259,8 +259,8 @@ fn clock(clock: &Clock) -> DoctorCheckResult {
     DoctorCheckResult::new("clock", Level::Ok, found)
 }
 
-/// Checks the advertised Kafka address. Clients use it for their second connection, so a wrong address is not noticed
-/// until then.
+/// Checks the advertised Kafka address. Clients use it only from their second connection on, so a wrong address does
+/// not show up when they first connect.
 fn kafka(config: &KafkaConfig, shards: usize) -> DoctorCheckResult {
     let found = format!(
         "clients of {} are directed to {}",
@@ -330,7 +330,9 @@ fn free_space(storage: &Storage, segment_bytes: u64) -> DoctorCheckResult {
 fn ids(marks: &Result<Vec<IdHighWaterMark>, String>, unix_seconds: u64) -> DoctorCheckResult {
     let verdict = |level, found: &str| DoctorCheckResult::new("ids", level, found);
     let marks = match marks {
-        Ok(marks) if marks.is_empty() => return verdict(Level::Ok, "none were issued here yet"),
+        Ok(marks) if marks.is_empty() => {
+            return verdict(Level::Ok, "no ids were issued from this data directory yet");
+        }
         Ok(marks) => marks,
         Err(problem) => {
             return verdict(Level::Fail, problem)

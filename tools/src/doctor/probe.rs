@@ -12,8 +12,8 @@ use pyralog_runtime::{IoError, MachineConfig, Pin, time};
 use crate::limits::{DOCTOR_PROBE_MS_MAX, DOCTOR_PROBE_SAMPLES_MAX};
 use crate::stopwatch::new_latency_histogram;
 
-/// Size of the probe file and of each write. A write overwrites one previously written block, as the write groups of a
-/// log do.
+/// Sizes in bytes of the probe file and of each write. Each write overwrites one previously written block, as the write
+/// groups of a log do.
 const FILE_BYTES: usize = 1 << 20;
 const WRITE_BYTES: usize = 4096;
 
@@ -59,7 +59,8 @@ pub(super) fn write_probe(directory: &Path) -> Result<WriteProbe, String> {
     });
     let machine = machine.map_err(|error| error.to_string())?;
     let joined = machine.join().map_err(|error| error.to_string());
-    // The file is removed even if the measurement failed partway, in which case it may not exist.
+    // Remove the file even if the measurement failed partway. An error is ignored, because the file may not exist in
+    // that case.
     std::fs::remove_file(&path).ok();
     joined?;
     let times = answered.try_recv().map_err(|_| "the executor ended early".to_owned())??;

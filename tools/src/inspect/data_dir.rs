@@ -74,9 +74,9 @@ pub(super) fn run(
     fail_on_corruption(&all.collect::<Vec<_>>())
 }
 
-/// Reads the catalog as far as possible. Returns it with the error that stopped the read, if any, and the report on the
-/// catalog's own partition. The catalog is always read in full, because it is small and the log names depend on every
-/// command.
+/// Reads as much of the catalog as possible. Returns the catalog, the error that stopped the read (if any), and the
+/// report on the catalog's own partition. The catalog's partition is always scanned in full, because it is small and
+/// the log names depend on every command.
 pub(super) fn read_catalog(
     data: &Path,
 ) -> Result<(Catalog, Option<String>, PartitionReport), Failure> {

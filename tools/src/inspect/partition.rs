@@ -93,8 +93,8 @@ pub(super) struct PartitionReport {
     pub(super) tree: MetadataFileState<PublishedCheckpoint>,
     /// The range of records that are missing before the first segment, if any.
     pub(super) front: Option<CorruptRange>,
-    /// Base offsets of segment files that were restored after compaction had merged them into other segments. The next
-    /// start quarantines them.
+    /// Base offsets of segments that compaction had merged into other segments, but whose files were later restored.
+    /// The next server start quarantines these files.
     pub(super) put_back: Vec<Offset>,
 }
 
@@ -105,12 +105,12 @@ pub(super) fn inspect_partition(
     depth: InspectDepth,
     visit: &mut dyn FnMut(SegmentFileInfo, &SegmentScanItem) -> Result<(), Failure>,
 ) -> Result<PartitionReport, Failure> {
-    // The order of these reads matters. Retention records a deletion in the manifest before it removes the files, so
-    // the manifest is read after the files are listed.
+    // The manifest must be read after the segment files are listed. Retention records a deletion in the manifest before
+    // it removes the files, so the manifest then accounts for every file that retention has removed.
     let (checkpoint, damaged) =
         (read_small_file(&dir.join(CHECKPOINT_NAME))?, read_small_file(&dir.join(DAMAGED_NAME))?);
-    // The Merkle tree covers the whole partition, so it cannot be compared with a single segment, which may not be the
-    // last.
+    // Skip the Merkle tree if only one segment is inspected. The tree covers the whole partition, so it may extend
+    // beyond the end of that segment.
     let tree = if only.is_none() { read_small_file(&dir.join(TREE_STATE_NAME))? } else { None };
     let files = segment_files(dir)?;
     let manifest = read_small_file(&dir.join(MANIFEST_NAME))?;
@@ -156,7 +156,7 @@ pub(super) fn inspect_partition(
         if only.is_some_and(|only| only != found.base) {
             continue;
         }
-        // A segment that retention or a deletion has removed since the directory was listed is skipped.
+        // Skip the segment if retention or a deletion has removed its file since the directory was listed.
         if let Some(mut segment) = segment(dir, found, depth, &facts, visit)? {
             if segment.survey.is_none()
                 && let Some(checkpoint) = report.checkpoint.valid_content()
@@ -184,9 +184,9 @@ fn segments(files: &[(Offset, u64)]) -> Vec<SegmentFileInfo> {
     segments.map(|((base, len), next)| SegmentFileInfo { base: *base, len: *len, next }).collect()
 }
 
-/// Rereads the manifest and the recovery checkpoint, and returns whether the file still differs from the checkpoint. A
-/// server may have compacted the segment in the meantime. The server writes the checkpoint before it removes a swap
-/// from the manifest, so they are read in the opposite order.
+/// Rereads the manifest and the recovery checkpoint, because a server may have compacted the segment in the meantime.
+/// Returns whether the file's generation still differs from the generation in the checkpoint. The server writes the
+/// checkpoint before it removes a segment swap from the manifest, so this function reads the manifest first.
 fn is_still_replaced(dir: &Path, base: Offset, block: &[u8]) -> Result<bool, Failure> {
     let manifest = read_small_file(&dir.join(MANIFEST_NAME))?;
     let checkpoint = read_small_file(&dir.join(CHECKPOINT_NAME))?;
@@ -271,8 +271,8 @@ fn walk(
     Ok(scan.survey())
 }
 
-/// Derives a segment's log id and partition from its path, `logs/<log>/<partition>`. Returns `None` if it was copied to
-/// another location.
+/// Derives a segment's log id and partition from its path, `logs/<log>/<partition>`. Returns `None` if the segment was
+/// copied to another location.
 fn owner(segment: &Path) -> Option<(LogId, PartitionId)> {
     let mut above = segment.parent()?.components().rev();
     let mut number = || above.next()?.as_os_str().to_str()?.parse::<u64>().ok();
@@ -340,8 +340,8 @@ fn read_keys(
 }
 
 impl PartitionReport {
-    /// Returns all corrupt ranges, both previously recorded and newly found, in order. New findings in segments that
-    /// changed during the read are omitted.
+    /// Returns all corrupt ranges in order, both previously recorded and newly found. If a segment changed during the
+    /// read, the ranges newly found in it are omitted.
     pub(super) fn damages(&self) -> Vec<CorruptRange> {
         let mut all: Vec<CorruptRange> = self.known.valid_content().cloned().unwrap_or_default();
         all.extend(
@@ -370,8 +370,9 @@ impl PartitionReport {
         all
     }
 
-    /// Counts the invalid auxiliary files: segment roots that do not match their records although no batch is known to
-    /// be altered, an unusable manifest or Merkle tree, and restored files of merged segments.
+    /// Counts the invalid auxiliary files. These are an unusable manifest, an unusable Merkle tree, and each restored
+    /// file of a merged segment. A segment's Merkle root also counts if it does not match the records although no batch
+    /// is known to be altered.
     pub(super) fn invalid_file_count(&self) -> usize {
         let is_manifest_lost = matches!(self.manifest, MetadataFileState::Unusable(_));
         let is_tree_lost =
@@ -381,7 +382,7 @@ impl PartitionReport {
         roots + self.put_back.len() + usize::from(is_manifest_lost) + usize::from(is_tree_lost)
     }
 
-    /// Returns the offsets that the Merkle tree's checkpoint covers but that are beyond the end of the scanned records.
+    /// Returns the offsets beyond the end of the scanned records that the Merkle tree's checkpoint covers.
     pub(super) fn missing_end(&self) -> Option<Range<Offset>> {
         let covered = self.tree.valid_content()?.checkpoint.end_offset;
         let end = self.segments.last()?.survey.as_ref()?.end;

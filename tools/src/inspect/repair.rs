@@ -30,7 +30,7 @@ struct RepairCandidate {
 pub(super) fn run(output: Output, subject: &InspectTarget, yes: bool) -> Result<(), Failure> {
     let (data, only) = locate_data_dir(subject)?;
     if !yes && (output.json() || !std::io::stdin().is_terminal()) {
-        return Err(Failure::usage("--repair needs --yes here")
+        return Err(Failure::usage("--repair requires --yes in non-interactive mode")
             .hint("confirmation cannot be requested without a terminal or with --json"));
     }
     let patients = examine(&data, only.as_deref())?;

@@ -22,7 +22,8 @@ use super::files::read_small_file;
 pub(super) enum RootReport {
     /// The log has no proofs, or no published tree covers the segment yet.
     Missing,
-    /// The file is valid but was not compared, because the records were not read or cannot all be read.
+    /// The root file is valid but was not compared with the records, because they were not read or some of them are
+    /// unreadable.
     Unread(SegmentRoot),
     /// The root matches the records.
     Right(SegmentRoot),
@@ -84,7 +85,8 @@ impl Rehash {
 
     /// Hashes the next batch, which starts at `position` in the segment file.
     pub(super) fn take(&mut self, header: &BatchHeader, position: FilePosition, batch: &[u8]) {
-        // The tree covers the decrypted batches that readers receive, and only the server can decrypt.
+        // The root of an encrypted segment cannot be recomputed offline: the tree covers the decrypted batches, and
+        // only the server can decrypt them.
         self.is_encrypted |= header.body_kind == BodyKind::Encrypted;
         let Some(hash) = batch_hash(batch).filter(|_| !self.is_encrypted) else { return };
         let offsets = header.owner.base_offset..header.next_offset();

@@ -167,7 +167,10 @@ fn notes(
         let (word, hash) =
             (output.paint(Tone::Bad, "the records do not match the Merkle root"), root.node.hash);
         let which = match altered.len() {
-            0 => "no batch differs from the tree, so the root is wrong: a scrub repairs it",
+            0 => {
+                "no batch differs from the Merkle tree, so the stored root is corrupt: a scrub \
+                 repairs it"
+            }
             _ => "the checksums are valid, so the ranges listed below were tampered with",
         };
         output.line(&format!("segment {base}: {word} {hash}; {which}"))?;
@@ -179,8 +182,8 @@ fn notes(
         }
         SegmentFileAction::Quarantine => {
             output.line(&format!(
-                "segment {base}: its content cannot be distinguished from stale data of a \
-                     reused file"
+                "segment {base}: its content cannot be distinguished from stale data left in a \
+                 reused file"
             ))?;
         }
     }
@@ -336,7 +339,7 @@ fn manifest_text(report: &PartitionReport) -> String {
         }
     };
     let swap = found.swap.map_or(String::new(), |swap| {
-        format!(", segments of {}..{} are being replaced", swap.first, swap.end)
+        format!(", the segments with offsets {}..{} are being replaced", swap.first, swap.end)
     });
     format!("readable from offset {}{remote}{swap}", found.low)
 }

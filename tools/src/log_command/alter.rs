@@ -93,9 +93,9 @@ fn add_partitions(
     let is_used = before.partitions.iter().any(|partition| partition.end.get() > 0);
     if is_used && log.config.partitions > before.config.partitions {
         output.note(&format!(
-            "{} many keys now map to a different partition, so a reader may see new records of a \
-             key before its older ones. Running producers and consumers use the new partitions \
-             within 10 seconds.",
+            "{} many keys now map to a different partition, so a reader may see the new records \
+             of a key before that key's older records. Running producers and consumers use the \
+             new partitions within 10 seconds.",
             output.paint_note(Tone::Caution, "note:")
         ));
     }

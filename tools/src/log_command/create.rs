@@ -12,10 +12,11 @@ use crate::connect::{connect, explain};
 use crate::output::Tone;
 use crate::session::Session;
 
-/// Creates a log. Options that neither a flag nor a client setting specifies come from the server's settings.
+/// Creates a log. If neither a flag nor a client setting specifies an option, the server's settings supply it.
 ///
 /// # Errors
-/// Fails if the log already exists without `--if-not-exists`, or the server rejects the request or is unreachable.
+/// Fails if the log already exists and `--if-not-exists` is not given, or if the server rejects the request or is
+/// unreachable.
 pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
     refuse_internal(&args.name)?;
     let connected = connect(session, &args.client)?;

@@ -11,7 +11,7 @@ use crate::session::Session;
 /// Prints the record's value, or the whole record as JSON.
 ///
 /// # Errors
-/// Fails if the log has no key index, or with exit code 5 if the key is missing or deleted.
+/// Fails if the log has no key index. Fails with exit code 5 if the key is missing or deleted.
 pub(super) fn run(session: &Session, args: &GetArgs) -> Result<(), Failure> {
     let connected = connect(session, &args.client)?;
     let GetArgs { log, key, partition, newness, .. } = args;

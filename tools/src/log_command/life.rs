@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::output::Output;
 
-/// Prints a table for each of compaction, tiering and the Merkle tree that the log uses.
+/// Prints one table each for compaction, tiering and the Merkle tree, if the log uses that feature.
 ///
 /// # Errors
 /// Fails if standard output is closed.

@@ -15,14 +15,16 @@ use crate::session::Session;
 /// Removes a partition's records before an offset, and prints the new start offset.
 ///
 /// # Errors
-/// Fails if confirmation is required but cannot be requested, the partition is not specified, or the server rejects the
-/// request.
+/// Fails if confirmation is required but cannot be requested, if the partition is not specified, or if the server
+/// rejects the request.
 pub(super) fn run(session: &Session, args: &TruncateArgs) -> Result<(), Failure> {
     let (output, name) = (session.output, &args.name);
     refuse_internal(name)?;
     if !args.yes && (output.json() || !std::io::stdin().is_terminal()) {
-        return Err(Failure::usage(format!("truncating {name} needs --yes here"))
-            .hint("confirmation cannot be requested without a terminal or with --json"));
+        return Err(Failure::usage(format!(
+            "truncating {name} requires --yes in non-interactive mode"
+        ))
+        .hint("confirmation cannot be requested without a terminal or with --json"));
     }
     let connected = connect(session, &args.client)?;
     let log = connected.client.describe_log(name).map_err(|error| explain(&error))?;

@@ -135,7 +135,7 @@ pub(super) fn of_logs(
     }
 }
 
-/// Returns the usage of each partition of a log, in the order of its description.
+/// Returns the usage of each partition of a log, in the same order as the partitions in the log's description.
 ///
 /// # Errors
 /// Fails if the server rejects the request or is unreachable.

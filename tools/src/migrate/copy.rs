@@ -161,7 +161,7 @@ impl MigrationContext<'_> {
         parts.into_iter().map(outcome).collect()
     }
 
-    /// Fetches and copies the next records of all partitions. Returns `false` if there is nothing left to do.
+    /// Fetches and copies the next records from all partitions. Returns `false` if there is nothing left to do.
     fn step(&self, source: &mut Source<TcpStream>, copies: &mut [PartitionCopyState]) -> bool {
         let mut wanted = Vec::new();
         for copy in copies.iter_mut() {

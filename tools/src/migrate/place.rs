@@ -51,7 +51,7 @@ impl From<MigrationError> for Failure {
     }
 }
 
-/// The offsets of records, in order, each with a hash of the key, value, headers and timestamp.
+/// The offsets of records, in order, each with a hash of the record's key, value, headers and timestamp.
 type Hashes = Vec<(Offset, u64)>;
 
 fn hash(record: &Record<'_>) -> u64 {
@@ -60,7 +60,7 @@ fn hash(record: &Record<'_>) -> u64 {
     hasher.finish()
 }
 
-/// Copies a partition of a topic into the same partition of the log with that name.
+/// Copies one partition of a Kafka topic into the same partition of the log that has the topic's name.
 #[derive(Debug)]
 pub(super) struct PartitionMigrator {
     pub(super) topic: String,
@@ -136,8 +136,8 @@ impl PartitionMigrator {
         chunk
     }
 
-    /// Returns the next offset to fetch from Kafka. If the log's existing records are not verified yet, this is the
-    /// start of the log's last batch, so that it can be compared.
+    /// Returns the next offset to fetch from Kafka. If the log's existing records are not verified yet, returns the
+    /// start of the log's last batch, so that this batch can be compared with Kafka's records.
     pub(super) fn next_fetch_offset(&mut self) -> Result<Offset, MigrationError> {
         if self.is_known {
             return Ok(self.next);
@@ -156,8 +156,8 @@ impl PartitionMigrator {
         }
         let mut chunk = self.chunk(Offset::ZERO);
         let next = fetched.each(self.next, |found| self.add(&mut chunk, found))?;
-        // The offsets after the last record are written only when no more records are available. Until then they may be
-        // a gap before the next record.
+        // Advance the log past unused offsets after the last record only when Kafka has no more records. Until
+        // then, those offsets may be a gap before the next record.
         let end = if next >= fetched.stable { next } else { Offset::ZERO };
         chunk.placer.finish(end, &mut chunk.batches);
         self.write(&mut chunk)?;
@@ -276,7 +276,8 @@ impl PartitionMigrator {
         let first = sent.get(same).into_iter().chain(found.get(same)).min();
         let offset = first.map_or(self.end, |(offset, _)| *offset);
         let text = format!(
-            "partition {} differs from Kafka's at offset {offset}: please report it",
+            "partition {} differs from the Kafka partition at offset {offset}: please report this \
+             bug",
             self.partition,
         );
         Failure::new(Status::VerificationFailed, text)

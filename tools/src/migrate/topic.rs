@@ -76,7 +76,7 @@ impl TopicMigration {
         let state = match &self.problem {
             Some(problem) => plain(problem.message()),
             None if self.waiting > 0 => {
-                format!("{} more blocked by an open transaction", count_human(self.waiting))
+                format!("{} more offsets blocked by an open transaction", count_human(self.waiting))
             }
             None if self.unfit > 0 => format!("without {}", counted(self.unfit, "record")),
             None => "matches Kafka".to_owned(),

@@ -90,7 +90,7 @@ pub(crate) fn notarize(session: &Session, args: &NotarizeArgs) -> Result<(), Fai
 }
 
 /// Chooses the partition for a commitment. The choice must reveal nothing about the file, so it depends on the salt and
-/// not on the hash.
+/// not on the file's hash.
 fn partition_for(committed: &Committed, partitions: u32) -> PartitionId {
     let salt = &committed.salt;
     let word = u32::from_le_bytes([salt[0], salt[1], salt[2], salt[3]]);

@@ -59,7 +59,7 @@ fn parse(text: &str) -> Result<Receipt, String> {
         return Err(format!("its format is `{}`, this program reads `{FORMAT}`", file.format));
     }
     if file.name.len() > RECEIPT_TEXT_BYTES_MAX || file.note.len() > RECEIPT_TEXT_BYTES_MAX {
-        return Err("its name or its note is too long".to_owned());
+        return Err("its file name or note is too long".to_owned());
     }
     let committed = Committed {
         salt: hash("salt", &file.salt)?,

@@ -1,7 +1,7 @@
 //! `pyralog obelisk stat` without a name: shows the state of a node's id generator and its high-water mark.
 //!
 //! A running server reports this state over HTTP at `/status`. For a stopped server, the high-water mark is read from
-//! disk. The mark is all that another server needs to take over the slots.
+//! disk. Another server needs only this mark to take over the id slots.
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -237,14 +237,14 @@ fn highest(marks: &[IdHighWaterMark]) -> Option<u64> {
     all.ok()?.into_iter().max()
 }
 
-/// Prints the meaning of the highest mark, and the setting that lets another server take over the slots.
+/// Prints the meaning of the highest high-water mark, and the setting that lets another server take over the id slots.
 fn print_takeover_hint(output: Output, highest: Option<u64>) -> Result<(), Failure> {
     let Some(highest) = highest else { return Ok(()) };
     let setting = output.paint(Tone::Code, &format!("ids.not_before={highest}"));
     output.line("")?;
-    output.line(&format!("No id with a time of {} or later was issued.", unix_ms(highest)))?;
+    output.line(&format!("No id with a timestamp of {} or later was issued.", unix_ms(highest)))?;
     output.line(&format!(
-        "After this server is permanently stopped, another server can take over its slots with \
+        "After this server is permanently stopped, another server can take over its id slots with \
          {setting}."
     ))
 }

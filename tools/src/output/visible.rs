@@ -74,8 +74,8 @@ fn columns(line: &str) -> usize {
     count
 }
 
-/// Escapes a message that may contain untrusted names. Only a newline before an indented line is treated as the
-/// program's own and preserved.
+/// Escapes a message that may contain untrusted names. A newline is preserved only if the next line is indented, which
+/// marks it as the program's own line break.
 pub(super) fn message(text: &str) -> String {
     let mut lines = text.split('\n');
     let first = lines.next().unwrap_or_default();
@@ -90,7 +90,8 @@ pub(super) fn json_text(text: &str) -> Cow<'_, str> {
     if text.chars().all(|c| is_seen(c) || c == '\n') {
         return Cow::Borrowed(text);
     }
-    // These characters occur only inside JSON strings, and none of them needs a UTF-16 surrogate pair.
+    // In valid JSON, the characters to escape occur only inside strings, where `\u` escapes are allowed. None of them
+    // needs a UTF-16 surrogate pair.
     let escaped = |c: char| match c {
         '\n' => c.to_string(),
         c if is_seen(c) => c.to_string(),

@@ -1,9 +1,9 @@
 //! Reads an input of `produce`, and decompresses and decodes it so that it can be split into lines.
 //!
-//! The format is detected from the first bytes. Compressed data is decompressed, UTF-16 and the encoding given by
-//! `--encoding` are converted to UTF-8, and a byte order mark is removed. Unsupported input is rejected before any line
-//! is sent. The values of plain lines are never modified; the command only prints a note about anything that `--text`
-//! would remove.
+//! The format is detected from the first bytes. Compressed data is decompressed. Text in UTF-16 or in the encoding
+//! given by `--encoding` is converted to UTF-8, and a byte order mark is removed. Unsupported input is rejected before
+//! any line is sent. The values of plain lines are never modified. If they contain bytes that `--text` would remove,
+//! the command only prints a note.
 //!
 //! A dedicated thread reads the input, because a read from an idle pipe cannot be interrupted and the command must keep
 //! checking for failures and signals. The thread reads a few chunks ahead, so that reading and sending overlap.
@@ -59,7 +59,8 @@ pub(super) struct Input {
 /// The state that the reader thread shares with the command.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InputSharedState {
-    /// Set when a signal is received. The thread then ends with an error, because the last line may be incomplete.
+    /// Set when a signal is received. The reader thread then ends with an error instead of a normal end of input,
+    /// because the last line may be incomplete.
     pub(super) interrupted: Arc<AtomicBool>,
     /// Total bytes read from all inputs, before decompression and decoding.
     pub(super) bytes_read: Arc<AtomicU64>,
@@ -124,13 +125,13 @@ fn read(
 /// Checks that the start of a regular file can be read according to `layout`.
 ///
 /// # Errors
-/// Returns an error with the cause and a remedy if the file cannot be read that way.
+/// Returns an error with the cause and a remedy if the file cannot be read according to `layout`.
 pub(super) fn check(source: &InputSource, layout: &LineFormat) -> io::Result<()> {
     open(Box::new(source.open()?), true, layout).map(|_| ())
 }
 
-/// Detects the format of `input`, and wraps it to decompress and decode it. Examines the first [`HEAD_BYTES`] of a
-/// file, but only the available bytes of a pipe, so that a slow pipe is not delayed.
+/// Detects the format of `input`, and wraps it in a stream that decompresses and decodes it. For a file, examines the
+/// first [`HEAD_BYTES`]. For a pipe, examines only the bytes that are available, so that a slow pipe is not delayed.
 fn open(
     mut input: Stream,
     is_file: bool,
@@ -216,7 +217,7 @@ fn may_become_mark(head: &[u8]) -> bool {
     marks.iter().any(|mark| head.len() < mark.len() && mark.starts_with(head))
 }
 
-/// Rejects complete lines of `head` that have the wrong encoding. The last line may be incomplete, so it is checked
+/// Fails if a complete line in `head` has the wrong encoding. The last line may be incomplete, so it is checked later,
 /// when it is sent.
 fn check_lines(head: &[u8], end: u8, layout: &LineFormat) -> io::Result<()> {
     let mut start = 0;

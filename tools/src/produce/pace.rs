@@ -1,7 +1,8 @@
 //! Rate limiting for `produce --rate`: computes the delay before the next record is sent.
 //!
 //! Record *n* is due at `n / rate` after the start, so the sender catches up after a stall instead of delaying every
-//! later record. Delays below a millisecond accumulate, because a sleep costs more than that.
+//! later record. Delays below a millisecond are accumulated before sleeping, because a sleep takes longer than a
+//! millisecond.
 
 use std::time::Duration;
 

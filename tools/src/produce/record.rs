@@ -35,7 +35,8 @@ pub(super) enum ParsedLine<'a> {
     },
     /// A record with its own headers and create time.
     Whole(InRecord),
-    /// A line with only white space, which is skipped. Only plain, uninterpreted lines keep such a line as a value.
+    /// A line that contains only white space and is skipped. If lines are stored as opaque bytes, such a line becomes a
+    /// value instead.
     Blank,
 }
 
@@ -114,7 +115,7 @@ impl LineFormat {
                 let (key, value) = (Some(Cow::Borrowed(key)), (!deletes).then_some(value));
                 Ok(ParsedLine::Record { key, value })
             }
-            None => Err(format!("no {separator:?} between key and value")),
+            None => Err(format!("the line has no {separator:?} between key and value")),
         }
     }
 

@@ -8,8 +8,8 @@ use signal_hook::iterator::Signals;
 
 use crate::output::Output;
 
-/// Installs a handler that exits with code 130 on Ctrl-C or SIGTERM. The handler prints `next`, one sentence about the
-/// state of the interrupted work.
+/// Installs a handler that exits with code 130 on Ctrl-C or SIGTERM. The handler prints `next`, which is one sentence
+/// about the state of the interrupted work.
 ///
 /// # Errors
 /// Fails if the signal handler cannot be installed.

@@ -1,8 +1,8 @@
 //! `pyralog quickstart --cluster`: runs three nodes and kills one of them while records are written.
 //!
-//! The killed node is the leader of the partition that is being written. After its restart it catches up on the records
-//! that it missed. It then becomes the leader of every partition for the final read, so the comparison checks its
-//! repaired data.
+//! The killed node is the leader of the partition that is being written. After the node restarts, it catches up on the
+//! records that it missed. It then becomes the leader of every partition for the final read, so that the comparison
+//! checks this node's repaired data.
 
 use std::path::Path;
 use std::time::Duration;
@@ -157,8 +157,8 @@ impl TourResults for Report {
 
     fn print(&self, output: Output) -> Result<(), Failure> {
         output.line(&format!(
-            "\n{}  {}, and {} written one by one around the kill: count, order\n          and \
-             content match when read from the node that was killed",
+            "\n{}  {}, plus {} written one at a time during the failover: count, order\n          \
+             and content match when read from the node that was killed",
             output.paint(Tone::Good, "verified"),
             counted(self.read.records, "record"),
             self.alone.len(),

@@ -17,7 +17,7 @@ use crate::args::QuickstartArgs;
 use crate::output::{Output, Tone};
 use crate::stopwatch::new_latency_histogram;
 
-/// The minimum sample count for showing a p99.9. With fewer samples it would only be the maximum.
+/// The minimum sample count for showing a p99.9. With fewer samples, the p99.9 would equal the maximum.
 const SAMPLES_FOR_P999: u64 = 1000;
 
 /// The results of a tour.

@@ -85,8 +85,8 @@ fn needed_bytes(records: u64, partitions: u32) -> u64 {
     records.saturating_mul(RECORD_BYTES).saturating_add(segments).saturating_add(64 << 20)
 }
 
-/// Returns the system's temporary directory, or the current directory if only the former is on tmpfs. On tmpfs,
-/// `synced` durability would guarantee nothing.
+/// Returns the system's temporary directory. If that directory is on tmpfs and the current directory is not, returns
+/// the current directory instead. On tmpfs, `synced` durability would guarantee nothing.
 fn default_parent() -> PathBuf {
     let system = std::env::temp_dir();
     let in_memory = |path: &Path| file_system(path).is_some_and(|kind| kind == "tmpfs");

@@ -103,7 +103,7 @@ fn memory(settings: &Settings, machine: HostResources, findings: &mut Vec<Findin
     };
     let sum = per_shard.saturating_mul(shards).saturating_add(records);
     let parts = format!(
-        "{shards} shards with [memory] budgets of {} and {} of records",
+        "{shards} shards with [memory] budgets of {} each, plus {} for in-memory records,",
         bytes_human(per_shard),
         bytes_human(records)
     );
@@ -159,8 +159,8 @@ fn ids(settings: &Settings, findings: &mut Vec<Finding>) {
     if server.ids.slots != SlotSet::ALL && server.cluster_id.is_none() {
         warning(
             findings,
-            "ids.slots leaves slots to other servers, but server.cluster_id is 0: set the same \
-             cluster id on all of these servers, or clients will refuse to mix their ids"
+            "ids.slots leaves some id slots to other servers, but server.cluster_id is 0: set the \
+             same cluster id on all of these servers, or clients will refuse to mix ids from them"
                 .to_owned(),
         );
     }
@@ -187,8 +187,8 @@ fn tier(settings: &Settings, findings: &mut Vec<Finding>) {
     if settings.server.tier.as_ref().is_some_and(|tier| tier.accept_copy) {
         warning(
             findings,
-            "tier.accept_copy lets any copy of the data directory take over the objects of the \
-             original: turn it off after this start"
+            "tier.accept_copy lets any copy of the data directory take over the original's \
+             objects in the object store: turn it off after this start"
                 .to_owned(),
         );
     }

@@ -1,4 +1,4 @@
-//! Merges the layers of settings, and records the origin of each value and every problem found.
+//! Merges the layers of settings. Keeps the origin of each value and a list of the problems found.
 
 use std::collections::BTreeMap;
 use std::fmt;

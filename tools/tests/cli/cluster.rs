@@ -224,8 +224,8 @@ fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
     let onto_earlier = run_on_node(&cluster.nodes[0], &["backup", &saved]).failed(1);
     assert!(onto_earlier.contains("new directory"), "{onto_earlier}");
 
-    // After a crash the node no longer knows which records are committed. The backup must not mistake that for an empty
-    // log.
+    // After a crash, the node no longer knows which records are committed. The backup must not treat the log as empty
+    // in that state.
     cluster.nodes.drain(..).for_each(RunningTestServer::kill);
     cluster.nodes.push(cluster.serve(0));
     cluster.until(|members| {

@@ -72,7 +72,7 @@ fn what_was_compacted_between_and_during_backups_comes_back_with_the_newest_of_e
     served.run(&create).text();
     write(&served, 0, 8000);
     served.run(&["backup", path(&copy), "-q"]).text();
-    // Compaction processes both the records that are already in the backup and new records.
+    // Compaction processes new records as well as records that are already in the backup.
     served.run(&["log", "alter", "prices", "--compact", "on"]).text();
     until_compacted(&served, 8000);
     write(&served, 8000, 12_000);
@@ -121,7 +121,7 @@ fn create(served: &RunningTestServer, name: &str, tombstones: &str) {
 }
 
 /// A producer that sends each record as a separate batch. Compaction keeps a producer's last sixteen batches, even if
-/// newer records supersede them.
+/// newer records supersede the records in them.
 struct SingleRecordProducer(Producer);
 
 impl SingleRecordProducer {

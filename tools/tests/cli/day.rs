@@ -212,8 +212,8 @@ fn a_day_in_the_life_of_a_log() {
     day.read_the_prices();
     day.verify_since(&yesterday);
 
-    // Corrupt a byte in a segment that exists only on disk. A segment that is also in the object store would be read
-    // from there.
+    // Corrupt a byte in a segment that exists only on disk. If the segment were also in the object store, the server
+    // would read that copy instead.
     day.text_of(&["log", "alter", "ledger", "--tiered", "off"]);
     day.an_hour();
     day.an_hour();

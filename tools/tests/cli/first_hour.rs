@@ -48,7 +48,7 @@ fn a_counter_goes_on_without_a_gap_after_a_stop() {
     assert_eq!(served.run(&["obelisk", "next", "orders"]).text(), "1\n");
     assert_eq!(served.stop().0, 0);
     for last in 1..4 {
-        // The counter also keeps its value across a run of the server in which no number was issued.
+        // The counter keeps its value even if the server runs and stops without issuing a number.
         let served = RunningTestServer::start(data.path(), &[]);
         assert_eq!(served.run(&["obelisk", "get", "orders"]).text(), format!("{last}\n"));
         assert_eq!(served.stop().0, 0);

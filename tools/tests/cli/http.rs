@@ -159,8 +159,8 @@ fn short_lines_with_keys_make_batches_that_the_log_takes() {
     let lines = lines.concat();
     let broken = post(&served, "/logs/a/records?key=k", format!("{lines}{{").as_bytes()).json();
     assert_eq!(broken["line"], 16_001);
-    // Normally no record is appended. If a busy host makes the request body stall, the records before the stall are
-    // appended.
+    // Normally the rejected request appends no record. However, if the request body stalls on a busy host, the records
+    // received before the stall are appended.
     let log = served.run(&["log", "describe", "a", "--json"]).json();
     assert_eq!(log["partitions"][0]["high"], broken["records"]);
     let found = post(&served, "/logs/small/records?key=k", lines.as_bytes()).json();

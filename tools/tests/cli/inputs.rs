@@ -1,5 +1,5 @@
-//! Tests of `pyralog produce` with real-world input files. Each file either yields the same records as the clean file,
-//! or is rejected with a remedy before anything is stored.
+//! Tests of `pyralog produce` with real-world input files. Each file either yields the same records as its clean
+//! equivalent, or is rejected before anything is stored, with an error that suggests a remedy.
 
 use std::io::Write;
 

@@ -193,7 +193,8 @@ fn the_root_of_a_tree_is_shown_and_a_log_that_ends_before_it_is_damaged() {
     served.run(&[&long[..], &["--segment-size", "1MiB"]].concat()).text();
     served.run_with(&["produce", "long"], ("x".repeat(1000) + "\n").repeat(3000).as_bytes()).text();
     served.stop();
-    // A segment other than the last one ends before the Merkle tree does, which is not an error.
+    // The Merkle tree extends beyond the end of every segment except the last. Inspecting such a segment alone must not
+    // report an error.
     inspect(&data.path().join("logs/2/0/00000000000000000000.seg"), &["--verify"]).text();
     let partition = data.path().join("logs/1/0");
     let found = inspect(&partition, &["--json"]).json();

@@ -60,8 +60,8 @@ fn append(served: &RunningTestServer, partitions: u64) {
     }
 }
 
-/// Asserts that `found` contains exactly the record at `offset` of each of the first `partitions` partitions, once
-/// each.
+/// Asserts that `found` contains exactly one record from each of the first `partitions` partitions, and that each
+/// record is at `offset`.
 #[track_caller]
 fn assert_once(found: &[Vec<(u64, u64)>], partitions: u64, offset: u64) {
     let mut found = found.concat();

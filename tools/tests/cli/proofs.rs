@@ -1,5 +1,5 @@
-//! Tests of `pyralog notarize`, `verify` and `audit`: receipts verify without a server, and external tampering can
-//! trigger every alarm.
+//! Tests of `pyralog notarize`, `verify` and `audit`. Receipts can be verified without a server, and every audit alarm
+//! can be triggered by external tampering.
 
 use std::path::PathBuf;
 
@@ -134,7 +134,7 @@ fn a_file_is_notarized_in_a_signed_log_only() {
     assert!(said.contains("cannot read"), "{said}");
 }
 
-/// A server with a signed log of six single-record batches that has already been audited.
+/// A server with a signed log of six single-record batches. The log has already been audited.
 struct Audited(ProofFixture);
 
 impl Audited {

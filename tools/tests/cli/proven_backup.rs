@@ -100,7 +100,7 @@ fn a_log_whose_beginning_is_gone_proves_after_a_restore_what_was_signed_before()
         .run(&["log", "truncate", "ledger", "--partition", "0", "--before", "3500", "--yes"])
         .text();
     write(&served, 4000, 6000);
-    // One backup is incremental, and the other starts after the first records were deleted.
+    // The backup `whole` is incremental. The backup `late` is first taken after the oldest records were deleted.
     served.run(&["backup", path(&whole), "-q"]).text();
     served.run(&["backup", path(&late), "-q"]).text();
     let folder = "logs/1/0";

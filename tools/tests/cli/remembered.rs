@@ -89,7 +89,8 @@ fn a_tree_that_stands_still_is_no_sound_audit() {
     served.run(&["log", "truncate", "ledger", "--partition", "0", "--before", "2", "--yes"]).text();
     audit(&served, &state, &[]).json();
     served.stop();
-    // The tree nodes and the start of the log are both deleted, so no new record can be proven.
+    // Delete the Merkle tree's nodes. The log's first records are deleted too, so the tree cannot be rebuilt and no new
+    // record can be proven.
     std::fs::remove_file(data.join("logs/1/0/tree")).unwrap();
     let served = RunningTestServer::start(&data, &[]);
     served.run_with(&["produce", "ledger"], b"four\n").text();

@@ -276,7 +276,7 @@ fn the_high_water_mark_is_told_by_the_server_and_by_its_disk() {
     let kept_ms = kept["high_water_unix_ms"].as_u64().unwrap();
     assert!(kept_ms >= told_ms, "{kept} after {told}");
     assert_eq!(kept["marks"].as_array().unwrap().len(), 2);
-    // Another server takes over the slots, and issues no id with a timestamp before the high-water mark.
+    // Another server takes over the id slots, and issues no id with a timestamp before the high-water mark.
     let not_before = format!("ids.not_before={kept_ms}");
     let other = tempfile::tempdir().unwrap();
     let flags = ["--set", &not_before, "--set", "ids.slots=0-9", "--set", "server.cluster_id=5"];

@@ -100,8 +100,8 @@ impl Segment {
         first.start..second.end
     }
 
-    /// Truncates the segment before the write group of the batch that contains `before`. Returns the first offset of
-    /// that batch.
+    /// Finds the batch that contains `before`, and truncates the segment before that batch's write group. Returns the
+    /// first offset of that batch.
     pub(crate) fn truncate_before_batch(&mut self, before: &[u8]) -> u64 {
         let (offsets, place) = self.find_batch_containing(before);
         let mark = self.mark_of(&place);

@@ -1,4 +1,4 @@
-//! Tests of `pyralog consume --verify`: valid records are printed as they are without the flag, and invalid records are
+//! Tests of `pyralog consume --verify`: the flag does not change how valid records are printed, and invalid records are
 //! never printed.
 
 use std::fmt::Write as _;
@@ -209,10 +209,11 @@ fn a_server_that_comes_back_with_an_older_disk_is_refused() {
         said.contains("offsets 1 to 2 (exclusive), not verified: the log was rolled back"),
         "{said}"
     );
-    // The log continues with a different history, first of the same length and then longer.
+    // The log continues with a different history, which first has the same length as the original and then is longer.
     for line in ["SECOND\n", "THIRD\n"] {
         ledger.append(line);
-        // A consumer without a trust file accepts the new history. When it returns, a checkpoint covers the new record.
+        // A consumer without a trust file accepts the new history. Once that consumer has exited, a checkpoint covers
+        // the new record.
         ledger.consume(&["--verify", "every"]).text();
         let refused = ledger.verify(&[]);
         assert_eq!(refused.stdout, b"");

@@ -22,13 +22,14 @@ use super::{namespace, rounds, seed};
 
 const LOG: &str = "a";
 
-/// The name of the network partition test, which is used to rerun it in its own namespace.
+/// The name of the network partition test. The test uses this name to rerun itself in its own namespace.
 const TEST: &str = "cluster::links_are_cut_and_a_disk_is_full_and_no_record_is_lost_or_doubled";
 
 /// The index of the node that has its own small disk in the network partition test.
 const SMALL: usize = 1;
 
-/// The size of the small disk in bytes, many times the data that is written before the test fills the disk.
+/// The size of the small disk in bytes. It is many times the size of the data that is written before the test fills the
+/// disk.
 const SMALL_BYTES: u64 = 1 << 30;
 
 /// The network and the disk that only the network partition test uses.
@@ -41,8 +42,8 @@ struct Cluster {
     place: TempDir,
     token: String,
     nodes: Vec<Option<RunningTestServer>>,
-    /// Each node keeps its ports across restarts. Otherwise a client loses the cluster if all nodes restart between two of its
-    /// metadata refreshes.
+    /// The ports of each node, which stay the same across restarts. If the ports changed, a client would lose the
+    /// cluster whenever all nodes restarted between two of its metadata refreshes.
     ports: Vec<Ports>,
     surroundings: Option<FaultEnvironment>,
 }
@@ -136,7 +137,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until each partition has three replicas that have caught up with its current end offset.
+    /// Waits until each partition has three replicas that have caught up with the partition's current end offset.
     fn wait_for_replicas_in_sync(&self) {
         let client = self.client();
         let mut due = None;

@@ -1,4 +1,4 @@
-//! A disk that simulates a power failure. It consists of two file systems, one stored in a file of the other, which can
+//! A disk that simulates a power failure. It consists of two file systems, one stored in a file of the other. Each can
 //! be shut down instantly.
 //!
 //! ```text
@@ -7,11 +7,11 @@
 //! place/disk            ext4 in that file: where the server works
 //! ```
 //!
-//! A file system that is shut down (`EXT4_IOC_SHUTDOWN` without flushing its log) loses its page cache and its open
+//! A file system that is shut down (`EXT4_IOC_SHUTDOWN` without flushing its journal) loses its page cache and its open
 //! transactions. Shutting down only `place/disk` models a drive that keeps every write that it accepted. Shutting down
-//! `place/cache` first models a drive that also loses its write cache: a direct write that was not flushed is lost,
-//! whereas a loop device over a single file would keep it. The order matters, because a file system writes and flushes
-//! its journal's superblock when it shuts down. Device mapper would be simpler, but not every kernel has it.
+//! `place/cache` first models a drive that also loses its write cache, so a direct write that was not flushed is lost.
+//! A loop device over a single file would keep that write. `place/cache` must go first, because `place/disk` writes and
+//! flushes its journal's superblock when it shuts down. Device mapper would be simpler, but not every kernel has it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -45,7 +45,8 @@ const UNMOUNTS: usize = 500;
 pub(crate) enum PowerFailureKind {
     /// Data that the kernel had not yet written to the drive.
     Kernel,
-    /// Data that the kernel had not yet written, and data that the drive had not been told to flush.
+    /// The power failure loses the data that the kernel had not yet written, and the unflushed data in the drive's
+    /// write cache.
     Drive,
 }
 
@@ -151,8 +152,8 @@ impl Disk {
         }
     }
 
-    /// Returns whether a power failure loses an unsynced directory entry and an unflushed direct write, and leaves the
-    /// previously synced content.
+    /// Returns whether a simulated power failure loses an unsynced directory entry and an unflushed direct write, but
+    /// keeps the content that was synced earlier.
     fn loses_unsynced_data(&mut self) -> Result<bool, MissingPrerequisite> {
         let (block, name) = (self.directory().join("block"), self.directory().join("name"));
         let before = OpenOptions::new().write(true).create(true).truncate(true).open(&block);

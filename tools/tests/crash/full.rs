@@ -20,7 +20,7 @@ use super::oracle::{BLOCK, COUNTERS, IssuedValues, Oracle};
 use super::server::{Ports, ServerProcess};
 use super::workload::connect;
 
-/// The name of the test, which is used to rerun it in its own namespace.
+/// The name of the test. The test uses this name to rerun itself in its own namespace.
 const TEST: &str = "full::a_full_disk_is_told_and_nothing_comes_twice";
 
 /// The size of the file system in bytes. A server with one log uses 10 MiB.
@@ -74,7 +74,8 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // The mount stays busy briefly after the server exits. In that case it is released with the namespace.
+        // The mount can stay busy briefly after the server exits. If it is not released now, it is released when the
+        // mount namespace is destroyed.
         let directory = self.directory.to_str().expect("our own names are text");
         run("umount", &["--lazy", directory]).ok();
     }
@@ -84,7 +85,8 @@ fn no_space(error: &ClientError) -> bool {
     error.reply().and_then(ErrorReply::code) == Some(ErrorCode::NoSpace)
 }
 
-/// Requests several reservations from every counter. Each request must return numbers or report that the disk is full.
+/// Takes enough numbers from every counter to need several reservations. Each request must return numbers or report
+/// that the disk is full.
 fn take(client: &Client, oracle: &mut Oracle) {
     for (counter, _) in COUNTERS {
         for _ in 0..20 {

@@ -170,8 +170,8 @@ fn a_tree_that_is_killed_catches_up_and_goes_on_from_every_checkpoint_that_anybo
     let workload = Workload::start(&server.address(), "ledger", config);
     let mut seen: Vec<SignedCheckpoint> = Vec::new();
     for _ in 0..rounds(6) {
-        // The server must stay consistent with every checkpoint that it has returned, even if it was killed right
-        // afterwards.
+        // The server's history must stay consistent with every signed checkpoint that it has returned, even if the
+        // server was killed right after returning it.
         for _ in 0..4 {
             workload.wait_for_acknowledgements(rng.u64(1..1_000));
             seen.extend(checkpoints(&connect(&server.address()), "ledger").into_iter().flatten());

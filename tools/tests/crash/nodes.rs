@@ -16,8 +16,8 @@ use super::workload::{append, connect, numbers};
 /// The number of ids in a lease, which is also the number that an id source keeps in reserve.
 const LEASE: u32 = 200;
 
-/// The time that an id source waits for ids. It is far longer than connecting takes, and a test of the timeout takes
-/// this long.
+/// The timeout after which an id source stops waiting for ids. It is far longer than connecting takes. A test that
+/// triggers the timeout runs for this long.
 const WAIT: Duration = Duration::from_secs(5);
 
 /// A node that issues ids from the given slots.

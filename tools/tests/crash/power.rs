@@ -2,9 +2,9 @@
 //! exactly once and in order.
 //!
 //! The server runs on a [`Disk`] that loses unsynced data. In each round, power fails at a moment drawn from the seed.
-//! The server is either frozen, so that it sees no errors as in a real power failure, or running, so that all its I/O
-//! fails and it must acknowledge nothing more. Some rounds also interrupt the recovery. The test then reads all
-//! records.
+//! The server is either frozen or running at that moment. A frozen server sees no errors, as in a real power failure. A
+//! running server sees all its I/O fail, and must acknowledge nothing more. Some rounds also interrupt the recovery.
+//! The test then reads all records.
 //!
 //! One fsync can hide a missing fsync elsewhere, so the test uses several workloads; see [`Load`].
 //!
@@ -23,7 +23,7 @@ use super::server::{Ports, ServerProcess};
 use super::workload::{Failures, Verdict, Workload, Writer, append, connect, numbers, verify};
 use super::{namespace, rounds, seed};
 
-/// The name of the test, which is used to rerun it in its own namespace.
+/// The name of the test. The test uses this name to rerun itself in its own namespace.
 const TEST: &str = "power::synced_records_survive_a_loss_of_power";
 
 /// Record numbers: `KEPT` for records that are acknowledged as `synced`, and `LOOSE` for the others. The ranges are
@@ -50,7 +50,7 @@ fn synced_records_survive_a_loss_of_power() {
 enum Load {
     /// Four partitions of a `synced` log and two partitions of a `written` log.
     Crowd,
-    /// One partition of a `synced` log, with no other writer whose fsyncs could hide a missing one.
+    /// One partition of a `synced` log. There is no other writer whose fsyncs could hide a missing fsync.
     Lone,
     /// One partition of a `written` log with two writers. One writer requests `synced`, so the other writer's earlier
     /// records must be synced too.
@@ -260,7 +260,8 @@ impl Node {
         }
         cutter.cut();
         if !frozen {
-            // Give the server time to acknowledge records wrongly, so that the test would detect it.
+            // The power is off, so the server must acknowledge nothing more. Give it time to do so anyway, so that the
+            // test would detect such a bug.
             self.ports.delay_by_connecting(self.rng.u32(..100));
         }
         server.kill();
@@ -290,7 +291,8 @@ struct SideLogs {
 }
 
 impl SideLogs {
-    /// Creates a log with some records, or deletes a log. Other logs then overwrite the deleted segments.
+    /// Creates a log with some records, or deletes a log. The segments of a deleted log are later overwritten by other
+    /// logs.
     fn change(&mut self, address: &str, rng: &mut Rng) {
         if self.there.len() == 3 || rng.u8(..3) == 0 {
             if let Some((name, _)) = self.there.pop_first() {

@@ -1,9 +1,9 @@
 //! Several clients get ids, counter values and record offsets from a server that is killed repeatedly. Nothing may be
 //! issued twice, and a gapless sequence may have gaps only where a response was lost.
 //!
-//! The clients' reports determine when the server is killed. The reports go through a bounded queue that is read only
-//! between a start and a kill. The clients therefore have requests in flight at each kill, and cannot run ahead of the
-//! test.
+//! The clients' reports determine when the server is killed. The reports go through a bounded queue, which the test
+//! reads only while the server is running. The clients therefore have requests in flight at each kill, and cannot run
+//! ahead of the test.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -123,14 +123,14 @@ impl ClientThreads {
         self.threads.push(std::thread::spawn(move || work(place)));
     }
 
-    /// Reads reports until every id and counter client has reported once, which shows that it has reached the server
-    /// and its counter.
+    /// Reads reports until every id client and counter client has reported once. A report shows that the client has
+    /// reached the server and, for a counter client, its counter.
     fn watch_all(&self, oracle: &mut Oracle) {
         self.watch_until(oracle, |told| told.iter().all(|&count| count > 0));
     }
 
-    /// Reads reports until every id and counter client has reported a random number of times, or sometimes only a
-    /// single report. A kill may thus also happen before some clients have reconnected.
+    /// Reads reports until every id client and counter client has reported a random number of times. Sometimes reads
+    /// only one report in total, so that a kill can also happen before some clients have reconnected.
     fn watch(&self, oracle: &mut Oracle, rng: &mut Rng) {
         for order in &self.orders {
             // A full channel means that the producer has not finished its previous request.
@@ -140,8 +140,8 @@ impl ClientThreads {
         self.watch_until(oracle, |told| any || told.iter().all(|&count| count >= each));
     }
 
-    /// Reads at least one report, and continues until `is_enough` accepts the report counts of the id and counter
-    /// clients.
+    /// Reads at least one report, and continues until `is_enough` accepts the number of reports from each id client and
+    /// counter client.
     fn watch_until(&self, oracle: &mut Oracle, is_enough: impl Fn(&[u32]) -> bool) {
         let dealing = self.threads.len() - self.orders.len();
         let mut told: Vec<u32> = vec![0; self.threads.len()];
@@ -203,8 +203,8 @@ fn mint(place: &ClientThreadContext, mut ids: IdSource) {
     }
 }
 
-/// Takes `block` numbers at a time until the test stops. Returns an upper bound on the numbers that were lost with
-/// responses.
+/// Takes `block` numbers at a time until the test stops. Returns an upper bound on how many numbers were skipped
+/// because their responses were lost.
 fn take(place: &ClientThreadContext, client: &Client, name: &'static str, block: u32) -> u64 {
     let lease = CounterLease { block: Some(block), gaps: Gaps::Accept };
     let mut counter = client.counter(name, lease).unwrap();

@@ -30,8 +30,8 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Finds a block of free ports below the ephemeral port range. Within that range, a client that connects to a
-    /// stopped server could get the destination port as its source port, and connect to itself.
+    /// Finds a block of free ports below the ephemeral port range. If the server used an ephemeral port, a client that
+    /// connects while the server is stopped could get the same port as its source port, and connect to itself.
     pub(crate) fn reserve() -> Self {
         loop {
             let shared = fastrand::u16(10_000..32_000);
@@ -90,7 +90,7 @@ impl ServerProcess {
             let read = output.read_line(&mut line).unwrap();
             assert!(read > 0, "the server ended before it listened: {:?}", server.child.wait());
         }
-        // Keep draining the pipe, so that the server never blocks on a full one. The thread ends when the pipe closes.
+        // Keep draining the pipe, so that the server never blocks on a full pipe. The thread ends when the pipe closes.
         std::thread::spawn(move || output.read_to_end(&mut Vec::new()));
         server
     }

@@ -121,7 +121,7 @@ impl Workload {
         }
     }
 
-    /// Waits until every writer has an acknowledgement for a record that it sent after this call.
+    /// Waits until every writer has an acknowledgement for a record that it sent after this call began.
     pub(crate) fn wait_for_all(&self) {
         let before = self.acknowledged();
         let is_on_its_way = |(before, now): (&u64, u64)| now <= before + IN_FLIGHT_MAX as u64;
@@ -173,7 +173,7 @@ pub(crate) fn key(number: u64, keys: u64) -> Option<u64> {
 }
 
 /// Returns the value of record `number`: the number, followed by pseudorandom bytes whose content and length depend on
-/// it.
+/// the number.
 pub(crate) fn value(number: u64) -> Vec<u8> {
     let mut value = vec![0; 8 + usize::try_from(number * 37 % 1000).unwrap()];
     fastrand::Rng::with_seed(number).fill(&mut value[8..]);

@@ -12,7 +12,7 @@ const ARROWS: [(&str, &[&str]); 23] = [
     ("pyralog-formats", &[]),
     ("pyralog-seq", &["pyralog-runtime", "pyralog-formats"]),
     ("pyralog-log", &["pyralog-runtime", "pyralog-formats"]),
-    // The other backend of `log::remote`. It responds to the cores through the runtime's mesh.
+    // The object store backend of `log::remote`. It sends its responses to the cores through the runtime's mesh.
     ("pyralog-store", &["pyralog-log", "pyralog-runtime"]),
     ("pyralog-wire", &["pyralog-formats"]),
     ("pyralog-state", &["pyralog-wire", "pyralog-formats"]),
@@ -105,7 +105,7 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
     ("glommio", "glommio", &["pyralog-runtime"]),
     ("io-uring", "io_uring", &["pyralog-runtime"]),
     ("socket2", "socket2", &["pyralog-runtime", "pyralog-perf"]),
-    // `shard` hands over requests from the admin listener; see `shard/server/src/protocols/http.rs`.
+    // `shard` uses Tokio to hand over requests from the admin listener; see `shard/server/src/protocols/http.rs`.
     (
         "tokio",
         "tokio",
@@ -120,8 +120,8 @@ const GUARDED: [(&str, &str, &[&str]); 7] = [
         ],
     ),
     ("datafusion", "datafusion", &["pyralog-query"]),
-    // The benchmark makes the same reads directly, as a baseline for the store. The query program passes the library's
-    // clients to DataFusion.
+    // The benchmark reads through `object_store` directly, as a baseline for `pyralog-store`. The query program passes
+    // `object_store` clients to DataFusion.
     ("object_store", "object_store", &["pyralog-store", "pyralog-perf", "pyralog-query"]),
     ("axum", "axum", &["pyralog-http", "pyralog-query"]),
 ];
@@ -178,7 +178,7 @@ fn forbidden_libraries(arrows: &[PackageDependency]) -> Vec<String> {
     wrong.map(|arrow| format!("{} must not name {}", arrow.from, arrow.to)).collect()
 }
 
-/// Returns a violation for each use of a restricted library in a source file of a package that may not use it.
+/// Returns a violation for each use of a restricted library in `file`, unless `package` is allowed to use that library.
 fn forbidden_library_uses(package: &str, file: &File) -> Vec<String> {
     let mut complaints = Vec::new();
     for (index, line) in file.text.lines().enumerate() {
@@ -213,7 +213,8 @@ fn guarded_libraries_are_named_where_they_belong_only() {
     let mut complaints = forbidden_libraries(&arrows);
     let ours = |file: &File| !file.path.starts_with("tools/tests/tidy/");
     for file in sources().into_iter().filter(ours) {
-        // Choose the longest directory that contains the file, so that `shard/runtime/` takes precedence over `shard/`.
+        // Choose the longest directory path that contains the file, so that `shard/runtime/` takes precedence over
+        // `shard/`.
         let holds = folders.iter().filter(|(folder, _)| file.path.starts_with(folder.as_str()));
         let package = holds.max_by_key(|(folder, _)| folder.len()).map(|(_, package)| package);
         complaints

@@ -20,7 +20,8 @@ const TOP: [&str; 10] = [
     ".ci/",
 ];
 
-/// Returns the paths in backticks and in links, with their line numbers. `base` is the directory of the document.
+/// Returns the paths in backticks and in links, with their line numbers. Links are resolved relative to the directory
+/// of the document.
 fn paths(file: &File) -> Vec<(usize, String)> {
     let base = Path::new(&file.path).parent().unwrap().display().to_string();
     let mut found = Vec::new();

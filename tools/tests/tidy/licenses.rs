@@ -19,10 +19,12 @@ const PERMISSIVE: [&str; 13] = [
     "Zlib",
 ];
 
-/// Crates with another licence. MPL-2.0 covers only the files of `bitmaps`, which glommio uses unmodified.
+/// Crates that are allowed although their licence is not on the permissive list. MPL-2.0 covers only the files of
+/// `bitmaps`, which glommio uses unmodified.
 const EXCEPTIONS: [(&str, &str); 1] = [("bitmaps", "MPL-2.0+")];
 
-/// Evaluates an SPDX expression as an `AND` of `OR` lists. For any other nesting, this is stricter than the expression.
+/// Evaluates an SPDX expression as an `AND` of `OR` lists, ignoring parentheses. An expression with any other nesting
+/// may be wrongly rejected, but is never wrongly accepted.
 fn is_permissive(expression: &str) -> bool {
     let expression = expression.replace('/', " OR ").replace(['(', ')'], "");
     let has_choice = |list: &str| list.split(" OR ").any(|it| PERMISSIVE.contains(&it.trim()));

@@ -58,8 +58,8 @@ fn names(file: &File) -> Vec<String> {
     found
 }
 
-/// Returns the name that `docs/internals/unsafe.md` uses for a file: `runtime::a::b` for `shard/runtime/src/a/b.rs`,
-/// and the path for a test.
+/// Returns the name that `docs/internals/unsafe.md` uses for a file. For example, `shard/runtime/src/a/b.rs` is named
+/// `runtime::a::b`. A test file is named by its path.
 fn module(path: &str) -> String {
     let Some((package, inside)) = path.split_once("/src/") else { return path.to_owned() };
     let package = package.rsplit('/').next().unwrap();

@@ -17,8 +17,8 @@ impl File {
     }
 }
 
-/// Directory entries that contain no project sources. `.git` is a directory, or in a worktree a file that points to
-/// one.
+/// Directory entries that contain no project sources. `.git` is a directory, except in a worktree, where it is a file
+/// that points to the Git directory.
 const SKIPPED: [&str; 3] = [".git", "target", ".tmp"];
 
 /// Returns the root directory of the repository.

@@ -43,9 +43,9 @@ pub fn detect(head: &[u8]) -> io::Result<Option<(&'static Encoding, usize)>> {
     Ok(Encoding::for_bom(head).or_else(|| Some((unmarked_utf16(head)?, 0))))
 }
 
-/// Detects UTF-16 without a byte order mark, but only in unambiguous cases: the text has two-byte line endings, no
-/// control characters, and at least a quarter Latin characters. Text in other encodings has no zero bytes, and binary
-/// data has control characters.
+/// Detects UTF-16 without a byte order mark, but only in unambiguous cases. The text must have two-byte line endings
+/// and no control characters, and at least a quarter of its characters must be Latin. Text in other encodings is not
+/// mistaken for UTF-16 because it has no zero bytes, and binary data is not because it has control characters.
 fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     if !head.contains(&0) {
         return None;

@@ -1,7 +1,7 @@
 //! The documented exit codes, and the error type of commands.
 //!
 //! Scripts check the exit code and people read the message, so a [`Failure`] carries both, plus an optional hint that
-//! suggests the next command. It is created where the cause is known and printed once, in `main`.
+//! suggests the next command. A `Failure` is created where the cause is known, and is printed once, in `main`.
 
 use std::fmt;
 use std::io;
@@ -12,7 +12,8 @@ use std::process::ExitCode;
 pub enum Status {
     /// The command succeeded.
     Ok = 0,
-    /// The command failed, for example on a file, a record or an error response from the server.
+    /// The command failed, for example because of a problem with a file or a record, or an error response from the
+    /// server.
     Failure = 1,
     /// The command line or the settings are invalid. Nothing was attempted.
     Usage = 2,

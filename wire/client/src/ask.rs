@@ -17,8 +17,8 @@ use crate::exchange::Answered;
 use crate::fleet::backoff_after_error;
 use crate::link::{Link, Outgoing, ReplyTo, RequestFailure, RequestResult};
 
-/// The time that must remain for another attempt, in addition to the duration of the previous attempt. It covers a new
-/// connection and a round trip.
+/// The time that must remain before the deadline to start another attempt, in addition to the duration of the previous
+/// attempt. This margin covers a new connection and a round trip.
 const LAST_ATTEMPT: Duration = Duration::from_millis(100);
 
 /// The routing information that a cluster returned for a log: the log's id, and the shards that own its partitions.
@@ -75,8 +75,8 @@ pub(crate) fn name_unknown_log<T>(
     }
 }
 
-/// Returns whether the request was rejected without any effect, and may succeed on another node of the cluster or on
-/// this node later.
+/// Returns whether the rejected request had no effect and may succeed if it is retried, either on another node of the
+/// cluster or later on this node.
 pub(crate) fn is_temporary(reply: &ErrorReply) -> bool {
     matches!(reply.code(), Some(ErrorCode::Busy | ErrorCode::NotOwner | ErrorCode::ShuttingDown))
 }
@@ -205,7 +205,7 @@ impl Client {
     }
 
     /// Sends a request once to the owner of a partition, or to the nearest replica if the read level allows it. Returns
-    /// `None` if there was no response. The caller should then refresh the route and retry.
+    /// `None` if there was no response, in which case the caller should refresh the route and retry.
     ///
     /// # Errors
     /// Fails on a permanent error, or returns [`ClientError::Timeout`] if the deadline expires.
@@ -220,7 +220,8 @@ impl Client {
         self.request_from_source(log, (partition, request.level()), request, by).await
     }
 
-    /// Works like [`Client::request_from_owner`], but takes the read level that selects the owner or any replica as an argument.
+    /// Works like [`Client::request_from_owner`], but takes the read level as an argument. The read level determines
+    /// whether the request must go to the owner or may go to any replica.
     pub(crate) async fn request_from_source(
         &self,
         log: &RoutedLog,
@@ -308,8 +309,8 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`ClientError::UnknownLog`] if the log does not exist, or [`ClientError::LogReplaced`] if a different
-    /// log has its name. If no server responds, the old route is kept. The next request then fails too, and the backoff
-    /// grows.
+    /// log has its name. If no server responds, the call succeeds and keeps the old route. The caller's next request
+    /// then fails too, which increases its backoff.
     pub(crate) async fn reroute(&self, log: &mut RoutedLog) -> Result<(), ClientError> {
         self.nearest().forget(log.identity(), self.host().now());
         self.hub().leave_detours().await;
@@ -322,8 +323,8 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a request over any connection and waits for the response. The request must identify logs by name, if it
-    /// refers to any.
+    /// Sends a request over any connection and waits for the response. If the request refers to logs, it must identify
+    /// them by name.
     pub(crate) async fn call(
         &self,
         request: impl Into<Request>,
@@ -385,7 +386,8 @@ impl Client {
                     return Ok(CallResponse { cluster: link.cluster(), response, payload });
                 }
                 Ok(Answered { reply: Reply::Refused(reply), .. }) => {
-                    // The node forwarded the request and then lost the connection that it used for forwarding.
+                    // `DeadlineExceeded` means that the node forwarded the request and then lost the forwarding
+                    // connection.
                     let is_lost = reply.is(ErrorCode::DeadlineExceeded) && may_repeat;
                     let is_cluster = link.has_others || request.kind().is_about_cluster();
                     if !is_cluster || !is_temporary(&reply) && !is_lost {
@@ -397,7 +399,8 @@ impl Client {
                     let (delay, now) = (delay.max(backoff_after_error(&reply)), self.host().now());
                     let unknown = failure.take().filter(ClientError::is_outcome_unknown);
                     let error = unknown.unwrap_or(ClientError::Server(reply));
-                    // Give up early, because an attempt that the deadline interrupts would have an unknown outcome.
+                    // Give up if too little time remains for another attempt. An attempt that the deadline interrupts
+                    // would have an unknown outcome.
                     if now + delay + now.saturating_sub(sent) + LAST_ATTEMPT >= by.at {
                         return Err(error);
                     }

@@ -1,9 +1,9 @@
 //! The blocking client, for programs without an async runtime. It runs the async client on one background thread.
 //!
-//! Each method calls the async method of the same name and waits for the result. On a thread of a Tokio runtime,
-//! methods that wait return [`ClientError::InsideRuntime`] instead of blocking the thread. The background thread runs
-//! until the client and everything created from it are dropped. Requests that are then in flight are abandoned, so call
-//! [`Producer::close`] or [`Producer::flush`] first.
+//! Each method calls the async method of the same name and waits for the result. If a method that waits is called on a
+//! thread of a Tokio runtime, it returns [`ClientError::InsideRuntime`] instead of blocking the thread. The background
+//! thread runs until the client and everything created from it are dropped. Requests that are still in flight at that
+//! point are abandoned, so call [`Producer::close`] or [`Producer::flush`] first.
 
 use std::ops::Range;
 use std::sync::Arc;

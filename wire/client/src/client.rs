@@ -29,8 +29,8 @@ use crate::verify::Verification;
 
 /// A client of a cluster. It is cheap to clone, and all tasks of a program should share one.
 ///
-/// The client keeps one connection per shard. All producers and consumers created from it share these
-/// connections, which close when the client and the last of them are dropped.
+/// The client keeps one connection per shard. All producers and consumers created from the client share these
+/// connections. The connections close once the client and all its producers and consumers are dropped.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -127,7 +127,8 @@ impl Client {
         welcomed.as_ref().map_or_else(ServerInfo::default, |welcomed| welcomed.info.clone())
     }
 
-    /// Returns the current time by the server's clock, estimated from the first handshake to within one round trip.
+    /// Returns the current time by the server's clock. The time is estimated from the first handshake, and is accurate
+    /// to within one round trip.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.shared.clock.now()
@@ -269,7 +270,7 @@ impl Client {
         self.route(log).await.map(|log| log.route)
     }
 
-    /// Returns the result of [`Client::metadata`] together with the cluster that issued the log's id.
+    /// Returns the result of [`Client::metadata`] together with the id of the cluster that issued the log's id.
     pub(crate) async fn route(&self, log: &str) -> Result<RoutedLog, ClientError> {
         let (request, after) =
             (Metadata { names: vec![checked_log_name(log)?] }, self.config().request_timeout);
@@ -308,8 +309,8 @@ impl Client {
     }
 
     /// Permanently deletes the records of a partition below offset `before`, for all readers. Returns the partition's
-    /// oldest offset, which is above `before` if the partition already started later. The truncation is durable when
-    /// the call returns.
+    /// oldest offset. That offset is above `before` if the partition already started at a higher offset. The truncation
+    /// is durable when the call returns.
     ///
     /// # Errors
     /// Fails with [`ClientError::UnknownLog`] or [`ClientError::Partition`] if the log or the partition does not exist.
@@ -419,8 +420,8 @@ impl Client {
         Ok(Consumer::start(self, log, config, begins, verification))
     }
 
-    /// Resolves a start position to an offset. For a time, the server finds only the batch, so the client reads that
-    /// batch to find the record.
+    /// Resolves a start position to an offset. If the position is a timestamp, the server finds only the batch, so the
+    /// client reads that batch to find the record.
     pub(crate) async fn find(
         &self,
         log: &RoutedLog,
@@ -440,7 +441,8 @@ impl Client {
         let start = PartitionStart { partition, from: at, proving: None };
         let mut consumer = Consumer::start(self, log, &config, vec![start], None);
         let first = self.host().within(self.config().request_timeout, consumer.next()).await;
-        // If the batch cannot be read, return its offset. A consumer that starts there reports the cause.
+        // If the batch cannot be read, return the batch's offset. A consumer that starts at that offset reports why the
+        // read fails.
         let offset = match first {
             Some(Ok(Some(batch))) => batch.offsets().start,
             _ => found.offset,

@@ -1,5 +1,6 @@
 //! Requests that describe or change a cluster. A server that is not in a cluster rejects them with
-//! [`pyralog_wire::ErrorCode::NotClustered`], and older releases with [`pyralog_wire::ErrorCode::UnknownKind`].
+//! [`pyralog_wire::ErrorCode::NotClustered`]. A server of an older release rejects them with
+//! [`pyralog_wire::ErrorCode::UnknownKind`].
 
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{
@@ -57,8 +58,8 @@ impl Client {
         answer!(DescribePartition, described, "the description of a partition")
     }
 
-    /// Sets the number of replicas of a log. `quorum` replicas must store a record before it is acknowledged, and 0
-    /// means a majority. The log stays available during the change.
+    /// Sets the number of replicas of a log. `quorum` is the number of replicas that must store a record before it is
+    /// acknowledged; 0 means a majority. The log stays available during the change.
     ///
     /// # Errors
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist, and with a server error if the cluster has too

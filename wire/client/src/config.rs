@@ -28,8 +28,8 @@ pub struct ClientConfig {
     pub name: String,
     /// The timeout for connecting to one address, including the handshake.
     pub connect_timeout: Duration,
-    /// The timeout for an administrative request, and for one attempt of an append. For a fetch, the time spent waiting
-    /// at the tail is added to it.
+    /// The timeout for an administrative request, and for one attempt of an append. A fetch gets this timeout plus the
+    /// time that it may wait for new records at the tail.
     pub request_timeout: Duration,
     /// The initial backoff between retries.
     pub backoff_min: Duration,
@@ -76,8 +76,8 @@ impl ClientConfig {
 pub struct ProducerConfig {
     /// The durability that a record must reach before it is acknowledged. `None` uses the log's durability.
     pub durability: Option<Durability>,
-    /// The time that an open batch waits for more records. With zero, a batch is sent immediately if the partition has
-    /// no batch in flight; otherwise records accumulate and are sent as soon as none is in flight.
+    /// The time that an open batch waits for more records. If this is zero, a batch is sent as soon as its partition
+    /// has no batch in flight, and it accumulates records until then.
     pub linger: Duration,
     /// The size at which a batch is full, in bytes.
     pub batch_bytes: usize,
@@ -87,10 +87,12 @@ pub struct ProducerConfig {
     pub codec: Codec,
     /// The maximum number of batches in flight per partition, at most [`IN_FLIGHT_MAX`].
     pub in_flight: usize,
-    /// The size of the producer's buffer, in bytes. Sending waits while the unacknowledged batches fill it.
+    /// The size of the producer's buffer, in bytes. While unacknowledged batches fill the buffer, sending a record
+    /// waits.
     pub buffer_bytes: usize,
-    /// The time after which an unacknowledged record fails, including retries. Records of similar age time out
-    /// together: never before this time, and at most a sixteenth of it (or `linger`, if that is longer) later.
+    /// The time after which an unacknowledged record fails, including the time spent on retries. Records of similar age
+    /// time out together. A record never times out early, but may time out late by up to a sixteenth of this timeout or
+    /// by `linger`, whichever is longer.
     pub delivery_timeout: Duration,
     /// The strategy that chooses the partition of a record.
     pub partitioner: Partitioner,
@@ -137,8 +139,8 @@ impl ProducerConfig {
     }
 
     /// Returns these settings with `batch_bytes` capped for an in-memory log that keeps at most `memory_bytes_max`
-    /// bytes per partition. Such a partition accepts a quarter of its memory budget in one append. The cap is half of
-    /// that, which leaves room for headers.
+    /// bytes per partition. Such a partition accepts appends of up to a quarter of `memory_bytes_max`. The cap is an
+    /// eighth, which leaves room for headers.
     #[must_use]
     pub fn for_memory(self, memory_bytes_max: u64) -> Self {
         let most = usize::try_from(memory_bytes_max / 8).unwrap_or(usize::MAX);
@@ -179,8 +181,8 @@ pub enum StartFrom {
     Latest,
     /// Start at this offset.
     Offset(Offset),
-    /// Start at the first record whose create time, set by its producer, is at or after this time. All later records
-    /// follow, regardless of their create times.
+    /// Start at the first record whose create timestamp, set by its producer, is at or after this timestamp. All later
+    /// records are returned too, regardless of their timestamps.
     Time(Timestamp),
 }
 
@@ -227,8 +229,8 @@ pub enum Verify {
     /// Verify every batch before it is returned. Records are delayed until a checkpoint covers them, which takes half a
     /// second on average with the server's defaults.
     Every,
-    /// Verify a random sample of one in N batches after they are returned, so no records are delayed. A single altered
-    /// batch is detected with a probability of 1/N.
+    /// Verify a random sample of one in N batches. Verification happens after a batch is returned, so no records are
+    /// delayed. A single altered batch is detected with a probability of 1/N.
     Sampled(u32),
 }
 
@@ -241,8 +243,8 @@ pub struct ConsumerConfig {
     pub partitions: Vec<PartitionId>,
     /// The minimum size of a fetch, in bytes. The server waits up to `wait` for this much data.
     pub bytes_min: u32,
-    /// The maximum size of a fetch, in bytes, unless a single batch is larger. A consumer buffers up to two fetches per
-    /// partition, plus two more.
+    /// The maximum size of a fetch response, in bytes, unless a single batch is larger. A consumer buffers up to two
+    /// responses per partition, plus two more in total.
     pub bytes_max: u32,
     /// The maximum time that a fetch waits for new records at the tail.
     pub wait: Duration,
@@ -252,16 +254,17 @@ pub struct ConsumerConfig {
     pub stop: Stop,
     /// The batches to verify against the server's checkpoints.
     pub verify: Verify,
-    /// The public keys that are trusted to sign checkpoints, as shown by `pyralog key`. If the list is empty, the first
-    /// key seen is trusted from then on. That detects a change of key, but not a server that is dishonest from the
-    /// start.
+    /// The public keys that are trusted to sign checkpoints, as shown by `pyralog key`. If the list is empty, the
+    /// consumer trusts the first key that it sees. It then detects a change of key, but not a server that is dishonest
+    /// from the start.
     pub keys: Vec<PublicKey>,
     /// The file that stores the last trusted checkpoints, so that the consumer rejects a log that was rolled back or
-    /// forked since the previous run. The file is created if it does not exist. Only one program may use it at a time,
-    /// and the server must not have access to it.
+    /// forked since the previous run. The file is created if it does not exist. Only one program may use the file at a
+    /// time, and the server must not have access to it.
     pub trust_file: Option<PathBuf>,
-    /// The maximum age of the newest checkpoint, by the local clock. It must be at least [`STALENESS_MIN`], so that a
-    /// responsive server can meet it. Without this limit, a man in the middle can hide new records.
+    /// The maximum age of the newest signed checkpoint, by the local clock. The limit must be at least
+    /// [`STALENESS_MIN`], so that a responsive server can meet it. Without this limit, a man in the middle can hide new
+    /// records.
     pub staleness_max: Option<Duration>,
 }
 

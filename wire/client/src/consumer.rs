@@ -16,12 +16,12 @@ use crate::session_token::SessionToken;
 use crate::verify::{PartitionVerification, Verification};
 
 /// Reads the records of one log, in order within each partition. A consumer that reads all partitions with
-/// `Stop::Never` also reads partitions that are added later. It finds them within seconds and starts at their first
-/// record.
+/// `Stop::Never` also reads partitions that are added later. It finds each new partition within seconds and reads it
+/// from its first record.
 ///
-/// A task per partition prefetches records: while one response waits to be consumed, at most one more is in flight. A
-/// consumer therefore holds at most two responses per partition, plus the one being read and one in its queue. A slow
-/// consumer does not affect other consumers.
+/// One task per partition prefetches records: while one response waits to be consumed, at most one more is in flight. A
+/// consumer therefore holds at most two responses per partition, plus the response that is being read and one response
+/// in its queue. A slow consumer does not affect other consumers.
 #[derive(Debug)]
 pub struct Consumer {
     reports: mpsc::Receiver<FetchReport>,
@@ -67,7 +67,7 @@ impl Consumer {
         starts: Vec<PartitionStart>,
         verification: Option<Verification>,
     ) -> Self {
-        // The queue holds one report, so each task keeps its report until the consumer has room for it.
+        // The queue holds only one report, so each fetch task keeps its report until the consumer has room for it.
         let (report, reports) = mpsc::channel(1);
         let begin = |start: PartitionStart| {
             let (partition, generation, position) = (start.partition, 0, position_of(start.from));
@@ -79,15 +79,15 @@ impl Consumer {
         Self { reports, partitions, ready: VecDeque::new(), token: client.token(log) }
     }
 
-    /// Returns the next batch from any partition. Returns `None` once every partition has been read to its end
-    /// ([`crate::Stop::AtEnd`]) or has failed without a later seek. This method is cancel safe: dropping the future
-    /// loses no records.
+    /// Returns the next batch from any partition. Returns `None` once every partition has either been read to its end
+    /// ([`crate::Stop::AtEnd`]) or has failed and not been resumed by a seek. This method is cancel safe: dropping the
+    /// future loses no records.
     ///
     /// # Errors
     /// Each failure is returned once and affects only one partition, which pauses until [`Consumer::seek`] or
     /// [`Consumer::skip`] is called. The other partitions continue. A lost connection is not a failure: the consumer
     /// reconnects indefinitely. Returns [`ClientError::Unverified`] if the records do not match the server's checkpoint
-    /// ([`crate::Verify`]); unless verification is sampled, none of the affected records has been returned. Returns
+    /// ([`crate::Verify`]). Unless verification is sampled, the consumer has not returned any of those records. Returns
     /// [`ClientError::UnknownLog`] if the log was deleted, and [`ClientError::LogReplaced`] if another log now has its
     /// name.
     pub async fn next(&mut self) -> Result<Option<FetchedBatch>, ClientError> {
@@ -134,8 +134,8 @@ impl Consumer {
         self.partitions.iter().filter_map(known).collect()
     }
 
-    /// Returns a token for [`crate::ReadLevel::Session`]. It covers the records that [`Consumer::next`] has returned,
-    /// in addition to the session token of the consumer's client.
+    /// Returns a token for [`crate::ReadLevel::Session`]. The token covers the records that [`Consumer::next`] has
+    /// returned, and everything that the session token of the consumer's client covers.
     #[must_use]
     pub fn token(&self) -> SessionToken {
         self.token.clone()

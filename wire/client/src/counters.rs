@@ -2,12 +2,12 @@
 //!
 //! A counter belongs to the node on which it was created, so connect to that node.
 //!
-//! If a response is lost, its numbers are used up. A retry returns new numbers and never the same ones, so it is always
-//! safe, but it leaves a gap. Most applications accept gaps: a counter with reservations leaves them anyway when its
-//! server crashes. Applications that do not, such as invoice numbering, use the modes `always` or `group`, in which
-//! only lost responses cause gaps, and must be notified of each gap. [`Client::counter_take`] therefore sends its
-//! request once and reports how many numbers may be lost. A [`Counter`] follows its [`Gaps`] setting: by default it
-//! retries silently if the counter's mode has gaps anyway, and returns an error otherwise.
+//! If a response is lost, its numbers are used up. A retry returns new numbers, so it is always safe, but it leaves a
+//! gap. Most applications accept gaps, and a counter with reservations leaves gaps anyway when its server crashes.
+//! Other applications, such as invoice numbering, must be notified of each gap. They use the modes `always` or `group`,
+//! in which only lost responses cause gaps. [`Client::counter_take`] therefore sends its request only once, and
+//! reports how many numbers may be lost. A [`Counter`] follows its [`Gaps`] setting. By default it retries silently if
+//! the counter's mode has gaps anyway, and returns an error in the other modes.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -42,9 +42,9 @@ pub enum Gaps {
 /// Settings that control how a [`Counter`] leases numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CounterLease {
-    /// The count of numbers to lease per request, at most [`COUNTER_LEASE_MAX`]. Numbers that are leased but unused
-    /// when the handle is dropped become a gap. `None` therefore means 1 for a counter in mode `always` or `group`, and
-    /// [`COUNTER_LEASE_DEFAULT`] otherwise.
+    /// The count of numbers to lease per request, at most [`COUNTER_LEASE_MAX`]. `None` means 1 for a counter in mode
+    /// `always` or `group`, because leased numbers that are unused when the handle is dropped become a gap. For other
+    /// modes, `None` means [`COUNTER_LEASE_DEFAULT`].
     pub block: Option<u32>,
     /// The action to take when a response is lost.
     pub gaps: Gaps,
@@ -55,8 +55,8 @@ impl Client {
     /// configuration.
     ///
     /// # Errors
-    /// Fails if the counter exists with a different configuration or the configuration is invalid, or with a
-    /// connection, timeout or server error.
+    /// Fails if the counter exists with a different configuration, or if the configuration is invalid. Connection
+    /// errors, timeouts and other server errors are also possible.
     pub async fn create_counter(
         &self,
         counter: &str,
@@ -71,7 +71,7 @@ impl Client {
     /// [`COUNTER_LEASE_MAX`].
     ///
     /// The request is not retried if its response is lost, because only the caller knows whether a gap is acceptable.
-    /// If it is, call this method again.
+    /// If a gap is acceptable, call this method again.
     ///
     /// # Errors
     /// Returns [`ClientError::NumbersLost`] if it is unknown whether the server allocated the numbers. After any other
@@ -189,8 +189,8 @@ impl Client {
     }
 }
 
-/// A handle that issues the numbers of a counter. Each number is issued only once. The numbers of one handle increase,
-/// and other handles and programs receive the numbers in between.
+/// A handle that issues the numbers of a counter. Each number is issued only once. The numbers from one handle
+/// increase, but need not be consecutive, because other handles and programs may receive the numbers in between.
 ///
 /// Numbers that are leased but unused when the handle is dropped are skipped.
 #[derive(Debug)]
@@ -216,8 +216,8 @@ impl Counter {
     /// completes may skip a range.
     ///
     /// # Errors
-    /// Fails like [`Client::counter_take`], except that [`Gaps`] decides whether [`ClientError::NumbersLost`] is
-    /// returned, and that transient errors are retried for up to the client's `request_timeout`. Returns
+    /// Fails like [`Client::counter_take`], with two differences: [`Gaps`] decides whether [`ClientError::NumbersLost`]
+    /// is returned, and transient errors are retried for up to the client's `request_timeout`. Returns
     /// [`ClientError::Unexpected`] if the server returns numbers that the counter has already issued.
     pub async fn next(&mut self) -> Result<u64, ClientError> {
         if let Some(number) = self.taken.next() {
@@ -239,7 +239,7 @@ impl Counter {
         self.taken.end - self.taken.start
     }
 
-    /// Returns an upper bound on the numbers that this handle has skipped because of lost responses.
+    /// Returns an upper bound on how many numbers this handle has skipped because of lost responses.
     #[must_use]
     pub const fn lost(&self) -> u64 {
         self.lost
@@ -281,7 +281,8 @@ fn should_retry(error: &ClientError, accepts_gaps: bool) -> bool {
                     _ => true,
                 }
         }
-        // Waiting does not help: on another node this name is a different counter, or does not exist.
+        // A retry cannot help: this node's role does not serve counters, and on another node the name refers to a
+        // different counter or to none.
         ClientError::Server(reply) if reply.is(ErrorCode::WrongRole) => false,
         ClientError::Server(reply) => {
             matches!(reply.retry, Retry::Same | Retry::AfterRefresh | Retry::AfterDelay)

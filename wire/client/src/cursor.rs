@@ -124,15 +124,15 @@ impl Cursor {
     }
 
     /// Returns whether a batch with these offsets should be returned to the application. A response starts with the
-    /// batch that contains the position, so it may include records before the position. Batches appended after the end
-    /// offset was fixed are not wanted either.
+    /// batch that contains the position, so it may include records before the position. Returns `false` if the batch
+    /// ends at or before the position, or if it was appended after the cursor's end offset was set.
     #[must_use]
     pub fn wants(&self, (base, next): (Offset, Offset)) -> bool {
         self.offset().is_none_or(|offset| next > offset) && self.end.is_none_or(|end| base < end)
     }
 
-    /// Returns whether reading can start at a batch whose latest create time is `created`. Always returns `true` once
-    /// reading has started, because records need not be ordered by create time.
+    /// Returns whether reading can start at a batch whose latest create timestamp is `created`. Always returns `true`
+    /// once reading has started, because records need not be ordered by create timestamp.
     #[must_use]
     pub fn begins_with(&self, created: Timestamp) -> bool {
         match self.at {
@@ -141,14 +141,16 @@ impl Cursor {
         }
     }
 
-    /// Records that a response contains the first batch that [starts](Cursor::begins_with) the read, at offset `base`.
+    /// Notifies the cursor that a response contains the first batch at which [reading can start](Cursor::begins_with).
+    /// `base` is the offset at which reading starts.
     pub fn begun(&mut self, base: Offset) {
         if matches!(self.at, StartFrom::Time(_)) {
             self.at = StartFrom::Offset(base);
         }
     }
 
-    /// Fixes the end offset. Call it when the first response arrives, before its batches are examined.
+    /// Sets the offset at which a cursor with `Stop::AtEnd` stops, unless it is already set. Call this when the first
+    /// response arrives, before its batches are examined.
     pub fn note_end(&mut self, fetched: &Fetched) {
         if self.stop == Stop::AtEnd && self.end.is_none() {
             self.end = Some(fetched.high);
@@ -162,7 +164,8 @@ impl Cursor {
         if self.offset().is_some_and(|offset| fetched.next_offset < offset) {
             return Next::Nonsense;
         }
-        // The server resolves a future time to the current high watermark, so keep fetching by time.
+        // If reading starts at a timestamp that no record has reached yet, keep fetching by timestamp. The server
+        // resolves a future timestamp to the current high watermark, but records appended there may still be too old.
         if !matches!(self.at, StartFrom::Time(_)) {
             self.at = StartFrom::Offset(fetched.next_offset);
         }
@@ -172,8 +175,8 @@ impl Cursor {
         }
     }
 
-    /// Returns the position of the next fetch, assuming that the records of the arriving response are valid. This lets
-    /// the next fetch be sent before they arrive. Returns `None` if the position is known only after they arrive.
+    /// Returns the position of the next fetch, assuming that the records of the arriving response are valid. The next
+    /// fetch can then be sent before those records arrive. Returns `None` if the position depends on the records.
     #[must_use]
     pub fn ahead(&self, fetched: &Fetched) -> Option<FetchFrom> {
         let Fetched { first_offset, next_offset, high, .. } = *fetched;
@@ -195,11 +198,13 @@ impl Cursor {
                     OnOutOfRange::Earliest => StartFrom::Earliest,
                     OnOutOfRange::Latest => StartFrom::Latest,
                 };
-                // Retry immediately the first time, then back off: the range may keep moving during the retries.
+                // Retry immediately the first time, then back off, because the partition's offset range may keep moving
+                // during the retries.
                 self.failures += 1;
                 Next::Retry(self.backoff.delay(self.failures - 1, rng))
             }
-            // Older servers may report a range that ends at the position. Skipping that range would loop forever.
+            // Older servers may report a corrupt range that ends at the read position. Skipping that range would not
+            // advance the position, so the consumer would loop forever.
             (Some(ErrorCode::DataDamaged), ErrorDetail::DataDamaged { next, .. })
                 if self.offset().is_some_and(|offset| next <= offset) =>
             {
@@ -208,8 +213,8 @@ impl Cursor {
             (Some(ErrorCode::DataDamaged), ErrorDetail::DataDamaged { first, next }) => {
                 Next::Damaged { first, next }
             }
-            // The disk or the object store is unavailable. A consumer that tails the log waits until it recovers, but a
-            // consumer that stops at the end should get the error.
+            // The disk or the object store is unavailable. A consumer that tails the log waits until the storage
+            // recovers, but a consumer that stops at the end should get the error.
             (Some(ErrorCode::ReadFailed), _)
                 if self.stop == Stop::AtEnd && self.failures >= READ_FAILURES_MAX =>
             {

@@ -1,4 +1,5 @@
-//! Delivery futures for individual records. The records of a batch share one outcome, and each keeps its index.
+//! Delivery futures for individual records. The records of a batch share one outcome, and each future stores its
+//! record's index in the batch.
 
 use std::fmt;
 use std::future::Future;
@@ -34,7 +35,8 @@ struct SharedBatchOutcome {
     settled: Arc<Notify>,
 }
 
-/// The handle that sets the outcome of a batch. If it is dropped first, the outcome is [`ClientError::Closed`].
+/// The handle that sets the outcome of a batch. If the handle is dropped before it sets an outcome, the outcome is
+/// [`ClientError::Closed`].
 #[derive(Debug, Default)]
 pub(crate) struct Promise(Arc<SharedBatchOutcome>);
 
@@ -65,7 +67,8 @@ impl Drop for Promise {
 
 /// A future that resolves to the outcome of one sent record. Dropping it does not cancel the send.
 ///
-/// It allocates only if it has to wait. Once one delivery of a batch has resolved, the others are ready immediately.
+/// The future allocates memory only if it has to wait. Once one delivery of a batch has resolved, the others are ready
+/// immediately.
 #[must_use = "only this `Delivery` and `flush` report the outcome of the record"]
 pub struct Delivery {
     settlement: Arc<SharedBatchOutcome>,

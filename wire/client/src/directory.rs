@@ -1,12 +1,13 @@
 //! The client's view of the addresses on which the shards of a cluster listen. This module does no I/O.
 //!
-//! The bootstrap addresses from the user only have to reach the cluster. Every `Welcome` and every `Metadata` response
-//! lists the current address of each shard.
+//! The bootstrap addresses from the user are needed only to reach the cluster. After that, every `Welcome` and every
+//! `Metadata` response lists the current address of each shard.
 //!
-//! An address can later lead to a different cluster. A server without a disk, or with a replaced disk, starts as a new
-//! cluster and issues the same ids to other logs. A connection ends with the server process that accepted it, so its
-//! `Welcome` identifies the cluster for the whole lifetime of the connection. Both the async and the blocking client
-//! therefore send a request that names a log by id only over a connection to the cluster of its [`LogIdentity`].
+//! An address can later lead to a different cluster: a server without a disk, or with a replaced disk, restarts as a
+//! new cluster and assigns the same log ids to other logs. A request that names a log by id is therefore sent only over
+//! a connection to the cluster in the log's [`LogIdentity`]. Both the async and the blocking client follow this rule. A
+//! connection ends with the server process that accepted it, so its `Welcome` identifies the cluster for the whole
+//! lifetime of the connection.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ use pyralog_wire::message::{ShardAddress, Welcome};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterId(pub u64);
 
-/// The permanent identity of a log. A cluster never reuses a log id, so the pair always refers to the same log.
+/// The permanent identity of a log. A cluster never reuses a log id, so the pair of cluster id and log id always refers
+/// to the same log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogIdentity {
     /// The cluster that issued the id.
@@ -35,8 +37,8 @@ pub enum Target {
     Shard(u16),
 }
 
-/// The size of each node's range of shard numbers. Numbers from this value on belong to the second and later nodes of a
-/// cluster.
+/// The size of each node's range of shard numbers. Shard numbers below this value belong to the first node of a
+/// cluster, and higher numbers to the other nodes.
 const NODE_SHARDS: u16 = 256;
 
 /// The known addresses of a cluster's shards, and the nodes to avoid.
@@ -54,7 +56,8 @@ pub struct Directory {
     greeted: BTreeMap<String, u16>,
     /// The node that most recently became unresponsive, until its next handshake.
     silent: Option<u16>,
-    /// The nodes that rejected requests which other nodes may serve, with the most recent last.
+    /// The nodes that rejected a request that another node may be able to serve. The node that did so most recently
+    /// comes last.
     refusing: Vec<u16>,
 }
 
@@ -73,8 +76,8 @@ impl Directory {
         }
     }
 
-    /// Returns the addresses that may reach `target`, in the order in which to try them. The addresses of an
-    /// unresponsive node come last, preceded by those of nodes that have rejected requests.
+    /// Returns the addresses that may reach `target`, in the order in which to try them. Addresses of nodes that have
+    /// rejected requests come after the others, and addresses of an unresponsive node come last.
     #[must_use]
     pub fn candidates(&self, target: Target) -> Vec<String> {
         let mut candidates: Vec<String> = match target {
@@ -108,7 +111,7 @@ impl Directory {
         self.refusing.push(node_of(shard));
     }
 
-    /// Returns whether requests that any node can serve should avoid the node of `shard`.
+    /// Returns whether the node of `shard` should be avoided for requests that any node can serve.
     #[must_use]
     pub fn has_refused(&self, shard: u16) -> bool {
         self.refusing.contains(&node_of(shard))
@@ -128,8 +131,8 @@ impl Directory {
         }
     }
 
-    /// Records a handshake with the server at `address`, and returns the shard under which to register the connection.
-    /// For `Target::Any` that is the shard that accepted the connection on the shared port.
+    /// Updates the directory after a handshake with the server at `address`. Returns the shard under which to register
+    /// the connection. For `Target::Any`, that is the shard that accepted the connection on the shared port.
     pub fn welcomed(&mut self, target: Target, address: &str, welcome: &Welcome) -> u16 {
         host_of(address).clone_into(&mut self.host);
         let cluster = ClusterId(welcome.cluster);

@@ -1,8 +1,8 @@
 //! The producer's state machine: the routes, windows and timers of all partitions of one log.
 //!
-//! The state machine makes the decisions and the I/O layer (`producer`) executes them. It has no clock, entropy source
-//! or batch data. Batches are identified by partition and [`Ordinal`], times are relative to the start of the producer,
-//! and the caller seeds the random number generator.
+//! The state machine makes the decisions and the I/O layer (`producer`) executes them. The state machine has no clock,
+//! entropy source or batch data. Batches are identified by partition and [`Ordinal`], times are relative to the start
+//! of the producer, and the caller seeds the random number generator.
 //!
 //! ```
 //! use std::time::Duration;
@@ -132,8 +132,7 @@ pub enum Refusal {
         /// The sequence number that the server expects next.
         expected: u64,
     },
-    /// This attempt did not append the batch, because the server does not know the producer session, or no longer knows
-    /// it.
+    /// This attempt did not append the batch, because the server has forgotten the producer session or never knew it.
     SessionLost,
     /// The server does not know whether the batch was appended.
     MaybeAppended(ErrorReply),
@@ -282,8 +281,8 @@ pub enum Event {
 /// An action that the state machine's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Take the open batch from the producer and seal it. If the producer is using the batch, do so as soon as it has
-    /// finished.
+    /// Take the open batch from the producer and seal it. If the producer is adding a record to the batch, take the
+    /// batch as soon as the record is added.
     Collect {
         /// The partition of the batch.
         partition: PartitionId,
@@ -349,8 +348,8 @@ pub struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// Creates a dispatcher for a log whose partition `i` is owned by `shards[i]`. `rng` supplies session ids and
-    /// jitter. Exactly-once delivery requires that it is seeded with real entropy.
+    /// Creates a dispatcher for a log whose partition `i` is owned by `shards[i]`. `rng` supplies producer session ids
+    /// and jitter. For exactly-once delivery, `rng` must be seeded with real entropy.
     ///
     /// # Panics
     /// Panics if the number of partitions does not fit in a `u32`. No log has that many.
@@ -517,7 +516,8 @@ impl Dispatcher {
             self.refresh = Refresh::Asked;
             out.push(Command::Refresh);
         }
-        // Limit the loop to the number of windows, so that a window that stays due at `now` cannot make it spin.
+        // Limit the iterations to the number of send windows, so that a window that stays due at `now` cannot make the
+        // loop spin forever.
         let mut looked_at = 0;
         while let Some((at, partition)) = self.timers.first().copied()
             && at <= now

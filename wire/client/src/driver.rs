@@ -1,8 +1,8 @@
 //! The producer's background task, which executes the commands of the state machine (`dispatch`).
 //!
-//! The task owns the batches on their way from the producer to the connections. A builder is encoded when its batch is
-//! first sent, and its columns become the batch without a copy. The bytes are kept until the batch is resolved, and
-//! their buffer is then reused for another batch.
+//! The task owns the batches on their way from the producer to the connections. A batch builder is encoded when the
+//! batch is first sent, and the builder's columns become the batch's bytes without a copy. The bytes are kept until the
+//! batch is resolved, and their buffer is then reused for another batch.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ use crate::slot::OpenBatchBuilder;
 use crate::stage::Stage;
 use crate::window::Sealed;
 
-/// The capacity of the queue from helper tasks. There is at most one helper per shard and one for the routes, and each
-/// waits for room in the queue.
+/// The capacity of the queue that carries the results of helper tasks. There is at most one helper per shard and one
+/// for the routes. If the queue is full, a helper waits.
 const NOTICES_MAX: usize = 64;
 
 /// A message from a producer to its task.
@@ -114,7 +114,8 @@ fn watch_growth(client: &Client, mut log: RoutedLog, notice: mpsc::Sender<Helper
 /// The channels and the timer that the task waits on.
 struct Inbox {
     handoffs: mpsc::Receiver<Handoff>,
-    /// The channel is unbounded, but the queue and the credit of each connection limit the number of requests.
+    /// The channel is unbounded, but each connection's queue and credit limit the number of requests, and so the number
+    /// of results.
     answers: mpsc::UnboundedReceiver<(AttemptToken, RequestResult)>,
     notices: mpsc::Receiver<HelperResult>,
     alarm: Option<(Duration, Job)>,
@@ -130,7 +131,8 @@ enum Wake {
 }
 
 impl Inbox {
-    /// Sets the timer to `due`. An earlier timer is kept, because an early wakeup is harmless.
+    /// Sets the timer to `due`. If the timer is already set to an earlier time, it is left unchanged, because an early
+    /// wakeup is harmless.
     fn arm(&mut self, due: Option<Duration>, workshop: &ProducerShared) {
         if let Some(due) = due
             && self.alarm.as_ref().is_none_or(|(armed, _)| due < *armed)
@@ -162,8 +164,8 @@ impl Inbox {
     }
 }
 
-/// The state of the task. Invariant: `batches` holds the batches that the dispatcher has seen sealed and has not
-/// resolved.
+/// The state of the task. Invariant: `batches` holds every batch that was reported to the dispatcher as sealed and is
+/// not yet resolved.
 struct Driver {
     client: Client,
     log: RoutedLog,
@@ -273,7 +275,8 @@ impl Driver {
         match notice {
             HelperResult::Linked(shard, result) => self.handle_connect_result(shard, result),
             HelperResult::Routed(Ok(log)) if log.identity() == self.log.identity() => {
-                // Batches that the producer opens in the new partitions are handled after this event.
+                // The producer can now open batches in the new partitions. Those batches are handled after the `Routed`
+                // event, so the dispatcher knows the partitions by then.
                 self.workshop.grow(log.route.shards.len());
                 self.todo.push_back(Event::Routed { shards: log.route.shards });
             }
@@ -351,8 +354,8 @@ impl Driver {
         }
     }
 
-    /// Abandons the connection to a shard whose response is overdue. The requests of an open connection end as lost.
-    /// The requests queued for a connection that is still being opened end as unsent.
+    /// Abandons the connection to a shard whose response is overdue. If the connection is open, its requests fail as
+    /// lost. If it is still being opened, its queued requests fail as unsent.
     fn reset(&mut self, shard: u16) {
         tracing::warn!(log = self.log.name(), shard, "the request timed out: reconnecting");
         match self.roads.remove(&shard) {

@@ -101,7 +101,7 @@ pub enum ClientError {
         /// The reason for the server's last rejection, if any.
         refusal: Option<Refusal>,
     },
-    /// The record was sent but no response arrived, and the server then lost the producer session that it needs to
+    /// The record was sent but no response arrived. The server then lost the producer session, without which it cannot
     /// detect a retry. The record may be in the log, so sending it again could create a duplicate.
     OutcomeUnknown {
         /// The number of times that the record's batch was sent.
@@ -175,7 +175,8 @@ pub enum ClientError {
         /// The most recent error, if any.
         last: Option<Box<Self>>,
     },
-    /// Two nodes issue ids from the same slot, so the ids are not unique. The id source permanently stops issuing ids.
+    /// Two nodes issue ids from the same id slot, so the ids are not unique. The id source permanently stops issuing
+    /// ids.
     SlotConflict {
         /// The slot that both nodes use.
         slot: u16,
@@ -409,8 +410,8 @@ impl ClientError {
             ),
             Self::NumbersLost { counter, at_most, source } => write!(
                 f,
-                "up to {at_most} numbers of the counter `{counter}` may have been skipped, retry \
-                 to get new numbers: {source}"
+                "up to {at_most} numbers of the counter `{counter}` may have been skipped (retry \
+                 to get new numbers): {source}"
             ),
             other => other.fmt_data(f),
         }

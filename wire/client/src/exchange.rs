@@ -1,9 +1,9 @@
 //! A state machine without I/O that tracks the requests of one connection from submission to response.
 //!
-//! The caller owns the socket. It submits requests while [`Exchange::takes`] returns `true`, writes the bytes from
-//! [`Outbox::slices`], and reports them with [`Exchange::wrote`]. It reads into [`Exchange::space`], reports the bytes
-//! with [`Exchange::received`], and gets the decoded messages from [`Exchange::step`]. `R` is the handle that the
-//! caller needs to deliver the result of a request.
+//! The caller owns the socket. To send, it submits requests while [`Exchange::takes`] returns `true`, writes the bytes
+//! from [`Outbox::slices`] to the socket, and reports the written bytes with [`Exchange::wrote`]. To receive, it reads
+//! from the socket into [`Exchange::space`], reports the bytes with [`Exchange::received`], and gets the decoded
+//! messages from [`Exchange::step`]. `R` is the handle that the caller needs to deliver the result of a request.
 //!
 //! The result of each request is reported exactly once: by [`Got::Reply`], by [`Refused`], or by
 //! [`Exchange::end`], which also reports whether the request was completely written.
@@ -251,8 +251,8 @@ impl<R> Exchange<R> {
         (&self.outbox, self.receiver.space())
     }
 
-    /// Records that `count` bytes were read into [`Exchange::space`]. Afterwards, call [`Exchange::step`] until it
-    /// returns `Got::More`.
+    /// Notifies the exchange that `count` bytes were read into [`Exchange::space`]. Afterwards, call [`Exchange::step`]
+    /// until it returns `Got::More`.
     pub fn received(&mut self, count: usize) {
         self.receiver.received(count);
     }

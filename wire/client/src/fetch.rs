@@ -1,12 +1,12 @@
 //! The task that fetches one partition, as directed by its state machine (`reading`).
 //!
 //! The task prefetches. The header of a response contains the offset at which its records end, so the next fetch is
-//! sent over the same connection as soon as that header arrives. The server then reads the next records from disk while
-//! it sends the current ones, and the client verifies and delivers the current ones while the next arrive. The task
-//! starts on a response only after it has delivered the previous one. It therefore holds at most two: one that waits
-//! for the consumer and one that is arriving. No more can be in flight, because the start of the following fetch is not
-//! yet known. A server that pushed records without a request would need a credit window per reader, in the protocol and
-//! on both sides.
+//! sent over the same connection as soon as that header arrives. The server can then read the next records from disk
+//! while it sends the current records. Likewise, the client verifies and delivers one response while the next arrives.
+//! The task processes a response only after it has delivered the previous one. It therefore holds at most two
+//! responses: one that waits for the consumer and one that is arriving. No further fetch can be in flight, because its
+//! start offset is not yet known. If the server pushed records without a request instead, the protocol, the client and
+//! the server would all need a credit window per reader.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -112,7 +112,7 @@ struct Fetcher {
 /// A fetch that awaits its response.
 struct FetchInFlight {
     from: FetchFrom,
-    /// A lower bound on the end of the log, taken from a checkpoint before the fetch was sent.
+    /// A lower bound on the log's end offset, taken from a trusted checkpoint before the fetch was sent.
     floor: Offset,
     link: Link,
     /// Receives the header of the response, which contains the offset at which its records end.
@@ -185,8 +185,8 @@ impl Fetcher {
         }
     }
 
-    /// Reads the partition and returns only when the consumer is dropped. After reaching the end or failing, it reports
-    /// that and waits forever. The future can be dropped and restarted at another position.
+    /// Reads the partition, and returns only when the consumer is dropped. After reaching the end or failing, it
+    /// reports that outcome to the consumer and waits. The future can be dropped and restarted at another position.
     async fn read(&mut self) -> ConsumerDropped {
         let ended = match self.fetch_until_stopped().await {
             Ok(ended) => ended,
@@ -279,7 +279,8 @@ impl Fetcher {
         }
         self.report_batches(batches).await?;
         if let Some(proving) = &mut self.proving {
-            // Samples that no checkpoint covers yet are verified later. Wait only if too many are pending.
+            // Sampled batches that no checkpoint covers yet are verified later. Wait for a checkpoint only if too many
+            // are pending.
             while !proving.prove().await? && proving.verifier().is_full() {
                 proving.wait().await;
             }
@@ -328,9 +329,9 @@ impl Fetcher {
         if batches.is_empty() { Ok(()) } else { self.report(FetchEvent::Batches(batches)).await }
     }
 
-    /// Returns the response to the current fetch, and the known lower bound on the end of the log when that fetch was
-    /// sent. Uses the prefetch in `ahead` if it starts at the current position, and otherwise sends a new fetch.
-    /// Afterwards `ahead` holds the next prefetch, if one could be sent.
+    /// Returns the response to the current fetch, together with the lower bound on the log's end offset that was known
+    /// when the fetch was sent. If the prefetch in `ahead` starts at the current position, uses its response. Otherwise
+    /// sends a new fetch. Afterwards, `ahead` holds the next prefetch, if one could be sent.
     async fn fetch(
         &self,
         ahead: &mut Option<FetchInFlight>,

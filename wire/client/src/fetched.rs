@@ -53,8 +53,8 @@ impl<'a> FetchedRecord<'a> {
     }
 
     /// Returns the record's Scarab id, which is permanently unique within the cluster. Returns `None` if the record was
-    /// appended by a server that issues no ids. The client computes the id: a batch stores the id of its first record,
-    /// and the other records use the following ticks.
+    /// appended by a server that issues no ids. A batch stores only the id of its first record. The other records have
+    /// the following ticks, so the client computes their ids.
     #[must_use]
     pub const fn scarab(&self) -> Option<ScarabId> {
         if self.scarab_base == 0 {
@@ -147,7 +147,8 @@ impl FetchedBatch {
 /// The batches decoded from a payload, and the first decoding error, if any.
 pub(crate) struct DecodedPayload {
     pub(crate) batches: Vec<FetchedBatch>,
-    /// The offset at which reading starts within this payload, if it starts here or has already started.
+    /// The offset at which reading starts within this payload, or `None` if the start position has not been reached
+    /// yet.
     pub(crate) begins: Option<Offset>,
     /// The first unreadable offset and the cause.
     pub(crate) fault: Option<(Offset, BatchError)>,
@@ -220,8 +221,8 @@ impl ReceivedFetch<'_> {
     }
 }
 
-/// Returns the offset in `rows` at which reading starts. When reading from a time, this is the first record created at
-/// or after that time.
+/// Returns the offset in `rows` at which reading starts. If the start position is a timestamp, this is the offset of
+/// the first record created at or after that timestamp.
 fn first_record(cursor: &Cursor, rows: &ArrowRows, low: Offset) -> Option<Offset> {
     if !matches!(cursor.from(), FetchFrom::Time(_)) {
         return Some(rows.header().owner.base_offset);

@@ -1,12 +1,12 @@
 //! Reads records directly from the server's segment files, for programs on the same host. The records do not cross the
 //! network, and their checksums are verified only once.
 //!
-//! The server reports which file contains a record, its position in the file, and the offset up to which records are
-//! committed. If the server is on another host, that file does not exist locally, or its commit marks carry a different
-//! name. The reader validates the data as the server does: the commit marks must belong to the current generation of
-//! the file, and each batch must start where the previous one ended. The file may be removed and overwritten at any
-//! time, so its header is read again after the records. Any inconsistency stops the reader. A consumer that resumes at
-//! that position gets the cause from the server.
+//! The server reports which file contains a record, the record's position in the file, and the offset up to which
+//! records are committed. If the server is on another host, either that file does not exist locally, or the local
+//! file's commit marks identify a different file. The reader validates the data as the server does: the commit marks
+//! must belong to the current generation of the file, and each batch must start where the previous one ended. The file
+//! may be removed and overwritten at any time, so its header is read again after the records. Any inconsistency stops
+//! the reader. To learn the cause, start a consumer at the position where the reader stopped.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -107,7 +107,7 @@ impl FileReader {
         self.ready.front().map_or(self.expected.max(self.from), |batch| batch.offsets().start)
     }
 
-    /// Returns whether all records that the file contained when it was opened have been returned.
+    /// Returns whether the reader has returned all records that the file contained when it was opened.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.position() >= self.end

@@ -3,18 +3,19 @@
 //!
 //! Any node of a fleet can issue ids, so one response from any node is enough:
 //!
-//! - The state machine keeps a connection to every node, so that it can fail over immediately. After a failure, a node
-//!   gets exponential backoff with jitter and then one probe request (a single-step circuit breaker). Among the
-//!   available nodes, it picks randomly from those with the fewest requests in flight.
-//! - A request that exceeds the node's recent 99th percentile latency is also sent to a second node (a *hedge*; Dean
-//!   and Barroso, *The Tail at Scale*, 2013), and after twice that delay to a third. Every response is used, because
-//!   blocks never overlap.
+//! - The state machine keeps a connection to every node, so that it can fail over immediately. After a node fails, the
+//!   state machine waits for an exponential backoff with jitter and then sends it one probe request (a single-step
+//!   circuit breaker). Each request goes to a random node among the available nodes with the fewest requests in flight.
+//! - If a request takes longer than the node's recent 99th percentile latency, a second request is sent to another node
+//!   (a *hedge*; Dean and Barroso, *The Tail at Scale*, 2013). After twice that delay, a third node gets a request.
+//!   Every response is used, because blocks never overlap.
 //! - No request is ever repeated. The ids of a lost request are lost, and the next request returns new ones. A repeated
 //!   or late response therefore cannot create a duplicate.
 //!
-//! Only misconfiguration can create duplicates: two nodes that share a slot, or nodes from two clusters. The state
-//! machine records which node issued ids from each slot, and the first cluster that it saw. On a mismatch it fails
-//! permanently ([`Conflict`]), because ids already in use may be duplicates and no response shows which.
+//! Only misconfiguration can create duplicates: two nodes that share an id slot, or nodes from two clusters. The state
+//! machine remembers which node issued ids from each slot, and the first cluster that it saw. On a mismatch it fails
+//! permanently ([`Conflict`]), because ids that are already in use may be duplicates, and no response can show which
+//! ids are affected.
 //!
 //! ```
 //! use std::time::Duration;
@@ -251,7 +252,8 @@ pub struct Fleet {
     now: Duration,
     nodes: Vec<Node>,
     leases: Vec<Lease>,
-    /// All in-flight requests, including those of fulfilled leases, whose responses are used too.
+    /// All in-flight requests. This includes requests whose lease is already fulfilled, because their responses are
+    /// used too.
     out: BTreeMap<Attempt, InFlightRequest>,
     attempts: u64,
     stock: u64,
@@ -401,7 +403,8 @@ impl Fleet {
             }
             Answer::Lost => {
                 self.ended(attempt);
-                // The disconnect event that follows counts the failure. Until then, send nothing to this node.
+                // The failure is counted when the disconnect event arrives, which follows this event. Until then, send
+                // nothing to this node.
                 let node = &mut self.nodes[out.member.0];
                 let rest = self.policy.backoff.delay(node.failures.max(1), &mut self.rng);
                 node.rest_until = node.rest_until.max(self.now + rest);
@@ -436,7 +439,8 @@ impl Fleet {
         let node = &mut self.nodes[out.member.0];
         node.latencies.record(self.now.saturating_sub(out.sent));
         node.failures = 0;
-        // The block fulfills its lease. If another response has already done so, it goes to the stock.
+        // The block fulfills the lease for which it was requested. If another response has already fulfilled that
+        // lease, the block goes to the stock.
         let served = self.leases.iter().position(|lease| lease.out.contains(&attempt));
         let purpose = served.map_or(Purpose::Stock, |index| self.leases.remove(index).purpose);
         match purpose {
@@ -496,7 +500,8 @@ impl Fleet {
                 commands.push(Command::Connect { member, connection });
             }
         }
-        // Recompute a stock lease that has no request in flight, because the demand may have changed.
+        // If the stock lease has no request in flight, drop it and recreate it below, because the demand may have
+        // changed.
         self.leases.retain(|lease| lease.purpose != Purpose::Stock || !lease.out.is_empty());
         let stocking = self.leases.iter().any(|lease| lease.purpose == Purpose::Stock);
         if !stocking && (self.stock < self.policy.low_water || self.wanted > 0) {
@@ -551,8 +556,9 @@ impl Fleet {
         commands.push(Command::Send { member, connection, attempt, count });
     }
 
-    /// Chooses a node for a lease. It must be connected, not in backoff, and without a request for this lease. Prefers
-    /// nodes with no unusually slow request, then those with fewer requests in flight. Ties are broken randomly.
+    /// Chooses a node for a lease. The node must be connected, must not be in backoff, and must not already have a
+    /// request for this lease. Prefers nodes with no unusually slow request, then those with fewer requests in flight.
+    /// Ties are broken randomly.
     fn choose(&mut self, index: usize) -> Option<Member> {
         let asked: Vec<Member> =
             self.leases[index].out.iter().map(|a| self.out[a].member).collect();
@@ -580,7 +586,8 @@ impl Fleet {
 pub(crate) fn backoff_after_error(reply: &ErrorReply) -> Duration {
     match reply.detail {
         ErrorDetail::RetryAfter { ms } => Duration::from_millis(ms).min(RETRY_AFTER_MAX),
-        // The node has the wrong role or version. Only a restart changes that, which closes the connection.
+        // The node has the wrong role or version. Only a restart can change those, and a restart closes the connection,
+        // so back off for a long time.
         _ if reply.is(ErrorCode::WrongRole) || reply.retry == Retry::Never => MISFIT_REST,
         _ => Duration::ZERO,
     }

@@ -1,9 +1,10 @@
-//! A consumer that shares the partitions of a log with the other members of its consumer group, as assigned by the
-//! server.
+//! A consumer that shares the partitions of a log with the other members of its consumer group. The server assigns the
+//! partitions.
 //!
 //! A call to [`GroupConsumer::next`] signals that all previously returned batches are processed. Only at that point
 //! does the member commit offsets and release partitions. A background task sends the heartbeats, so a cancelled call
-//! loses no response. Between calls, the task reports to the server that the member is alive and keeps its partitions.
+//! loses no heartbeat response. Between calls, the task's heartbeats report only that the member is alive and is
+//! keeping its partitions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +39,7 @@ pub struct GroupConsumer {
     client: Client,
     config: ConsumerConfig,
     orders: mpsc::Sender<HeartbeatCommand>,
-    /// The receiver for the response to the heartbeat in flight. No batches are returned until it arrives.
+    /// The receiver for the response to the heartbeat in flight. No batches are returned until that response arrives.
     pending: Option<oneshot::Receiver<Result<GroupAssignment, ClientError>>>,
     assigned: GroupAssignment,
     /// The consumer of the assigned partitions, created on first use.
@@ -127,10 +128,10 @@ impl Client {
 }
 
 impl GroupConsumer {
-    /// Returns the next batch from the partitions currently assigned to this member. Calling it signals that all
-    /// previously returned batches are processed. Their offsets are committed about once a second, and before a
-    /// partition moves to another member. Call it at least every five minutes. This method is cancel safe: dropping the
-    /// future loses no records.
+    /// Returns the next batch from the partitions currently assigned to this member. Calling this method signals that
+    /// all previously returned batches are processed. Their offsets are committed about once a second, and also before
+    /// a partition moves to another member. Call this method at least every five minutes. It is cancel safe: dropping
+    /// the future loses no records.
     ///
     /// # Errors
     /// Fails with [`ErrorCode::MemberFenced`] if the member was removed from the group. Its uncommitted records are
@@ -254,8 +255,8 @@ impl Heartbeats {
         let busy_max = Duration::from_millis(MEMBER_BUSY_MS_MAX.into());
         let mut ordered = host.now();
         loop {
-            // Wait longer than the consumer's own interval, so that the task sends no extra heartbeats while the
-            // consumer is only waiting for records.
+            // While the consumer waits for records, it requests a heartbeat at every interval. Wait longer than that
+            // interval, so that this task sends no extra heartbeats in between.
             match host.within(2 * self.interval, orders.recv()).await {
                 Some(Some(HeartbeatCommand { intent, positions, reply })) => {
                     self.request.positions = listed(&positions);
@@ -309,8 +310,8 @@ impl Heartbeats {
         let mut positions: Positions =
             answer.positions.iter().map(|it| (it.partition, it.next)).collect();
         if positions.keys().any(|partition| self.log.check(*partition).is_err()) {
-            // Partitions were added to the log. If the route cannot be refreshed, the next heartbeat assigns these
-            // partitions again.
+            // An assigned partition is missing from the route, so partitions were added to the log. If the route cannot
+            // be refreshed now, the next heartbeat assigns these partitions again.
             self.client.reroute(&mut self.log).await?;
             positions.retain(|partition, _| self.log.check(*partition).is_ok());
         }
@@ -337,7 +338,10 @@ fn check(config: &ConsumerConfig) -> Result<(), ClientError> {
              at any time",
         )
     } else if config.trust_file.is_some() {
-        ("trust_file", "a trust file cannot follow partitions that move between group members")
+        (
+            "trust_file",
+            "a group member cannot use a trust file, because partitions move between members",
+        )
     } else if !matches!(config.from, StartFrom::Earliest | StartFrom::Latest) {
         (
             "from",

@@ -3,11 +3,11 @@
 //! The server stores the committed offsets in an internal log, whose format is defined in [`pyralog_wire::positions`].
 //! These groups need only three server features: append, lookup by key and compaction.
 //!
-//! Only one consumer at a time reads a log for a group. A joining consumer first writes its name to the offsets log and
-//! then reads the committed offsets. Before each commit, it checks that it is still the registered consumer. When a
-//! second consumer joins, the first one therefore fails with [`ClientError::GroupTaken`] at its next commit. If the
-//! first one had just passed the check, its commit can still arrive after the second one has read the offsets. Some
-//! records are then read twice, but none is skipped.
+//! Only one consumer at a time reads a log for a group. A joining consumer first registers its name in the offsets log
+//! and then reads the committed offsets. Before each commit, it checks that it is still the registered consumer. After
+//! a second consumer has joined, the first consumer's next commit therefore fails with [`ClientError::GroupTaken`]. If
+//! the first consumer had just passed the check, its commit can still arrive after the second consumer has read the
+//! offsets. Some records are then read twice, but none is skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,8 +71,9 @@ pub struct CommittedPosition {
 type PositionRecords = BTreeMap<PositionKey, (Timestamp, Vec<u8>)>;
 
 impl Client {
-    /// Joins a consumer group as its only reader of a log. If the previous consumer is still running, it fails at its
-    /// next commit. The first consumer to join a group creates it. Group names follow the same rules as log names.
+    /// Joins a consumer group as the group's only reader of a log. If the previous consumer is still running, its next
+    /// commit fails. The first consumer to join a group creates the group. Group names follow the same rules as log
+    /// names.
     ///
     /// ```no_run
     /// use pyralog_client::{Client, ClientConfig, ClientError, ConsumerConfig};
@@ -161,7 +162,8 @@ impl Client {
         Ok(groups)
     }
 
-    /// Adds the offsets committed by Kafka clients, which write no reader record. Ignores the offsets of deleted logs.
+    /// Adds the offsets committed by Kafka clients, which do not register as the reader in the offsets log. Ignores the
+    /// offsets of deleted logs.
     async fn add_positions_without_reader(
         &self,
         records: &PositionRecords,
@@ -277,8 +279,8 @@ impl Client {
     }
 
     /// Returns the offset of the first record below `next` that was appended after `time`. If there is none, returns
-    /// `next` or the end of the partition, whichever is lower. Create times would not work here, because after a crash
-    /// a producer may send records that it created earlier.
+    /// `next` or the end of the partition, whichever is lower. The search uses append timestamps instead of create
+    /// timestamps, because after a crash a producer may send records that it created earlier.
     async fn first_appended_after(
         &self,
         time: Timestamp,
@@ -289,8 +291,8 @@ impl Client {
         let ends = self.find(log, partition, StartFrom::Latest).await?;
         let mut first = next.min(ends.high);
         let (mut low, mut high) = (ends.low.get(), first.get());
-        // Start the binary search at the last record, which usually shows that nothing was lost. Append times never
-        // decrease within a partition.
+        // Append timestamps never decrease within a partition, so a binary search works. Probe the last record first,
+        // because that usually shows that no records were lost.
         let mut at = high.saturating_sub(1);
         while low < high {
             let batch = self.batch_from(log, partition, at.into()).await?;
@@ -400,8 +402,8 @@ impl GroupMember {
         self.previous.as_deref()
     }
 
-    /// Returns the partitions in which the server lost records that the group had already read. Each comes with the
-    /// offset at which the last [`GroupMember::consumer`] started.
+    /// Returns the partitions in which the server lost records that the group had already read. Each partition is
+    /// paired with the offset at which the consumer from the last call to [`GroupMember::consumer`] resumed.
     #[must_use]
     pub fn set_back(&self) -> &[(PartitionId, Offset)] {
         &self.set_back
@@ -427,8 +429,8 @@ impl GroupMember {
                 }
                 (Some(next), _) => StartFrom::Offset(*next),
                 (None, _) if !self.positions.is_empty() => StartFrom::Earliest,
-                // Resolve the time to an offset now, as the consumer does for `Latest`, so that the next run reads the
-                // records that are appended between the two runs.
+                // Resolve the timestamp to an offset now, as the consumer does for `Latest`. The offset is committed
+                // below, so the group's next run also reads the records that are appended between the two runs.
                 (None, from @ StartFrom::Time(_)) => {
                     let found = self.client.find(&log, partition, from).await?;
                     StartFrom::Offset(found.offset)
@@ -442,8 +444,8 @@ impl GroupMember {
         Ok(consumer)
     }
 
-    /// Returns the offset at which to resume after the committed offset `next`. This is `next` unless a crash lost
-    /// earlier records.
+    /// Returns the offset at which to resume, given the committed offset `next`. This is `next` itself, unless a crash
+    /// lost records before `next`.
     async fn first_unread(
         &mut self,
         partition: PartitionId,

@@ -15,8 +15,8 @@ use crate::consumer::PartitionStart;
 use crate::fetch::{self, FetchEvent, FetchReport};
 use crate::verify::Verification;
 
-/// The interval at which a client polls for new partitions. Each poll is one small request, and this delay before a new
-/// partition is read is acceptable.
+/// The interval at which a client polls for new partitions. Each poll is one small request, and it is acceptable to
+/// start reading a new partition this late.
 pub(crate) const ROUTES_EVERY: Duration = Duration::from_secs(5);
 
 /// Waits until the log has more partitions, and returns its new route. Returns `None` if the receiver of `listener` is
@@ -58,8 +58,8 @@ pub(crate) fn follow(
                 let proving = verification
                     .as_ref()
                     .map(|verification| verification.partition(&reading, &grown, partition));
-                // Reserve the queue slot first, so that the consumer learns of the partition before its task reports
-                // anything.
+                // Reserve room in the report queue before starting the fetch task, so that the consumer learns of the
+                // partition before that task reports anything.
                 let Ok(place) = reports.reserve().await else { return };
                 let what = match proving.transpose() {
                     Ok(proving) => {

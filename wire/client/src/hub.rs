@@ -1,13 +1,13 @@
 //! The task that manages a client's connections: at most one per shard, opened on first use.
 //!
 //! Every `Welcome` and every `Metadata` response gives the task the addresses of the shards. All producers and
-//! consumers of a client share its connections. The task keeps only connections to the cluster of the most recent
-//! handshake. Callers that hold a connection to an earlier cluster can keep it.
+//! consumers of a client share the client's connections. The task keeps a connection only if it leads to the cluster of
+//! the most recent handshake. A caller that already holds a connection to an earlier cluster can keep using it.
 //!
 //! Each connection attempt runs in its own task, so an unresponsive shard does not delay the others. A firewall may
-//! allow only the shared port. In that case the client opens a second connection to that port after a short delay, and
-//! the shard that accepts it forwards the requests. The client retries the target shard's own port a few times, and
-//! switches to it if it responds.
+//! allow only the shared port and block the shards' own ports. If the target shard's port does not respond within a
+//! short delay, the client therefore also connects to the shared port. The shard that accepts that connection forwards
+//! the requests. The client retries the target shard's own port a few times, and switches to that port if it responds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,7 +54,8 @@ enum Message {
         own_port: String,
         through: String,
     },
-    /// Drop the forwarding connections, because a shard rejected a request meant for another shard or did not respond.
+    /// Drop the forwarding connections, because a forwarding shard rejected a request for another shard or did not
+    /// respond.
     LeaveDetours,
     Learn {
         cluster: ClusterId,
@@ -109,8 +110,9 @@ impl Hub {
         answer.await.map_err(|_| ClientError::Closed)?
     }
 
-    /// Drops the connections that forward to shards whose own ports were unreachable, so that those ports are tried
-    /// again. The forwarding shard may since have been partitioned from the cluster.
+    /// Drops the forwarding connections, which were opened because the target shards' own ports were unreachable. Those
+    /// ports are then tried again. This is needed because the forwarding shard may have been partitioned from the
+    /// cluster in the meantime.
     pub(crate) async fn leave_detours(&self) {
         // If the task has exited, there are no connections to drop.
         self.messages.send(Message::LeaveDetours).await.ok();
@@ -223,7 +225,8 @@ impl HubTask {
     fn welcome(&mut self, target: Target, connected: Connected) -> Link {
         let Connected { mut link, welcome, address } = connected;
         link.is_detour = matches!(target, Target::Shard(wanted) if wanted != welcome.shard);
-        // If another connection to this shard was opened in the meantime, its current users keep it.
+        // This connection replaces any other that was opened to the shard in the meantime. Callers that hold the other
+        // connection can keep using it.
         let shard = self.directory.welcomed(target, &address, &welcome);
         self.links.retain(|_, known| known.cluster() == link.cluster());
         self.links.insert(shard, link.clone());
@@ -260,8 +263,8 @@ impl Connecting {
         let through = result.as_ref().map_or_else(|_| None, |found| Some(found.address.clone()));
         let detour = self.own_port.clone().zip(through).filter(|(own, through)| own != through);
         let Some((own_port, through)) = detour else { return self.report_result(result).await };
-        // A port that refuses connections may belong to a server that is starting. A port that does not respond is
-        // blocked by a firewall.
+        // If the shard's own port refused the connection quickly, the server may still be starting. If the port did not
+        // respond at all, assume that a firewall blocks it.
         let is_silent = self.host.now() >= began + ADDRESS_ALONE;
         let detour = Message::Detour { own_port: own_port.clone(), through };
         if is_silent {
@@ -276,8 +279,8 @@ impl Connecting {
         }
     }
 
-    /// Retries the shard's own port a few times, and switches new requests to it if it responds. Returns `true` if no
-    /// warning is needed.
+    /// Retries the shard's own port a few times, and switches new requests to that port if it responds. Returns `true`
+    /// if the port responded or the client was closed, in which case no warning is needed.
     async fn try_again(&self, own_port: &str) -> bool {
         for _ in 0..OWN_PORT_TRIES {
             self.host.sleep(self.config.backoff_max).await;
@@ -303,8 +306,8 @@ impl Connecting {
         }
     }
 
-    /// Connects to the first address that responds, with staggered attempts. The delay after `own_port` is shorter,
-    /// because any other address can substitute for it.
+    /// Connects to the first address that responds, with staggered attempts. If the current attempt is to `own_port`,
+    /// the next attempt starts sooner than usual, because any other address can substitute for that port.
     async fn first(
         &self,
         addresses: &[String],

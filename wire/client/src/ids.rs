@@ -41,8 +41,8 @@ pub struct IdConfig {
     /// The number of ids per lease. A larger block lets the source run longer without a server, but wastes more ids
     /// when the program exits.
     pub block: u32,
-    /// The number of ids in the shared stock below which the source leases more. Ids that handles already hold do not
-    /// count.
+    /// The source leases more ids when the shared stock falls below this number of ids. Ids that handles already hold
+    /// do not count.
     pub low_water: u32,
     /// The maximum time that a call waits when no ids are available.
     pub wait: Duration,
@@ -114,7 +114,8 @@ struct Shared {
     host: Arc<dyn Host>,
     /// The leased blocks that no handle has taken yet.
     stock: ArrayQueue<Block>,
-    /// The number of ids in `stock`. It is raised before a push and lowered after a pop, so it is never too low.
+    /// The number of ids in `stock`. It is raised before a push and lowered after a pop, so it is never below the true
+    /// count.
     ready: AtomicU64,
     /// The number of ids that handles are waiting for.
     wanted: AtomicU64,
@@ -181,11 +182,12 @@ struct FreshIdsRequest {
 /// generates ids.
 ///
 /// Each handle generates ids from its own block without any communication. It therefore keeps working while all nodes
-/// are down, until the leased blocks run out. A dropped handle returns its unused ids to the other handles. The unused
-/// ids of the last handle are lost, which is allowed because ids may have gaps.
+/// are down, until the leased blocks run out. A dropped handle returns its unused ids to the other handles. When the
+/// last handle is dropped, its unused ids are lost, which is allowed because ids may have gaps.
 ///
-/// The ids of one slot increase in the order in which the node issued them. Blocks come from several slots and nodes,
-/// so the ids of a source, or even of one handle, do not always increase. The time in an id is the time of its lease.
+/// The ids of one id slot increase in the order in which the node issued them. Blocks come from several slots and
+/// nodes, so the ids of a source, or even of one handle, do not always increase. The timestamp in an id is the time
+/// at which its block was leased.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), pyralog_client::ClientError> {
@@ -262,8 +264,8 @@ impl IdSource {
     }
 
     /// Returns the next leased id without waiting or sending a request, in roughly ten nanoseconds. Returns `None` if
-    /// no leased id is left, or after [`ClientError::SlotConflict`] or [`ClientError::MixedClusters`]. In those cases
-    /// [`IdSource::next`] waits for more ids or returns the error.
+    /// no leased id is left; [`IdSource::next`] would then wait for more. Also returns `None` after
+    /// [`ClientError::SlotConflict`] or [`ClientError::MixedClusters`]; `IdSource::next` would then return that error.
     pub fn try_next(&mut self) -> Option<ScarabId> {
         if self.shared.failed() {
             return None;
@@ -317,13 +319,15 @@ impl IdSource {
         Ok(Ids { blocks, left: count as usize })
     }
 
-    /// Returns the time parts (ticks) of `count` fresh ids. `count` must be from 1 to [`IDS_PER_CALL_MAX`]. Every call
-    /// sends a request to a node, because a leased block holds the time of its lease and not the current time.
+    /// Returns the timestamp parts (ticks) of `count` fresh ids. `count` must be from 1 to [`IDS_PER_CALL_MAX`]. Every
+    /// call sends a request to a node, because the ticks of an already leased block show the time of the lease and not
+    /// the current time.
     ///
-    /// The ticks belong to one slot and are issued only to this caller. They increase within the result, are later than
-    /// all earlier ticks of the slot, and are close to the clock of the responding node. They do not define an order of
-    /// events: ticks from two slots may be equal and do not show which came first. This is therefore not a timestamp
-    /// oracle for snapshot isolation. Only a tick combined with its slot, which forms the id, is unique.
+    /// The ticks belong to one id slot and are issued only to this caller. They increase within the result, are later
+    /// than all earlier ticks of the slot, and are close to the clock of the responding node. They do not define an
+    /// order of events: ticks from two slots may be equal and do not show which came first. This method is therefore
+    /// not a timestamp oracle for snapshot isolation. A tick is unique only in combination with its slot; together they
+    /// form the id.
     ///
     /// # Errors
     /// Fails like [`IdSource::next_many`]. This call needs a reachable node even if leased blocks are available.
@@ -358,8 +362,8 @@ impl IdSource {
         let block = self.shared.take();
         let taken = block.is_some();
         self.held.extend(block);
-        // If the channel is full, the task wakes up anyway. If it is closed, the task has exited, which `failure`
-        // reports.
+        // A send error can be ignored. If the channel is full, the task wakes up anyway. If it is closed, the task has
+        // exited, which `failure` reports.
         self.nudge.try_send(()).ok();
         taken
     }

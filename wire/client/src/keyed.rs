@@ -112,8 +112,8 @@ enum LookupOutcome {
 impl KeyReader {
     /// Returns the newest record with this key, from the partition that [`crate::partition_of_key`] selects.
     ///
-    /// The client validates the response. It checks the batch's checksums, that the record has the key, and that no
-    /// later record in the batch has the key.
+    /// The client validates the response. It checks that the batch's checksums are valid, that the record has the key,
+    /// and that no later record in the batch has the key.
     ///
     /// # Errors
     /// Returns [`ClientError::Server`] with [`ErrorCode::KeysNotIndexed`] if the log has no key index. Returns
@@ -247,7 +247,8 @@ impl KeyLookup<'_> {
         };
         let mut records = batch.records();
         let first = records.next().is_some_and(|record| record.key == Some(self.key));
-        // Later records in the batch were committed together with this one, so none of them may have the key.
+        // Later records in the batch were committed together with this record. If one of them had the key, this record
+        // would not be the newest.
         if !first || records.any(|record| record.key == Some(self.key)) {
             return wrong();
         }

@@ -18,7 +18,8 @@ pub struct ProducerStats {
     pub batches_delivered: u64,
     /// The size of the acknowledged batches as sent, in bytes.
     pub bytes_delivered: u64,
-    /// The number of batches for which an earlier attempt had succeeded but its acknowledgement was lost.
+    /// The number of batches that were resent although an earlier attempt had succeeded, because its acknowledgement
+    /// was lost.
     pub duplicates: u64,
     /// The number of times that a batch was resent.
     pub retries: u64,
@@ -38,8 +39,8 @@ pub(crate) struct DeliveredBatch {
     pub(crate) is_duplicate: bool,
 }
 
-/// The counters shared by a producer and its task. The producer counts the bytes that it charges to the buffer, and
-/// this type counts the released bytes.
+/// The counters shared by a producer and its task. They include the number of bytes released from the buffer. The
+/// producer itself counts the bytes that it charges to the buffer.
 #[derive(Debug, Default)]
 pub(crate) struct ProducerCounters {
     released: AtomicUsize,
@@ -56,8 +57,8 @@ pub(crate) struct ProducerCounters {
 }
 
 impl ProducerCounters {
-    /// Returns the number of bytes that are charged and not yet released. Both counters wrap around, so their
-    /// difference stays correct.
+    /// Returns the number of bytes that are charged to the buffer and not yet released. Both counters use wrapping
+    /// arithmetic, so their difference stays correct after an overflow.
     pub(crate) fn buffered(&self, charged: usize) -> usize {
         if self.ended.load(Ordering::Relaxed) {
             return 0;

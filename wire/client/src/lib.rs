@@ -11,20 +11,20 @@
 //! IdSource <--(blocks of ids)-- ids/task (obeys fleet::Fleet) <-- links of its own, one per node
 //! ```
 //!
-//! Decisions are made by pure state machines: [`dispatch`] and [`window`] (order, sessions, retries and deadlines of a
-//! producer's batches), [`stage`] (encoding of batches), [`cursor`] and [`reading`] (a consumer's position and the
-//! validation of responses), [`verifying`] (verification against the server's checkpoints), [`exchange`] (the requests
-//! of a connection), [`directory`] (shard addresses), [`fleet`] (selection and validation of the nodes that issue ids),
-//! [`backoff`] and the partitioner. They take the time and a seeded random number generator as arguments, return
-//! commands, and are tested against a model of a faulty server. Tasks do the I/O: `driver` and `fetch` execute the
-//! commands, `link` owns a socket, and `hub` manages the connections. `ask` chooses the connection, timeout and retries
-//! of a request. [`blocking`] runs the same tasks on a background thread. Tasks, time, sockets and random numbers come
-//! from a [`host`], which is Tokio in applications and a simulation in `tools/sim`. Every queue between the tasks is
-//! bounded; see [`limits`].
+//! Pure state machines make the decisions. [`dispatch`] and [`window`] handle the order, sessions, retries and
+//! deadlines of a producer's batches, and [`stage`] encodes the batches. [`cursor`] and [`reading`] track a consumer's
+//! position and validate responses, and [`verifying`] checks batches against the server's checkpoints. [`exchange`]
+//! tracks the requests of a connection, [`directory`] tracks shard addresses, and [`fleet`] selects and validates the
+//! nodes that issue ids. These modules, [`backoff`] and the partitioner take the time and a seeded random number
+//! generator as arguments, return commands, and are tested against a model of a faulty server. Tasks do the I/O:
+//! `driver` and `fetch` execute the commands, `link` owns a socket, and `hub` manages the connections. `ask` chooses
+//! the connection, timeout and retries of a request. [`blocking`] runs the same tasks on a background thread. Tasks,
+//! time, sockets and random numbers come from a [`host`], which is Tokio in applications and a simulation in
+//! `tools/sim`. Every queue between the tasks is bounded; see [`limits`].
 //!
 //! The bytes of a produced record are copied once into the open batch (`pyralog_formats::batch::RowsBuilder`), hashed
-//! once, and written to the socket from there. Fetched bytes are read from the socket into an aligned buffer, and
-//! records are views into that buffer.
+//! once, and written to the socket directly from that batch. Fetched bytes are read from the socket into an aligned
+//! buffer, and records are views into that buffer.
 #![forbid(unsafe_code)]
 
 pub mod blocking;

@@ -16,7 +16,7 @@ declare_limits! {
     list LISTED;
 
     /// The maximum number of batches in flight per partition. A server remembers the offsets of 16 batches per producer
-    /// session. Allowing half of that ensures that it always recognizes a resent batch.
+    /// session. With at most half that many in flight, the server always recognizes a resent batch.
     pub const IN_FLIGHT_MAX: usize = 8, "batches";
 
     /// The default size of a producer's buffer for unacknowledged records. At 1 GB/s and 20 ms per acknowledgement, 20
@@ -26,8 +26,8 @@ declare_limits! {
     /// The maximum size of a producer's buffer. A queue larger than 4 GiB would be storage rather than a buffer.
     pub const BUFFER_BYTES_MAX: usize = 4 << 30, "bytes";
 
-    /// The default time that a batch waits for more records. One core fills a 1 MiB batch in 1 ms, so a longer wait
-    /// gains nothing under load and only adds latency otherwise.
+    /// The default time that a batch waits for more records. One core fills a 1 MiB batch in 1 ms, so under load a
+    /// longer wait gains nothing, and without load it only adds latency.
     pub const LINGER_DEFAULT: Duration = Duration::from_millis(1), "ms";
 
     /// The maximum linger time. Waiting longer than a minute only delays records.
@@ -47,15 +47,16 @@ declare_limits! {
     /// that RFC 8305 recommends.
     pub const ADDRESS_ALONE: Duration = Duration::from_millis(250), "ms";
 
-    /// The delay between connection attempts to the servers of a list. It is longer than [`ADDRESS_ALONE`], because the
-    /// user prefers the first server and the kernel retransmits a lost packet after one second.
+    /// The delay between connection attempts to successive servers in the address list. It is longer than
+    /// [`ADDRESS_ALONE`], because the user prefers the first server, and the kernel needs one second to retransmit a
+    /// lost packet to that server.
     pub const SERVER_ALONE: Duration = Duration::from_millis(1500), "ms";
     /// The timeout for the handshake while other servers remain to be tried. A suspended server accepts connections but
     /// never completes the handshake.
     pub const GREETING_ALONE: Duration = Duration::from_secs(1), "ms";
 
-    /// The number of times that the client retries a shard's own port, about once a second, while it uses another port.
-    /// This is enough for a server whose cores start one after another.
+    /// The number of times that the client retries a shard's own port, about once a second, while it reaches the shard
+    /// through another port. This is enough for a server whose cores start one after another.
     pub const OWN_PORT_TRIES: u32 = 5, "tries";
 
     /// The default initial backoff between retries. It lasts a few round trips, which gives a busy server time to
@@ -65,7 +66,7 @@ declare_limits! {
     /// The default maximum backoff between retries. The client notices a recovered server within a second.
     pub const BACKOFF_MAX_DEFAULT: Duration = Duration::from_secs(1), "ms";
 
-    /// The number of consecutive read failures on the server that a consumer with `Stop::AtEnd` tolerates.
+    /// The number of consecutive server-side read failures that a consumer with `Stop::AtEnd` tolerates.
     ///
     /// Eight failures take about 2 s of backoff at the default settings, plus the time that the server needs to detect
     /// each failure, which is at most 10 s.
@@ -74,15 +75,15 @@ declare_limits! {
     /// The maximum for any configured timeout. One day keeps sums of durations far from overflow.
     pub const TIMEOUT_MAX: Duration = Duration::from_hours(24), "ms";
 
-    /// The default maximum size of one fetch. It fits one batch of the default size, and keeps the two fetches that a
-    /// consumer buffers per partition small.
+    /// The default maximum size of one fetch response. It fits one batch of the default size. It is kept small because
+    /// a consumer buffers two responses per partition.
     pub const FETCH_BYTES_DEFAULT: u32 = 1 << 20, "bytes";
 
     /// The size of each fetch of a [`crate::StoredReader`]. This is the smallest response size that fits any batch.
     pub const STORED_BYTES: u32 = 8 << 20, "bytes";
 
-    /// The maximum number of samples that wait for a checkpoint before reading pauses too. They take 64 KiB per
-    /// partition.
+    /// The maximum number of sampled batches that may wait for a checkpoint. At this limit, reading pauses. The samples
+    /// take 64 KiB per partition.
     pub const SAMPLES_DUE_MAX: usize = 1024, "samples";
 
     /// The maximum N for verifying one in N batches. A lower sampling rate would effectively verify nothing.
@@ -95,7 +96,8 @@ declare_limits! {
     /// default checkpoint interval.
     pub const VERIFY_POLL: Duration = Duration::from_millis(100), "ms";
 
-    /// The minimum for `staleness_max`. It is twice the age at which a server creates a new checkpoint on request.
+    /// The minimum for `staleness_max`. A server creates a new checkpoint on request once its newest checkpoint is half
+    /// this old.
     pub const STALENESS_MIN: Duration = Duration::from_mins(1), "ms";
 
     /// The maximum number of partitions in a trust file. It covers 16 logs with the maximum number of partitions.
@@ -104,15 +106,15 @@ declare_limits! {
     /// The maximum number of checkpoints that are saved to a trust file in a single write.
     pub const TRUST_SAVES_MAX: usize = 1024, "checkpoints";
 
-    /// The maximum size of a trust file. Each partition takes 448 hexadecimal digits and a comment line, which is less
-    /// than 640 bytes.
+    /// The maximum size of a trust file. Each partition takes 448 hexadecimal digits and a comment line, which together
+    /// are less than 640 bytes.
     pub const TRUST_FILE_BYTES_MAX: u64 = 640 * TRUST_PARTITIONS_MAX as u64, "bytes";
 
     /// The default time that a fetch waits at the tail. It keeps empty responses rare.
     pub const FETCH_WAIT_DEFAULT: Duration = Duration::from_secs(5), "ms";
 
     /// The maximum number of queued requests per connection. Further requests fail as unsent and are retried after a
-    /// backoff. 4096 requests are the full windows of 512 partitions.
+    /// backoff. The limit fits the full send windows of 512 partitions.
     pub const LINK_QUEUE_REQUESTS_MAX: usize = 4096, "requests";
 
     /// The maximum number of encoded but unwritten frames per connection. It is enough for one vectored write.
@@ -124,15 +126,17 @@ declare_limits! {
     /// The maximum number of payload buffers that a connection keeps for reuse.
     pub const SPARE_PAYLOADS_MAX: usize = 8, "buffers";
 
-    /// The maximum number of batches queued from a producer to its task. Each batch is full or was requested by the
-    /// task, so the queue stays short unless records are huge or sparse. 1024 messages take 64 KiB.
+    /// The maximum number of batches queued from a producer to its background task. A batch is queued only when it is
+    /// full or the task has requested it, so the queue stays short unless records are huge or sparse. 1024 messages
+    /// take 64 KiB.
     pub const HANDOFF_MAX: usize = 1024, "batches";
 
-    /// The maximum number of empty batch builders that a producer keeps for reuse. It equals the window of one
-    /// partition.
+    /// The maximum number of empty batch builders that a producer keeps for reuse. It equals the size of one
+    /// partition's send window.
     pub const SPARE_BUILDERS_MAX: usize = IN_FLIGHT_MAX, "builders";
 
-    /// The maximum number of batch buffers that a producer's task keeps for reuse. It equals two windows.
+    /// The maximum number of batch buffers that a producer's task keeps for reuse. It equals the size of two send
+    /// windows.
     pub const SPARE_BATCHES_MAX: usize = 2 * IN_FLIGHT_MAX, "batches";
 
     /// The maximum number of bootstrap addresses of a client.
@@ -148,36 +152,37 @@ declare_limits! {
     /// The maximum number of ids per lease. It equals the limit of one request.
     pub const ID_BLOCK_MAX: u32 = IDS_PER_REQUEST_MAX, "ids";
 
-    /// The default number of available ids below which an id source leases more. It keeps one whole block in reserve
-    /// beyond the block in use.
+    /// By default, an id source leases more ids when fewer than this many are in stock. The source thus keeps one whole
+    /// block in reserve beyond the block in use.
     pub const ID_LOW_WATER_DEFAULT: u32 = ID_BLOCK_DEFAULT, "ids";
 
-    /// The maximum for `low_water`, in blocks. To bridge an outage of an hour, use larger blocks instead of more
-    /// blocks.
+    /// The maximum for `low_water`, in blocks. To keep issuing ids during an outage of an hour, use larger blocks
+    /// instead of more blocks.
     pub const ID_LOW_WATER_BLOCKS_MAX: u32 = 64, "blocks";
 
-    /// The maximum number of blocks in the stock of an id source. `low_water` accounts for up to 64. The rest holds
-    /// blocks from late responses and from hedged requests for fresh ids, up to 24 KiB in total. Further blocks are
-    /// discarded, which is allowed because ids may have gaps.
+    /// The maximum number of blocks in the stock of an id source. A full stock takes 24 KiB. Up to 64 blocks are needed
+    /// to reach `low_water`. The remaining capacity is for blocks from late responses and from hedged requests for
+    /// fresh ids. Further blocks are discarded, which is allowed because ids may have gaps.
     pub const ID_STOCK_BLOCKS_MAX: usize = 1024, "blocks";
 
     /// The default time that an id source waits when no ids are available. It is long enough for a node to restart.
     pub const ID_WAIT_DEFAULT: Duration = Duration::from_secs(5), "ms";
 
     /// The default timeout for one lease request, after which its connection is closed. A node responds from memory in
-    /// under a millisecond and extends its reservation in a few more, so 2 s indicates a failure.
+    /// under a millisecond, and needs a few more milliseconds if it must extend its reservation. A wait of 2 s
+    /// therefore indicates a failure.
     pub const LEASE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2), "ms";
 
-    /// The minimum delay before a lease request is hedged. With less, a handoff between threads on a busy host would
-    /// count as slow, and timers have a resolution of 1 ms.
+    /// The minimum delay before a lease request is hedged. Timers have a resolution of 1 ms, and with a shorter delay
+    /// even a handoff between threads on a busy host would trigger a hedge.
     pub const HEDGE_DELAY_MIN: Duration = Duration::from_millis(2), "ms";
 
-    /// The maximum delay before a lease request is hedged, also used while a node has too few latency samples. If a
-    /// node is usually slower than this, a second request is worthwhile.
+    /// The maximum delay before a lease request is hedged. This delay also applies while a node has too few latency
+    /// samples. If a node is usually slower than this, a second request is worthwhile.
     pub const HEDGE_DELAY_MAX: Duration = Duration::from_millis(100), "ms";
 
-    /// The maximum number of hedged requests per lease. The first two requests may both be lost, and more would add
-    /// load during an overload.
+    /// The maximum number of hedged requests per lease. A second hedge is allowed because the first two requests may
+    /// both be lost. Further hedges would add load during an overload.
     pub const HEDGES_MAX: usize = 2, "requests";
 
     /// The number of response times kept per node. The second largest of them is the 99th percentile.
@@ -186,8 +191,8 @@ declare_limits! {
     /// The minimum number of response times needed to estimate a node's latency. Fewer samples are not meaningful.
     pub const LATENCY_SAMPLES_MIN: usize = 8, "answers";
 
-    /// The maximum number of id requests in flight per node. It is far above the needs of one stock, and it bounds the
-    /// ids that late responses can bring.
+    /// The maximum number of id requests in flight per node. Refilling the stock needs far fewer. The limit bounds the
+    /// number of ids that can arrive in late responses.
     pub const LEASES_PER_NODE_MAX: usize = 64, "requests";
 
     /// The maximum number of concurrent requests for fresh ids per source. Further callers wait in a queue.
@@ -199,8 +204,8 @@ declare_limits! {
     /// The size of one read from a server's segment file. The data fits in the CPU caches until it is processed.
     pub const FILE_READ_BYTES: usize = 1 << 20, "bytes";
 
-    /// The backoff for a node with the wrong role or version. Only a restart changes those, and a restart closes the
-    /// connection.
+    /// The backoff for a node with the wrong role or version. It can be long, because only a restart changes the role
+    /// or version, and a restart closes the connection.
     pub const MISFIT_REST: Duration = Duration::from_secs(30), "ms";
 
     /// The maximum backoff that a node can request. The cap of one minute keeps an invalid value from disabling the
@@ -214,8 +219,8 @@ declare_limits! {
     /// The maximum count of numbers that a counter handle leases at a time. It equals the limit of one request.
     pub const COUNTER_LEASE_MAX: u32 = NUMBERS_PER_REQUEST_MAX, "numbers";
 
-    /// The maximum number of commands in one request to a key-value space. It equals the number that a core executes at
-    /// a time.
+    /// The maximum number of commands in one request to a key-value space. It equals the number of commands that a core
+    /// executes in one step.
     pub const SPACE_REQUEST_COMMANDS: usize = 128, "commands";
 
     /// The size at which a request to a key-value space accepts no more commands.

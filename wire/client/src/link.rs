@@ -1,19 +1,22 @@
 //! The task for one connection. It owns the socket, drives the connection's state machine (`exchange`), and never
 //! blocks on reading or writing.
 //!
-//! The task reads, writes and accepts requests until none of these makes progress, and is woken when one can. Rejected
-//! alternative: one task per direction. That costs a task switch per batch (up to 30 us on a virtual machine). It can
-//! also deadlock when the writer and the peer wait for each other, which cannot happen with a single task.
+//! The task reads, writes and accepts requests until none of these operations makes progress. It is woken when one of
+//! them can continue. Rejected alternative: one task per direction. That design costs a task switch per batch (up to 30
+//! us on a virtual machine). It can also deadlock when the writer and the peer wait for each other, which cannot happen
+//! with a single task.
 //!
 //! Sending a 1 MiB batch costs one handoff from the producer's task and no copy: vectored writes send the bytes from
 //! the buffer in which they were built. A fetch payload is read from the socket directly into the aligned buffer that
-//! its records refer to. Only the part that arrived together with the header, at most `RECEIVE_BYTES`, is copied once.
+//! its records refer to. The only bytes that are copied are those that arrived together with the header, at most
+//! `RECEIVE_BYTES`.
 //!
 //! The end offset of a fetch is reported as soon as the response header arrives, so the next fetch can be sent while
 //! the records are still being received. The server then reads the next records while it sends the current ones.
 //!
-//! The result of each request is reported exactly once through its [`ReplyTo`]. It is the response, [`RequestFailure::Unsent`]
-//! if the request was not completely written, or [`RequestFailure::Lost`].
+//! The result of each request is reported exactly once through its [`ReplyTo`]. The result is the response, if one
+//! arrived. Otherwise it is [`RequestFailure::Unsent`] if the request was not completely written, and
+//! [`RequestFailure::Lost`] if it was.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -36,15 +39,16 @@ use crate::security;
 /// The maximum number of slices in one vectored write.
 const SLICES: usize = 16;
 
-/// The number of read and write rounds before the task yields. That is a few MiB, or a few milliseconds.
+/// The number of read and write rounds before the task yields. That many rounds transfer a few MiB and take a few
+/// milliseconds.
 const ROUNDS: usize = 8;
 
 /// The interval at which a connection to a multi-node cluster checks that its server is still responsive.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The number of consecutive checks without data from a server with pending requests after which the connection is
-/// closed. The first of these checks sends a ping. By then another node has taken over, or soon will. For a single
-/// server, only the request timeout applies.
+/// The connection is closed if, while requests are pending, this many consecutive liveness checks find that the server
+/// has sent no data. The first of these checks sends a ping. By the last check, another node has taken over, or soon
+/// will. If the server is not part of a multi-node cluster, only the request timeout applies.
 const MISSED_LIVENESS_CHECKS_MAX: u32 = 4;
 
 /// The id of an attempt: (partition, ordinal, attempt) for an append, and (0, attempt, 0) for a lease.
@@ -168,8 +172,8 @@ impl Link {
         self.has_refused.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the connection's shard if, since the last call, its node has rejected a request that another node may
-    /// serve.
+    /// Returns the connection's shard if its node has rejected a request since the last call and another node may be
+    /// able to serve that request.
     pub(crate) fn take_refusal(&self) -> Option<u16> {
         (self.has_refused.swap(false, Ordering::Relaxed) && self.has_others).then_some(self.shard)
     }
@@ -425,7 +429,8 @@ impl LinkTask {
         loop {
             match self.exchange.step() {
                 Ok(Got::Reply(Some(reply_to), answered)) => {
-                    // The node may be partitioned from the cluster, so the next route should come from another node.
+                    // A node that responds with `NotOwner` may be partitioned from the cluster, so the next route
+                    // lookup should go to another node.
                     if matches!(&answered.reply, Reply::Refused(it) if it.is(ErrorCode::NotOwner)) {
                         self.has_refused.store(true, Ordering::Relaxed);
                     }

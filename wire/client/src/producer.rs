@@ -1,8 +1,9 @@
 //! The producer, which fills batches. Its background task (`driver`) sends them and tracks their outcomes.
 //!
-//! A record costs the choice of its partition, one copy of its bytes into the columns of the open batch, about 30 ns to
-//! take the batch and put it back, and one relaxed load for the buffer limit. It needs no allocation and no message. A
-//! batch costs two messages to the task, and a yield so that the task can run on a single-threaded runtime.
+//! Sending a record costs the choice of its partition, one copy of its bytes into the columns of the open batch, and
+//! one relaxed atomic load for the buffer limit. Taking the open batch out of its slot and putting it back adds about
+//! 30 ns. A record needs no allocation and no message. A batch costs two messages to the task, and a yield so that the
+//! task can run on a single-threaded runtime.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -30,8 +31,9 @@ use crate::record::Record;
 use crate::session_token::SessionToken;
 use crate::slot::{OpenBatchBuilder, Slot};
 
-/// The maximum number of messages that one record can cause: two full batches (in its partition and in the one that it
-/// moves on to), the opening of the next batch, and the sealing of that batch if the task has already requested it.
+/// The maximum number of messages to the task that one record can cause. Two hand over full batches: one from the
+/// record's partition, and one from the partition that the record then moves to. The third announces the next open
+/// batch. The fourth hands over that batch, if the task has already requested it.
 const HANDOFFS_PER_RECORD: usize = 4;
 
 /// The state that a producer shares with its task.
@@ -70,10 +72,10 @@ impl ProducerShared {
 
 /// Sends records to one log, exactly once and in order within each partition.
 ///
-/// Every record gets exactly one outcome, which its [`Delivery`] reports individually and [`Producer::flush`] reports
-/// for all records. Batches are sent automatically, and `flush` waits for them. A producer that is dropped without a
-/// flush keeps delivering in the background while its runtime is running. It logs a warning, because the application
-/// can then no longer find out which records failed.
+/// Every record gets exactly one outcome. A [`Delivery`] reports the outcome of one record, and [`Producer::flush`]
+/// reports on all records. Batches are sent automatically, and `flush` waits for them. If a producer is dropped without
+/// a flush, it keeps delivering in the background while its runtime is running. It also logs a warning, because the
+/// application can no longer find out which records failed.
 ///
 /// A producer has a single owner. To send from several tasks, create several producers, which share the client's
 /// connections.
@@ -85,11 +87,12 @@ pub struct Producer {
     clock: Clock,
     /// The next ordinal of each partition.
     ordinals: Vec<Ordinal>,
-    /// The current partition for records that can go to any partition. It changes once its batch is sealed.
+    /// The current partition for records that can go to any partition. The producer switches to another partition once
+    /// this partition's batch is sealed.
     sticky: u32,
     /// Whether such a record has opened a batch in the `sticky` partition.
     stuck: bool,
-    /// The last `send` sealed a batch, and the background task has not had a turn since.
+    /// Whether the last `send` sealed a batch and the producer has not yet yielded to the background task.
     must_yield: bool,
     /// The total number of bytes charged to the buffer since the producer was created.
     charged: usize,
@@ -180,8 +183,9 @@ impl Producer {
         Ok(())
     }
 
-    /// Waits until a record fits. The yield for a sealed batch happens here, before the next record is accepted: a yield after
-    /// the push would let a cancelled `send` deliver its record.
+    /// Waits until there is room for a record. If the previous record sealed a batch, first yields to the task. The
+    /// yield must come before the next record is accepted. If it came afterwards, a `send` that is cancelled at the
+    /// yield would still deliver its record.
     async fn ready(&mut self) -> Result<(), ClientError> {
         if std::mem::take(&mut self.must_yield) {
             tokio::task::yield_now().await;
@@ -189,8 +193,8 @@ impl Producer {
         self.wait_for_room().await
     }
 
-    /// Adds a record like [`Producer::send_detached`], but never waits. When calling it in a loop on a single-threaded
-    /// runtime, yield periodically, or nothing is sent.
+    /// Adds a record like [`Producer::send_detached`], but never waits. If you call this method in a loop on a
+    /// single-threaded runtime, yield periodically. Otherwise the background task cannot run, and nothing is sent.
     ///
     /// # Errors
     /// Returns the errors of [`Producer::send`], or [`ClientError::BufferFull`] if the buffer is full.
@@ -273,8 +277,9 @@ impl Producer {
         self.partitions
     }
 
-    /// Returns a token for [`crate::ReadLevel::Session`]. It covers this producer's writes, in addition to the session
-    /// token of its client. Only acknowledged records are included, so call [`Producer::flush`] first.
+    /// Returns a token for [`crate::ReadLevel::Session`]. The token covers this producer's writes, and everything that
+    /// the session token of its client covers. Only acknowledged records are included, so call [`Producer::flush`]
+    /// first.
     #[must_use]
     pub fn token(&self) -> SessionToken {
         let mut token = self.token.clone();
@@ -433,7 +438,8 @@ impl Producer {
         })
     }
 
-    /// Puts a batch back into its slot, or hands it to the task if the task has requested it.
+    /// Puts a batch back into its slot. If the task has requested the batch in the meantime, hands the batch over
+    /// instead.
     fn put(&mut self, partition: u32, batch: Box<OpenBatchBuilder>, fresh: bool) {
         if fresh {
             let (ordinal, since) = (batch.ordinal, batch.opened);

@@ -49,9 +49,9 @@ pub(crate) struct RequestOptions {
 }
 
 impl Client {
-    /// Returns a client with a different acks setting. Records of its producers are acknowledged once the replicas
-    /// selected by `acks` have stored them, each at the durability set by [`crate::ProducerConfig::durability`]. The
-    /// new client shares this client's connections.
+    /// Returns a client with a different acks setting, which applies to the producers created from it. A record is
+    /// acknowledged once the replicas selected by `acks` have stored it, each at the durability set by
+    /// [`crate::ProducerConfig::durability`]. The new client shares this client's connections.
     ///
     /// ```no_run
     /// # use pyralog_client::{Acks, Client, ClientError, ProducerConfig};
@@ -85,9 +85,10 @@ impl Client {
         self.with_terms(RequestOptions { reads: level, ..self.terms().clone() })
     }
 
-    /// Returns a client with bounded reads: a consumer that stops [at the end](crate::Stop::AtEnd) reports a failure
-    /// for a partition that has been unavailable for [`request_timeout`](crate::ClientConfig::request_timeout). By
-    /// default a consumer retries forever. The new client shares this client's connections.
+    /// Returns a client whose reads are bounded in time. If a partition has been unavailable for
+    /// [`request_timeout`](crate::ClientConfig::request_timeout), a consumer that stops [at the
+    /// end](crate::Stop::AtEnd) reports a failure for it. By default a consumer retries forever. The new client shares
+    /// this client's connections.
     #[must_use]
     pub fn with_bounded_reads(&self) -> Self {
         self.with_terms(RequestOptions { has_bounded_reads: true, ..self.terms().clone() })
@@ -135,7 +136,8 @@ impl Client {
         }
     }
 
-    /// Returns the shard to read a partition from at this level: its owner or the nearest replica.
+    /// Returns the shard from which to read a partition at this read level: the partition's owner or the nearest
+    /// replica.
     pub(crate) async fn source(
         &self,
         log: &RoutedLog,
@@ -161,7 +163,8 @@ impl Client {
     /// Pings all replicas of a partition and returns the shard that responds first.
     async fn find_nearest(&self, log: &RoutedLog, partition: PartitionId) -> Option<u16> {
         let found = self.call_for_log(log, FindReplicas { log: log.route.id, partition }).await;
-        // An error indicates an older server, which also rejects the read and reports the reason.
+        // An error indicates an older server, and can be ignored here. Such a server also rejects the read itself and
+        // reports the reason.
         let Response::FindReplicas(found) = found.ok()?.response else { return None };
         let by = self.deadline("Ping", self.config().request_timeout);
         let ping = |shard| async move {
@@ -179,7 +182,8 @@ impl Client {
     }
 }
 
-/// A cache of the nearest replica of each partition that was read at a level that allows any replica.
+/// A cache of each partition's nearest replica. It covers only partitions that were read at a read level that allows
+/// any replica.
 #[derive(Debug, Default)]
 pub(crate) struct NearestReplicaCache(watch::Sender<BTreeMap<LogIdentity, NearestOfLog>>);
 

@@ -44,7 +44,8 @@ impl Reading {
         Self { hashes: true, ..self }
     }
 
-    /// Takes the batch hashes of the last response, for a [`crate::verifying::Verifier`]. Returns them only once.
+    /// Removes and returns the batch hashes of the last response, for a [`crate::verifying::Verifier`]. A second call
+    /// returns `None`.
     pub fn take_hashed(&mut self) -> Option<Answer> {
         self.hashed.take()
     }
@@ -61,15 +62,15 @@ impl Reading {
         self.cursor.offset()
     }
 
-    /// Returns the position to prefetch; see [`Cursor::ahead`]. Use the prefetched response only if it starts at
-    /// [`Reading::from`] when its turn comes, and discard it otherwise.
+    /// Returns the position to prefetch; see [`Cursor::ahead`]. When the next response is needed, use the prefetched
+    /// response only if it starts at [`Reading::from`]. Otherwise discard it.
     #[must_use]
     pub fn ahead(&self, fetched: &Fetched) -> Option<FetchFrom> {
         self.cursor.ahead(fetched)
     }
 
-    /// Returns the size limit for the next fetch, at most `bytes_max`. After a corrupt response it limits the fetch to
-    /// a single batch, so that a second failure affects only that batch and not its neighbors.
+    /// Returns the size limit for the next fetch, at most `bytes_max`. After a corrupt response, the fetch is limited
+    /// to a single batch, so that a second failure affects only that batch and not its neighbors.
     #[must_use]
     pub const fn bytes_max(&self, bytes_max: u32) -> u32 {
         if self.corrupt { 1 } else { bytes_max }
@@ -101,8 +102,8 @@ impl Reading {
         self.cursor.failed(rng)
     }
 
-    /// Decodes a successful response. It consumes the payload, so that only the batches hold the buffer and it can be
-    /// reused as soon as they are dropped.
+    /// Decodes a successful response. Takes ownership of the payload, so that only the decoded batches hold its buffer.
+    /// The buffer can then be reused as soon as the batches are dropped.
     fn fetched(
         &mut self,
         fetched: &Fetched,

@@ -9,9 +9,9 @@ use crate::error::ClientError;
 use crate::limits::TIMEOUT_MAX;
 
 impl Client {
-    /// Makes the server read every closed segment of a partition on its disk, and returns any corruption that it finds.
-    /// The scrub runs at the rate of the server's background work. The call waits for it for up to one day, regardless
-    /// of the request timeout.
+    /// Makes the server read every closed segment of a partition from disk, and returns any corruption that the server
+    /// finds. The scrub runs at the rate of the server's background work. The call waits up to one day for the scrub to
+    /// finish, regardless of the request timeout.
     ///
     /// # Errors
     /// Fails with [`ClientError::UnknownLog`] or [`ClientError::Partition`] if the log or the partition does not exist,

@@ -1,4 +1,5 @@
-//! Session tokens, which record a program's reads and writes of a log as text that another program can resume from.
+//! Session tokens. A token describes how far a program has read and written a log, as text that another program can
+//! resume from.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,8 +13,8 @@ use crate::error::ClientError;
 /// The offsets up to which a program has written and read each partition of one log. A reader that uses the token
 /// ([`crate::ReadLevel::Session`]) sees at least those records, regardless of which replica responds.
 ///
-/// The text form has about 20 characters plus a few per partition, at most 18 KiB in total, and uses only the
-/// characters `0-9a-f.`. It contains no secrets.
+/// The text form of a token has about 20 characters, plus a few per partition, and is at most 18 KiB long. It consists
+/// of lowercase hexadecimal digits and dots, and contains no secrets.
 ///
 /// ```
 /// use pyralog_client::SessionToken;
@@ -43,7 +44,7 @@ impl SessionToken {
         self.ends.get(partition.get() as usize).copied().unwrap_or_default()
     }
 
-    /// Records that the program has written or read all records of `partition` below `end`.
+    /// Updates the token to show that the program has written or read all records of `partition` below `end`.
     pub(crate) fn note(&mut self, partition: PartitionId, end: Offset) {
         let at = partition.get() as usize;
         if self.ends.len() <= at {

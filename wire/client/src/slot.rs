@@ -1,9 +1,9 @@
-//! The slot for a partition's open batch. The producer fills the batch, and its task takes the batch once it has
-//! lingered long enough.
+//! The slot for a partition's open batch. The producer fills the batch, and the producer's task takes it once the
+//! linger time has passed.
 //!
-//! The slot holds at most one batch. The producer takes the batch out to add a record and then puts it back, while the
-//! task takes it permanently. The batch is never shared, and neither side waits. If the task finds the slot empty
-//! because a record is being added, it leaves a request, and the producer hands over the batch when it has finished.
+//! The slot holds at most one batch. The producer takes the batch out to add a record, and then puts it back. The task
+//! takes the batch permanently. The batch is never shared, and neither side waits. If the task finds the slot empty
+//! because a record is being added, it leaves a request, and the producer hands over the batch after adding the record.
 //! Each record costs two uncontended compare-and-swaps and a fence, about 30 ns. Rejected alternatives: a channel of
 //! records (a handoff and a copy per record), and a lock.
 
@@ -70,8 +70,9 @@ impl Slot {
         if wanted { self.place.pop() } else { None }
     }
 
-    /// Takes the batch permanently. Called by the task. If the batch is in use, the producer hands it over later. A
-    /// batch newer than the requested one is also taken, and is then sent slightly early.
+    /// Takes the batch permanently. Called by the task. If the producer is using the batch, returns `None`, and the
+    /// producer hands the batch over later. If the slot holds a newer batch than the requested one, that batch is taken
+    /// and is sent slightly early.
     pub(crate) fn collect(&self, ordinal: Ordinal) -> Option<Box<OpenBatchBuilder>> {
         self.wanted.store(ordinal.next().0, Ordering::Relaxed);
         fence(Ordering::SeqCst);

@@ -41,8 +41,8 @@ impl Client {
     /// Creates a key-value space. Use [`Client::delete_log`] to delete it.
     ///
     /// # Errors
-    /// Fails if a log or space already has the name or the database number, or with a connection, timeout or server
-    /// error.
+    /// Fails if a log or key-value space already has the name, or if the database number is already in use. Connection
+    /// errors, timeouts and other server errors are also possible.
     pub async fn create_space(&self, create: CreateSpace) -> Result<SpaceInfo, ClientError> {
         let name = checked_log_name(&create.name)?;
         let config = create.config;
@@ -94,8 +94,8 @@ impl Client {
 
 /// A handle to one key-value space. Clones share their connections, and calls from several tasks run concurrently.
 ///
-/// Every method can fail with a connection, timeout or server error. It returns [`ClientError::Command`] if the space
-/// rejects the command, for example because the key has another type or the space is full.
+/// Every method can fail with a connection, timeout or server error. A method returns [`ClientError::Command`] if the
+/// key-value space rejects the command, for example because the key has another type or the space is full.
 #[derive(Clone, Debug)]
 pub struct Space {
     client: Client,

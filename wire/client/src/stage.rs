@@ -20,8 +20,8 @@ pub enum Stage<B> {
 }
 
 impl<B> Stage<B> {
-    /// Returns the bytes to send for a `Send` command from `dispatch`, whose stamp is `stamp`. `finish` encodes a batch
-    /// that is sent for the first time.
+    /// Returns the bytes to send for a `Send` command from `dispatch`. `stamp` is the stamp in that command. If the
+    /// batch is being sent for the first time, `finish` encodes it.
     ///
     /// # Panics
     /// Panics if a batch is sent for the first time without a stamp. The dispatcher never emits such a command.

@@ -1,9 +1,9 @@
 //! Reads the batches of one partition in their stored form, for tools that copy batches instead of processing records.
 //!
-//! A consumer decodes every batch and returns records. A backup, a mirror or an auditor needs the raw bytes, including
-//! control batches, and must be notified of all missing data. This reader therefore uses the consumer's position state
-//! machine ([`cursor`](crate::cursor)) and verifies checksums, but decodes no rows. It has one fetch in flight at a
-//! time, so it needs memory for only one response.
+//! A consumer decodes every batch and returns records. In contrast, a backup, a mirror or an auditor needs the raw
+//! bytes, including control batches, and must be notified of all missing data. This reader therefore uses the
+//! consumer's position state machine ([`cursor`](crate::cursor)) and verifies checksums, but decodes no rows. It has
+//! one fetch in flight at a time, so it needs memory for only one response.
 
 use std::sync::Arc;
 
@@ -151,8 +151,8 @@ impl StoredReader {
         self.keeps_encrypted = true;
     }
 
-    /// Allows any replica to serve later reads from the committed records that it has, even if the partition has no
-    /// leader.
+    /// Lets subsequent reads go to any replica, even if the partition has no leader. The replica returns the committed
+    /// records that it has.
     pub fn read_any_replica(&mut self) {
         self.level = ReadLevel::Eventual;
     }
@@ -213,7 +213,8 @@ impl StoredReader {
         }
     }
 
-    /// Validates a response and returns its result, or `None` if it arrived corrupt for the first time.
+    /// Validates a response and returns its result. Returns `None` if the response arrived corrupt for the first time,
+    /// in which case the fetch should be repeated.
     fn answered(
         &mut self,
         fetched: &Fetched,

@@ -130,8 +130,9 @@ impl Tls {
 
 impl Stream for TlsStream<BufReader<TcpStream>> {
     fn poll_read(&mut self, cx: &mut Context<'_>, space: &mut [u8]) -> Poll<io::Result<usize>> {
-        // A write completes before the socket has accepted its last TLS records. The connection's task always reads
-        // after it writes, so they are flushed here. If the flush fails, the read reports the error.
+        // Flush the pending TLS records, because a write can complete before the socket has accepted them. The
+        // connection's task always reads after it writes, so a flush here is sufficient. If the flush fails, the read
+        // reports the error.
         drop(Pin::new(&mut *self).poll_flush(cx));
         let mut space = ReadBuf::new(space);
         ready!(AsyncRead::poll_read(Pin::new(self), cx, &mut space)).map_err(explain)?;

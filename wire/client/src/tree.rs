@@ -1,5 +1,5 @@
-//! Requests for the checkpoints, proofs and nodes of a partition's Merkle tree. Signatures are verified when they are
-//! decoded. The caller must verify proofs against its own hashes.
+//! Requests for the checkpoints, proofs and nodes of a partition's Merkle tree. A checkpoint's signature is verified
+//! when the checkpoint is decoded. The caller must verify proofs against hashes that it has computed itself.
 
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_formats::merkle::{ConsistencyProof, InclusionProof, NODE_BYTES, Node};
@@ -97,8 +97,8 @@ impl Client {
             .map_err(|_| ClientError::Unexpected { expected: "a consistency proof" })
     }
 
-    /// Returns up to `count` nodes of a partition's Merkle tree, starting at node number `from_node`. Returns fewer at
-    /// the end of the newest checkpoint's tree.
+    /// Returns up to `count` nodes of a partition's Merkle tree, starting at node number `from_node`. Returns fewer
+    /// nodes if the tree of the newest checkpoint ends before that many.
     ///
     /// # Errors
     /// Fails like [`Client::checkpoint`].

@@ -8,13 +8,14 @@
 //! crc32c 1a2b3c4d
 //! ```
 //!
-//! The file stores the log's name, because a checkpoint contains only ids and the server chooses those. Without the
-//! name, a log that reappears with another id or from another cluster would have no history. Log names contain no
-//! spaces.
+//! The file stores each checkpoint under its log's name, because a checkpoint contains only ids, which the server
+//! chooses. Without the name, a log that reappears with another id or from another cluster would look like a new log
+//! without history. Log names contain no spaces.
 //!
 //! Lines that begin with `#` are comments. The checksum covers everything before its own line and detects accidental
-//! corruption. Anyone who can write the file can erase its history, so store it where the server cannot write. The file
-//! is replaced atomically, so a crash leaves either the old or the new version. Only one program may use it at a time.
+//! corruption. Anyone who can write the file can erase its history, so store it in a location that the server cannot
+//! write to. The file is replaced atomically, so a crash leaves either the old or the new version. Only one program may
+//! use the file at a time.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -224,8 +225,8 @@ impl TrustFileWriter {
     }
 }
 
-/// Saves all queued checkpoints with one write, because a consumer of a thousand partitions receives a thousand
-/// checkpoints per second.
+/// Runs the task that writes the trust file. It saves all queued checkpoints with one write, because a consumer of a
+/// thousand partitions receives a thousand checkpoints per second.
 async fn run_trust_file_writer(
     mut file: TrustFile,
     path: PathBuf,

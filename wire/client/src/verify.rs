@@ -80,8 +80,8 @@ impl Verification {
     /// Creates the verifier for one partition.
     ///
     /// # Errors
-    /// Returns `ClientError::TrustFile` if the stored checkpoint belongs to another log or cannot be trusted with these
-    /// keys.
+    /// Returns `ClientError::TrustFile` if the stored checkpoint belongs to another log or cannot be trusted with the
+    /// configured keys.
     pub(crate) fn partition(
         &self,
         client: &Client,
@@ -182,7 +182,8 @@ impl PartitionVerification {
         self.verifier.again();
     }
 
-    /// Saves the currently trusted checkpoint, before any record that depends on it is returned.
+    /// Saves the currently trusted checkpoint. Call this before returning any record that was verified against that
+    /// checkpoint.
     async fn save_checkpoint(&mut self) -> Result<(), ClientError> {
         let Some(last) = self.verifier.last().copied().filter(|last| self.kept != Some(*last))
         else {
@@ -257,7 +258,7 @@ impl PartitionVerification {
         }
     }
 
-    /// Reads the leaves of a window, which has at most as many leaves as a fetch response has batches.
+    /// Reads the Merkle leaves of a window of batches. A window has at most as many batches as one fetch response.
     async fn leaves(&self, window: Range<u64>) -> Result<Told, ClientError> {
         let (mut number, end) = (NodeId::leaf(window.start).number(), nodes_before(window.end));
         let (mut next, mut leaves) = (window.start, Vec::new());

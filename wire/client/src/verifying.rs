@@ -2,20 +2,22 @@
 //! checkpoint, and that each new checkpoint extends the previous one. It does no I/O: it returns the requests to send
 //! and consumes the responses.
 //!
-//! *Every*: the verifier represents the tree of all batches before the next one by its peaks. The first inclusion proof
-//! supplies them, because its left siblings are those peaks. The client then hashes each arriving batch and appends it
-//! to the peaks. The server only has to supply a consistency proof that the resulting tree is a prefix of the
-//! checkpoint's tree, once per response instead of once per batch. No data from the server is trusted, and a window of
-//! a thousand batches costs one request. Batches are withheld until a checkpoint covers them.
+//! *Every*: the verifier keeps the peaks (roots of the complete subtrees) of the Merkle tree over all batches before
+//! the read position. It gets the initial peaks from the first inclusion proof, whose left siblings are those peaks. It
+//! then hashes each arriving batch and appends the hash to that tree. The server only has to supply a consistency proof
+//! that the resulting tree is a prefix of the checkpoint's tree. One such proof covers a whole *window* of batches, so
+//! a response with a thousand batches costs one request. No data from the server is trusted. Batches are withheld until
+//! a checkpoint covers them.
 //!
-//! *Sampled*: one in N batches, selected by a secret, is checked with an inclusion proof after it was returned.
+//! *Sampled*: one in N batches is checked with an inclusion proof after it has been returned. A secret determines which
+//! batches are sampled.
 //!
-//! In both modes, the offsets of the batches must be contiguous, and the log must not end before a checkpoint that was
-//! trusted when the fetch was sent.
+//! In both modes, the offsets of the batches must be contiguous. The log must also reach at least the end offset of the
+//! checkpoint that was trusted when the fetch was sent.
 //!
-//! Rejected alternative: reading the window's leaves with `ReadTree` and comparing them one by one. The leaves would
-//! still have to be folded into the root, and the hashes of the received batches suffice for that. Leaves are requested
-//! only after a mismatch, to identify the affected batch.
+//! Rejected alternative: reading the window's leaves with `ReadTree` and comparing them one by one. The root would
+//! still have to be computed from those leaves, and it can be computed from the hashes of the received batches just as
+//! well. Leaves are requested only after a mismatch, to identify the affected batch.
 
 mod unverified;
 
@@ -90,8 +92,8 @@ pub enum Ask {
 /// The server's raw response to an `Ask`, not yet validated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// The encoded checkpoint, which is empty if there is none, and the reason why the tree has stopped growing, if it
-    /// has.
+    /// The encoded checkpoint, which is empty if there is none. If the tree has stopped growing, the second field gives
+    /// the reason.
     Checkpoint(Vec<u8>, Option<String>),
     /// The requested proof, still encoded.
     Proof(Vec<u8>),
@@ -155,7 +157,8 @@ struct MismatchedWindow {
 enum MismatchProof {
     /// An inclusion proof for the first leaf.
     Inclusion(InclusionProof, Offset),
-    /// A consistency proof for all leaves. It is empty if they are the last leaves of the tree.
+    /// A consistency proof that covers all leaves of the window. The proof is empty if the window ends at the end of
+    /// the tree.
     Consistency(ConsistencyProof),
 }
 
@@ -169,7 +172,8 @@ pub struct Verifier {
     due: VecDeque<Received>,
     /// The tree of all batches before the pending ones, once it is known.
     frontier: Option<Frontier>,
-    /// Whether the newest checkpoint has been requested since the start and since the last problem.
+    /// Whether the newest checkpoint has already been requested. This is `false` initially and is reset after each
+    /// problem.
     is_fresh: bool,
     /// Whether the newest checkpoint does not yet cover the pending batches.
     is_early: bool,
@@ -200,8 +204,8 @@ impl Verifier {
     }
 
     /// Sets the current time and the maximum checkpoint age. A log whose newest checkpoint is older than `age` is
-    /// rejected, because its latest records may be withheld. If the last trusted checkpoint is too old, the newest one
-    /// is requested.
+    /// rejected, because the server may be withholding its latest records. If the last trusted checkpoint is too old,
+    /// the verifier requests the newest checkpoint.
     pub fn refuse_older(&mut self, now: Timestamp, age: Duration) {
         self.bound = Some((now, age));
         if self.trust.last().is_some_and(|last| self.is_stale(last).is_some()) {
@@ -359,8 +363,8 @@ impl Verifier {
         self.trust.last().map(|last| last.checkpoint().tree())
     }
 
-    /// Appends the pending batches that `tree` covers to a copy of `before`. Returns the result and the number of
-    /// batches.
+    /// Appends the pending batches that `tree` covers to a copy of `before`. Returns the extended copy and the number
+    /// of appended batches.
     fn after(&self, before: &Frontier, tree: &Root) -> (Frontier, u64) {
         let room = tree.size.saturating_sub(before.size());
         let end = Offset::new(tree.node.records);
@@ -483,8 +487,8 @@ impl Verifier {
         }
     }
 
-    /// Diagnoses a mismatched window from its leaves. Reports the first batch that differs from the checkpoint's tree,
-    /// or else that the server's proof is invalid.
+    /// Diagnoses a mismatched window from its leaves. Reports the first batch that differs from the checkpoint's tree.
+    /// If there is no such batch, reports that the server's proof is invalid.
     fn diagnose_mismatch(&mut self, leaves: &[Node]) -> Failure {
         let (Some(suspect), Some(tree)) = (self.suspect.take(), self.tree()) else {
             return self.no_proof(ProofError::Root);
@@ -540,7 +544,7 @@ fn distrusted(stated: &Stated, distrust: Distrust) -> Failure {
     Failure { offsets, why: Unverified::Distrust(distrust) }
 }
 
-/// Checks that the batches start at the requested offset, are contiguous, and end where reading continues.
+/// Checks that the batches start at the requested offset, are contiguous, and end at the offset of the next fetch.
 fn check_contiguous(answer: &Answer) -> Result<(), Failure> {
     let mut expected = answer.asked;
     for (index, batch) in answer.batches.iter().enumerate() {

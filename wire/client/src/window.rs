@@ -2,13 +2,13 @@
 //!
 //! Exactly-once delivery depends on three rules, and the tests try to break each of them:
 //!
-//! 1. Batches get their *sequence numbers* (counted in records, per producer session) when they are first sent, in the
-//!    order in which they were filled. An attempt never overtakes an earlier batch. After any failure the window
-//!    *drains*: it waits until every in-flight attempt has a response or has lost its connection. It then resends all
-//!    unresolved batches in order, with identical bytes.
-//! 2. An attempt without a response taints its batch (`unknown`), because a dying connection may still deliver its
-//!    bytes to the server at any later time. Within the session this is harmless, because the server recognizes the
-//!    sequence number.
+//! 1. A batch gets its *sequence numbers* (counted in records, per producer session) when it is first sent. Batches are
+//!    first sent in the order in which they were filled, and an attempt never overtakes an earlier batch. After any
+//!    failure the window *drains*: it waits until every in-flight attempt has a response or has lost its connection. It
+//!    then resends all unresolved batches in order, with identical bytes.
+//! 2. An attempt without a response taints its batch (`unknown`), because a dying connection may still deliver the
+//!    batch to the server at any later time. Within the same producer session this is harmless, because the server
+//!    detects the duplicate by its sequence number.
 //! 3. A batch may therefore move to a new session (be *restamped*) only if it is not tainted. If the session is lost,
 //!    tainted batches fail with [`Failure::OutcomeUnknown`], and the others continue in a new session.
 //!
@@ -26,8 +26,8 @@ use pyralog_formats::ids::{PartitionId, SessionId};
 use crate::backoff::Backoff;
 use crate::dispatch::{Answer, Appended, Attempt, Command, Failure, Ordinal, Outcome, Refusal};
 
-/// A batch that cannot be sent stays open for at most the delivery timeout divided by this number. Its records then
-/// have nearly the same age, so they can time out together without failing a recent record.
+/// While a batch cannot be sent, it stays open for at most the delivery timeout divided by this number. Its records
+/// therefore have nearly the same age, so the whole batch can time out without failing a recently added record.
 const OPEN_SHARE: u32 = 16;
 
 /// The producer settings that apply to its windows.
@@ -129,8 +129,8 @@ struct OpenBatch {
 pub(crate) struct Window {
     partition: PartitionId,
     entries: VecDeque<Entry>,
-    /// Batches that arrived before an earlier one. This can happen because the task collects some batches and the
-    /// producer hands over others.
+    /// Sealed batches that arrived out of order, before a batch with a lower ordinal. This can happen because batches
+    /// arrive in two ways: the task collects some, and the producer hands over others.
     early: BTreeMap<Ordinal, Sealed>,
     next_ordinal: Ordinal,
     open: Option<OpenBatch>,
@@ -260,8 +260,8 @@ impl Window {
                 stale = true;
                 self.schedule_resend(Duration::ZERO);
             }
-            // If an earlier batch was unresolved, both errors can result from ordering: the server may not have
-            // received the start of the session yet.
+            // If an earlier batch was unresolved when this attempt was sent, reordering can explain both errors, so the
+            // producer session is kept. The server may not have received the session's first batch yet.
             Refusal::Gap { .. } | Refusal::SessionLost => {
                 self.renew |= led;
                 self.schedule_resend(Duration::ZERO);
@@ -374,7 +374,8 @@ impl Window {
         if std::mem::take(&mut self.renew) {
             self.begin_session(cx);
         }
-        // A first failure that requires no delay is caused by ordering, so retry it immediately.
+        // If this is the first failure and no response has requested a delay, the cause was reordering, so the retry is
+        // immediate.
         let wanted = self.delay.take();
         let grown = cx.policy.backoff.delay(self.failures, cx.rng);
         let first = wanted
@@ -383,7 +384,8 @@ impl Window {
         self.phase = Phase::Paused { until: cx.now + grown.max(first) };
     }
 
-    /// Starts a new producer session by rule 3: tainted batches fail, and the others lose their sequence numbers.
+    /// Starts a new producer session, following rule 3 in the module documentation. Tainted batches fail, and the other
+    /// batches lose their sequence numbers.
     fn begin_session(&mut self, cx: &mut Context<'_>) {
         assert_eq!(self.in_flight, 0, "a session ends only when nothing is in flight");
         self.session = session_id(cx.rng);
@@ -469,8 +471,8 @@ impl Window {
             Phase::Flowing | Phase::Draining => None,
         };
         let linger = self.open.filter(|open| !open.collecting).map(|open| {
-            // If the linger time has passed, something else is blocking the batch, and an event will signal when that
-            // changes.
+            // If the linger time has already passed, something else is blocking the batch, and an event will signal
+            // when it is unblocked. The timer then only enforces the maximum time that a batch stays open.
             let lingered = open.since + policy.linger;
             if lingered > now { lingered } else { open.since + policy.open_max() }
         });

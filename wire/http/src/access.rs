@@ -1,7 +1,7 @@
 //! Prevents web pages of other sites from accessing records. Authentication is handled in `guard`.
 //!
-//! Any web page can make a browser send requests, including to the host that the browser runs on. Three checks block
-//! pages of other sites, while programs such as `curl` pass them by default:
+//! Any web page can make a browser send requests, even to the host that the browser runs on. Three checks block such
+//! requests from pages of other sites. Programs such as `curl` pass the checks by default:
 //!
 //! | header | must be | attack that the check prevents |
 //! |---|---|---|
@@ -30,8 +30,8 @@ pub struct HttpConfig {
 }
 
 impl HttpConfig {
-    /// Returns whether records are served without accounts and TLS. That is always the case on a loopback address, and
-    /// otherwise only with `insecure`.
+    /// Returns whether records may be served without accounts and TLS. This is always allowed on a loopback address. On
+    /// other addresses it requires `insecure`.
     #[must_use]
     pub fn serves_records(&self) -> bool {
         self.insecure || self.address.ip().is_loopback()
@@ -148,7 +148,7 @@ mod tests {
         }
         assert_eq!(local(&[]).as_deref(), Some("UnknownHost"));
         let host = ("host", "localhost:7480");
-        // These origins are another site, other ports of this host, and a local file or sandboxed frame.
+        // These origins stand for another site, for other ports of this host, and for a local file or sandboxed frame.
         for origin in ["https://evil.example", "http://localhost:3000", "http://localhost", "null"]
         {
             assert_eq!(
@@ -175,8 +175,8 @@ mod tests {
         };
         assert!(checked(Some("application/x-ndjson")));
         assert!(checked(Some("Application/JSON; charset=utf-8")));
-        // A page can send these content types to any site without a preflight request. The last one is also curl's
-        // default.
+        // A page can send these content types to any site without a preflight request. The last type is also the
+        // default of `curl`.
         for kind in
             ["text/plain", "multipart/form-data; boundary=x", "application/x-www-form-urlencoded"]
         {

@@ -50,15 +50,16 @@ fn parse_media_range(range: &str) -> Option<(f32, Format)> {
     Some((quality, format))
 }
 
-/// Converts `OpenMetrics` text to the Prometheus text format. Sample lines are identical in both. The Prometheus format
-/// uses a counter's full name in comments, has no units and no end marker, writes `untyped` for `unknown`, and does not
-/// escape quotes in help texts.
+/// Converts `OpenMetrics` text to the Prometheus text format. Sample lines are identical in both formats. The
+/// Prometheus format differs in four ways: its comments use a counter's full name, it has no units and no end marker,
+/// it writes `untyped` for `unknown`, and it does not escape quotes in help texts.
 pub(crate) fn prometheus_text(openmetrics: &str) -> String {
     let mut text = String::with_capacity(openmetrics.len());
     let mut help = None;
     for line in openmetrics.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
-            // The `HELP` line precedes the `TYPE` line, which determines the metric's name, so keep it until then.
+            // The metric's name depends on its type, but the `HELP` line precedes the `TYPE` line. Buffer the help text
+            // until the `TYPE` line is read.
             help = rest.split_once(' ');
         } else if let Some((name, kind)) =
             line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' '))

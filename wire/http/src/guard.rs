@@ -1,7 +1,7 @@
 //! The middleware that authenticates every request and decides whether this listener serves the client.
 //!
-//! A handler gets a [`Service`] that acts for the client, so the server authorizes each call against the client's
-//! account. Once accounts exist, every path requires a login unless it is listed here as open.
+//! A handler gets a [`Service`] that acts on behalf of the client, so the server authorizes each call against the
+//! client's account. Once accounts exist, every path requires a login unless this module lists it as open.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::records::{RecordsContext, ask};
 use crate::refusal::Refusal;
 use crate::tls::Peer;
 
-/// Checks access to the requested path, then runs its handler. `records` has the server's own rights.
+/// Checks access to the requested path, then runs its handler. `records` is the context with the server's own rights.
 pub(crate) async fn guard(
     State((records, config)): State<(Arc<RecordsContext>, Arc<HttpConfig>)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -68,8 +68,8 @@ pub(crate) async fn guard(
     Ok(next.run(request).await)
 }
 
-/// Returns the user name and password from the `Authorization` header: `Basic`, or `Bearer` with a token. Any other
-/// value yields empty credentials, which match no account.
+/// Returns the user name and password from the `Authorization` header, which may use `Basic` credentials or a `Bearer`
+/// token. Any other header value yields empty credentials, which match no account.
 #[must_use]
 pub fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().unwrap_or_default();

@@ -1,8 +1,8 @@
 //! Parses a line of newline-delimited JSON into a record. The key is a field of the document, and is extracted without
 //! deserializing the document.
 //!
-//! A parser validates the document. The key is then sliced from the raw text, because a parser rounds a long number to
-//! the nearest floating-point value, which could give two customers the same key.
+//! A JSON parser validates the document, but the key is then sliced from the raw text. The parser would round a long
+//! number to the nearest floating-point value, which could give two customers the same key.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -52,7 +52,8 @@ impl fmt::Display for KeyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotJson(error) => {
-                // The parser sees only one line, so its line number is always 1. The caller adds the real one.
+                // Remove the line number from the error. The parser sees only one line, so it always reports line 1,
+                // and the caller adds the real line number.
                 let problem = error.to_string().replace(" at line 1 column ", " at column ");
                 write!(f, "not a JSON document: {problem}")?;
                 if error.is_eof() {
@@ -140,8 +141,8 @@ fn validate_json(document: &[u8]) -> Result<(), KeyError> {
     reader.end().map_err(KeyError::NotJson)
 }
 
-/// Returns the raw text of the value at `path` in a valid document. If several field names match, the shortest wins, so
-/// nested objects take precedence over names that contain dots.
+/// Returns the raw text of the value at `path` in a valid document. If the path matches in several ways, the match with
+/// the shortest field name wins. Nested objects therefore take precedence over field names that contain dots.
 fn find_field_value<'d>(document: &'d [u8], path: &[u8]) -> Option<&'d [u8]> {
     let mut found: Option<(usize, &[u8])> = None;
     let mut rest = document.trim_ascii_start().strip_prefix(b"{")?;

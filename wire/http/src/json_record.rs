@@ -1,4 +1,4 @@
-//! The one-line JSON format of a record, which `consume` and the HTTP listener write and `produce` reads back.
+//! The one-line JSON format of a record. `consume` and the HTTP listener write this format, and `produce` reads it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -77,7 +77,7 @@ pub fn write_record(record: &OutRecord<'_>, json: JsonValue, out: &mut Vec<u8>) 
 /// A record parsed from a line that [`write_record`] wrote with [`JsonValue::Text`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InRecord {
-    /// The create time in microseconds since the Unix epoch, if the line has one.
+    /// The create timestamp in microseconds since the Unix epoch, if the line has one.
     pub time_us: Option<i64>,
     /// The key, if the record has one.
     pub key: Option<Vec<u8>>,
@@ -89,11 +89,12 @@ pub struct InRecord {
 
 type Object = serde_json::Map<String, Value>;
 
-/// Parses a line written by [`write_record`]. Ignores the partition, offset and id, because the log assigns its own.
+/// Parses a line written by [`write_record`]. Ignores the partition, offset and id in the line, because the log assigns
+/// new ones.
 ///
 /// # Errors
-/// Fails if the line has any other format. An unknown field or a missing `value` field is an error, so that unrelated
-/// JSON is never taken for a tombstone.
+/// Fails if the line is not in the format of `write_record`. An unknown field or a missing `value` field is an
+/// error, so that unrelated JSON is never mistaken for a tombstone.
 pub fn read_record(line: &[u8]) -> Result<InRecord, String> {
     let mut object: Object = serde_json::from_slice(line).map_err(|error| error.to_string())?;
     if !object.contains_key("value") && !object.contains_key("value_base64") {
@@ -101,9 +102,9 @@ pub fn read_record(line: &[u8]) -> Result<InRecord, String> {
     }
     let time_us = match object.remove("time") {
         None | Some(Value::Null) => None,
-        Some(time) => {
-            Some(time.as_str().and_then(from_rfc3339).ok_or("`time` is not an RFC 3339 time")?)
-        }
+        Some(time) => Some(
+            time.as_str().and_then(from_rfc3339).ok_or("`time` is not an RFC 3339 timestamp")?,
+        ),
     };
     let headers: Vec<Object> = match object.remove("headers") {
         None | Some(Value::Null) => Vec::new(),

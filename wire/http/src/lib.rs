@@ -1,9 +1,10 @@
 //! The HTTP listener, which serves the node's metrics, health, status and records.
 //!
 //! The listener runs axum on a small Tokio runtime in one ordinary thread, separate from the cores. Node information
-//! comes from an [`AdminSource`], which the server implements by sending messages to its cores, with a deadline. A
-//! stuck core therefore delays `/metrics` or makes it return `503`, and each scrape costs a core one snapshot and never
-//! a lock. Record requests go through the [`Service`](pyralog_wire::Service), like those of other clients.
+//! comes from an [`AdminSource`]. The server implements that trait by sending messages to its cores and waiting until a
+//! deadline. A stuck core therefore delays `/metrics` or makes it return `503`. For each scrape, a core takes one
+//! snapshot and no lock. Record requests go through the [`Service`](pyralog_wire::Service), like those of other
+//! clients.
 //!
 //! | path | response |
 //! |---|---|

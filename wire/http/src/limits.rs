@@ -8,8 +8,9 @@ declare_limits! {
     /// All limits, in the order in which they are printed.
     list LISTED;
 
-    /// Maximum number of connections served at once. Two Prometheus servers, a probe and a few users need fewer than
-    /// ten; a hundred more would indicate a leak in a client. Further connections wait in the kernel's backlog.
+    /// Maximum number of connections served at once. Two Prometheus servers, a health probe and a few users need fewer
+    /// than ten connections; a hundred more would indicate a connection leak in a client. Further connections wait in
+    /// the kernel's backlog.
     pub const CONNECTIONS_MAX: usize = 64, "connections";
 
     /// Idle time after which a connection is closed. It is twice the usual scrape interval of 15 s, so that keep-alive
@@ -35,8 +36,8 @@ declare_limits! {
     /// metrics and health checks.
     pub const RECORD_CALLS_MAX: usize = CONNECTIONS_MAX / 2, "requests";
 
-    /// Maximum number of request body lines that are appended together. A response that itemizes the failed lines needs
-    /// 200 KB.
+    /// Maximum number of request body lines that are appended together. With this many lines, a response that lists the
+    /// failed lines takes 200 KB.
     pub const APPEND_LINES_MAX: usize = 16 << 10, "lines";
 
     /// Maximum time that lines of a slow request body are buffered before they are appended.
@@ -48,11 +49,12 @@ declare_limits! {
     /// Maximum time spent draining the body of a rejected request, so that the client can read the error response.
     pub const REFUSED_BODY_MAX: Duration = Duration::from_secs(10), "ms";
 
-    /// Size at which a response with records ends. It amounts to a few milliseconds of work, after which metrics
-    /// requests can run.
+    /// Size at which a response stops adding records. Building such a response takes a few milliseconds, after which
+    /// metrics requests can run.
     pub const ANSWER_BYTES: usize = 1 << 20, "bytes";
 
-    /// Maximum time that a request waits for new records. Proxies and [`IDLE_MAX`] close an idle connection after 30 s.
+    /// Maximum time that a request waits for new records. It is below the 30 s after which proxies and [`IDLE_MAX`]
+    /// close an idle connection.
     pub const WAIT_MAX: Duration = Duration::from_secs(20), "ms";
 
     /// Maximum number of partitions that one request may wait on. Each partition needs its own fetch call.

@@ -48,8 +48,8 @@ macro_rules! ask {
 }
 pub(crate) use ask;
 
-/// The service and rights that a request runs with: either the server's own or a client's. Handlers get the client's as
-/// a request extension.
+/// The service and the rights with which a request runs. The rights are either the server's own or a client's. Handlers
+/// receive the client's context as a request extension.
 pub(crate) struct RecordsContext {
     pub(crate) service: Arc<dyn Service>,
     pub(crate) rights: Rights,
@@ -106,7 +106,7 @@ impl RecordsContext {
     }
 }
 
-/// Builds the routes for records and the schema registry. `own` has the server's own rights.
+/// Builds the routes for records and the schema registry. `own` is the context with the server's own rights.
 pub(crate) fn router(own: Arc<RecordsContext>) -> Router {
     Router::new()
         .route("/logs", get(list))

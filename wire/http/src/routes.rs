@@ -22,7 +22,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// The error for unresponsive cores. Its one-line message says which cores and why.
+/// The error that is returned when cores are unresponsive. Its one-line message names the cores and the cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unavailable(pub String);
 
@@ -125,8 +125,8 @@ async fn status<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     answer(JSON, with_core_timeout(source.status()).await)
 }
 
-/// Applies a fallback timeout. The source should enforce its own deadline, but requests must not pile up if it does
-/// not.
+/// Applies a fallback timeout to a call to the `AdminSource`. The source should enforce its own deadline, but requests
+/// must not pile up if it does not.
 async fn with_core_timeout<T>(answer: impl Future<Output = T>) -> Result<T, Unavailable> {
     tokio::time::timeout(ANSWER_MAX, answer).await.map_err(|_elapsed| {
         Unavailable(format!("the cores did not respond within {} s", ANSWER_MAX.as_secs()))

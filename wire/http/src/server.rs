@@ -145,7 +145,8 @@ async fn serve(
     let routes = routes.into_make_service_with_connect_info::<Peer>();
     let (drain, draining) = oneshot::channel::<()>();
     let serving = axum::serve(listener, routes).with_graceful_shutdown(async {
-        // A dropped sender also means stop. If `drain` has no receiver, the code below has already returned.
+        // Both results can be ignored. If the sender of `stopped` was dropped, that is also a request to stop. If
+        // `drain` has no receiver, the enclosing function has already returned.
         stopped.await.ok();
         drain.send(()).ok();
     });

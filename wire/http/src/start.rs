@@ -17,7 +17,7 @@ pub enum Start {
     Latest,
     /// The record at this offset, in each partition.
     Offset(u64),
-    /// The first record of each partition that was created at or after this time.
+    /// In each partition, the first record that was created at or after this time.
     Time(Moment),
     /// The newest `N` records of the log, counted across all partitions.
     Last(u64),

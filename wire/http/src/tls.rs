@@ -138,7 +138,7 @@ impl Connected<IncomingStream<'_, Listener>> for Peer {
     }
 }
 
-/// Rejects plaintext requests from other hosts once there is a certificate, except for health probes. This is
+/// Once the server has a certificate, rejects plaintext requests from other hosts, except for health probes. This is
 /// middleware for `axum::middleware::from_fn_with_state`.
 ///
 /// # Errors

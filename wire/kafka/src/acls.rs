@@ -1,8 +1,8 @@
 //! Maps Kafka access control lists (ACLs) to Pyralog grants.
 //!
-//! An ACL never becomes a grant that allows more than the ACL does. ACLs without a matching grant are rejected. The
-//! exceptions are the extra ACLs that `kafka-acls --producer` and `--consumer` send: they are accepted alongside a
-//! grant on the same resource, and have no effect.
+//! An ACL is never translated into a grant that allows more than the ACL does. An ACL that has no equivalent grant is
+//! rejected. The only exceptions are the extra ACLs that `kafka-acls --producer` and `--consumer` send. These are
+//! accepted if they accompany a grant on the same resource, and have no effect.
 
 use std::collections::BTreeMap;
 
@@ -210,7 +210,8 @@ impl Broker {
 
     /// Revokes the grants that match a filter.
     async fn revoke(&self, filter: &AclFilter) -> Result<Vec<DeleteAclsMatchingAcl>, Refusal> {
-        // Non-administrators see only their own grants, and would wrongly get an empty result.
+        // Require admin rights. Other accounts see only their own grants, so they would get a misleading empty result
+        // instead of an error.
         self.require(Admin, Scope::Server, "")?;
         let mut revoked = Vec::new();
         for (acl, held) in self.acls().await?.into_iter().filter(|it| filter.selects(&it.0)) {
@@ -254,7 +255,8 @@ pub(crate) async fn describe(broker: Broker, filter: AclFilter) -> DescribeAclsR
 
 /// Handles `CreateAcls` by creating grants.
 pub(crate) async fn create(broker: Broker, request: CreateAclsRequest) -> CreateAclsResponse {
-    // `mains` holds the result for each ACL, by principal and resource. It includes the existing ACLs, because tools do
+    // `mains` maps each principal and resource to the ACLs that have an equivalent grant, each with its result. An
+    // extra ACL gets the result of the ACL that it accompanies. The map includes the existing ACLs, because tools do
     // not resend them.
     let key = |acl: &Acl| (acl.principal.clone(), acl.resource_name.clone());
     let mut mains: BTreeMap<_, Vec<_>> = BTreeMap::new();

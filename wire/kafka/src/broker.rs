@@ -1,8 +1,8 @@
 //! Dispatches the requests of a Kafka connection to their handlers.
 //!
-//! A topic is the log of the same name. Each node is a broker, or each core is one if the cores have their own ports. A
-//! broker directs clients to the node that leads a partition. The [`Service`](pyralog_wire::service) forwards requests
-//! for another core, and requests for a node that clients cannot reach.
+//! A topic is the log of the same name. Each node is one broker. If the cores have their own ports, each core is a
+//! broker instead. A broker directs clients to the node that leads a partition. The [`Service`](pyralog_wire::service)
+//! forwards a request if it is meant for another core, or for a node that clients cannot reach.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -136,9 +136,9 @@ impl Broker {
         }
     }
 
-    /// Starts handling a request. `frame` has no length prefix. When this resolves, the core has accepted any records
-    /// to append, so the records of the next request are ordered after them. An authentication step is also complete by
-    /// then.
+    /// Starts handling a request. `frame` has no length prefix. By the time the returned future resolves, the core has
+    /// accepted any records that the request appends, so the records of the next request are ordered after them. If the
+    /// request is an authentication step, that step is also complete.
     ///
     /// # Errors
     /// Fails if the frame is malformed or unsupported. The caller must then close the connection.
@@ -275,8 +275,8 @@ impl Broker {
         self.host.ask(request, payload).await
     }
 
-    /// Retries `attempt` for two seconds while the server is busy, as it is just after a log is created. `code` returns
-    /// the Kafka error code of an error.
+    /// Retries `attempt` for up to two seconds while the server is busy, which happens for example just after a log is
+    /// created. `code` extracts the Kafka error code from an error.
     pub(crate) async fn retry_while_busy<T, E>(
         &self,
         attempt: impl AsyncFn() -> Result<T, E>,

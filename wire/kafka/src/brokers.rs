@@ -123,13 +123,14 @@ impl Broker {
         }
     }
 
-    /// Returns whether another broker leads the partition. Clients merge the lists from all brokers, and would count an
-    /// entry twice if two brokers reported it.
+    /// Returns whether another broker leads the partition. If so, this broker must leave the entry out of list
+    /// responses, because clients merge the lists from all brokers and would count the entry twice.
     fn is_led_by_other_broker(&self, log: LogId, partition: PartitionId) -> bool {
         self.core.locate(log, partition) != LeaderLocation::ThisBroker
     }
 
-    /// Responds with `list`, a list of groups or transactions, or with `none` if another broker is their coordinator.
+    /// Responds with `list`, which lists groups or transactions, if this broker is their coordinator. If another broker
+    /// is the coordinator, responds with `none`.
     pub(crate) fn if_coordinator(&self, list: Pending, none: Vec<u8>) -> Pending {
         let broker = self.clone();
         Box::pin(async move {

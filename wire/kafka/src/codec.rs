@@ -1,7 +1,7 @@
 //! Declares Kafka messages in the [field encoding](pyralog_wire::fields).
 //!
-//! The `kafka-protocol` crate is not used, because it preallocates as many elements as a length field claims. Twenty
-//! bytes from an untrusted client could crash the server. The tests use that crate as the peer.
+//! The `kafka-protocol` crate is not used, because it preallocates as many elements as a length field claims. With that
+//! crate, twenty bytes from an untrusted client could crash the server. The tests use the crate as the peer.
 
 pub(crate) use pyralog_wire::fields::{
     COPY_BYTES_MAX, Field, Malformed, Nullable, Pieces, Reader, Writer,

@@ -1,7 +1,8 @@
 //! Maps Kafka topic configs to the settings of logs.
 //!
-//! One table is used to create, alter and describe topics. Some settings are fixed for all topics. They are reported
-//! with their actual value, and any other value is rejected, because a setting without effect would mislead users.
+//! A single table of settings is used to create, alter and describe topics. Some settings have a fixed value for all
+//! topics. Such a setting is reported with that value, and an attempt to set another value is rejected, because a
+//! setting without effect would mislead users.
 
 use std::collections::BTreeSet;
 
@@ -205,7 +206,8 @@ pub(crate) fn changes<'a>(
 }
 
 /// Converts the configs of a topic in another Kafka cluster into log settings, and also returns the unsupported
-/// configs. Values inherited from that cluster's broker defaults are used only for retention and the cleanup policy.
+/// configs. A value that the topic inherits from its brokers' defaults is ignored, unless it concerns retention or the
+/// cleanup policy.
 #[must_use]
 pub fn import_topic_configs(settings: &[source::Setting]) -> (LogChanges, Vec<&source::Setting>) {
     let stays = |name: &str| matches!(name, "cleanup.policy" | "retention.ms" | "retention.bytes");

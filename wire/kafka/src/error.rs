@@ -136,8 +136,8 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
         Some(ErrorCode::OffsetOutOfRange) => OFFSET_OUT_OF_RANGE,
         Some(ErrorCode::InvalidBatch | ErrorCode::DataDamaged) => CORRUPT_MESSAGE,
         Some(ErrorCode::UnknownLog | ErrorCode::UnknownPartition) => UNKNOWN_TOPIC_OR_PARTITION,
-        // A client whose login session has ended retries, is disconnected, and gets the real error when it
-        // authenticates again.
+        // `LoginRequired` means that the client's login session has ended. `NOT_LEADER` makes the client retry. It is
+        // then disconnected, and gets the real error when it authenticates again.
         Some(ErrorCode::NotOwner | ErrorCode::ShuttingDown | ErrorCode::LoginRequired) => {
             NOT_LEADER
         }
@@ -158,8 +158,8 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
     }
 }
 
-/// Returns the code for a failed append. librdkafka reports the records as possibly persisted after [`REQUEST_TIMED_OUT`], and as not
-/// persisted after the other codes.
+/// Returns the Kafka error code for a failed append. The choice matters for librdkafka: after [`REQUEST_TIMED_OUT`] it
+/// reports the records as possibly persisted, and after any other code as not persisted.
 pub(crate) fn of_append(error: &ErrorReply) -> i16 {
     match error.code() {
         Some(ErrorCode::Busy) => NOT_ENOUGH_REPLICAS,
@@ -185,12 +185,14 @@ pub(crate) fn is_retried(code: i16) -> bool {
     )
 }
 
-/// Returns the code for a failed read of a partition. Java's consumer throws on a fetch that fails with [`REQUEST_TIMED_OUT`].
+/// Returns the Kafka error code for a failed read of a partition. Transient errors become `NOT_LEADER`, because the
+/// Java consumer throws an exception if a fetch fails with [`REQUEST_TIMED_OUT`].
 pub(crate) fn of_read(error: &ErrorReply) -> i16 {
     if is_transient(error) { NOT_LEADER } else { of(error) }
 }
 
-/// Returns the code for a failed request to a coordinator. Clients then look up the coordinator and retry.
+/// Returns the Kafka error code for a failed request to a coordinator. Transient errors become
+/// `COORDINATOR_NOT_AVAILABLE`, which makes clients look up the coordinator and retry.
 pub(crate) fn of_coordinator(error: &ErrorReply) -> i16 {
     if is_transient(error) { COORDINATOR_NOT_AVAILABLE } else { of(error) }
 }

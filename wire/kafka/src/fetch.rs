@@ -1,7 +1,7 @@
 //! The `Fetch` API.
 //!
-//! All partitions are first read concurrently, without waiting. If they return less than the client's minimum, they are
-//! read again with a wait, which ends when the first partition has new records.
+//! All partitions are first read concurrently, without waiting. If they return fewer bytes than the client's minimum,
+//! they are read again. The second read waits until any partition has new records.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -71,8 +71,9 @@ pub(crate) async fn fetch(broker: Broker, request: FetchRequest) -> FetchRespons
         total >= enough || has_failed
     };
     let mut is_enough = enough == 0 || wanted.is_empty();
-    // Each partition returns at least one whole batch, so the shares alone do not bound the response. Clients put the
-    // skipped partitions first in their next fetch.
+    // Each partition returns at least one whole batch, so the per-partition byte limits alone do not bound the
+    // response. Once the total reaches `ANSWER_BYTES_MAX`, skip the remaining partitions. Clients put the skipped
+    // partitions first in their next fetch.
     let read_bytes = Cell::new(0);
     let mut reading = stream::iter(wanted.iter().copied())
         .map(|wanted| {
@@ -148,8 +149,8 @@ async fn try_read(
                 tracing::debug!(%refused, "a Kafka fetch failed");
                 return Err(code);
             }
-            // The consumer resets its offset after this code, so a deposed leader that lacks the records must not send
-            // it.
+            // `OFFSET_OUT_OF_RANGE` makes the consumer reset its offset, so a deposed leader that merely lacks the
+            // records must not send that code. Confirm the range with a linearizable read first.
             let level = ReadLevel::Linearizable;
             let find = FindOffset { log, partition, at: FetchFrom::Latest, level };
             let (found, _) = ask!(broker, FindOffset, find).map_err(|it| error::of_read(&it))?;

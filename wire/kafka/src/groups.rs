@@ -63,11 +63,12 @@ pub(crate) async fn find(
 }
 
 impl Broker {
-    /// Returns the broker that coordinates groups and transactions, or any available broker if an election takes too
-    /// long.
+    /// Returns the broker that coordinates groups and transactions. If the election of a coordinator takes too long,
+    /// falls back to any available broker.
     ///
-    /// librdkafka retries after `NOT_COORDINATOR` from that fallback broker. If `FindCoordinator` itself fails,
-    /// librdkafka's `send_offsets_to_transaction` blocks until some connection changes its state.
+    /// The fallback exists for librdkafka, which retries when the fallback broker responds with `NOT_COORDINATOR`. If
+    /// `FindCoordinator` failed instead, librdkafka's `send_offsets_to_transaction` would block until some connection
+    /// changed its state.
     async fn coordinator(&self) -> Option<BrokerInfo> {
         let leader = async || {
             let log = self.host.offsets_log().await.map_err(|_refused| error::UNKNOWN)?;
@@ -180,8 +181,9 @@ fn response_partition(committed: Committed, partition_index: i32) -> OffsetFetch
 
 /// Responds to `OffsetFetch`, or closes the connection if the offsets are temporarily unavailable.
 ///
-/// librdkafka retries this request after a lost connection, but not after `COORDINATOR_NOT_AVAILABLE`. Its consumer
-/// would then stay in the group and never read its partitions.
+/// If the coordinator is unavailable, the connection is closed instead of sending `COORDINATOR_NOT_AVAILABLE`.
+/// librdkafka retries this request after a lost connection, but not after that error code. Its consumer would stay in
+/// the group and never read its partitions.
 pub(crate) async fn fetch_offsets(
     broker: Broker,
     head: RequestHead,
@@ -203,7 +205,8 @@ async fn positions(
     frame: Bytes,
 ) -> OffsetFetchResponse {
     let mut answer = OffsetFetchResponse::default();
-    // This check must come first, so that offsets committed in the meantime are included in the response.
+    // Check for pending transactional offsets before reading the committed offsets. A transaction that commits between
+    // the two steps then has its offsets included in the response.
     let is_member = request.groups.iter().any(|group| group.member_id.is_some());
     let (is_pending, refused) = if request.require_stable || is_member {
         broker.check_positions(frame).await
@@ -247,8 +250,8 @@ async fn positions(
         });
     }
     if is_pending {
-        // A member that started at these offsets would reread records whose offsets a pending transaction is about to
-        // commit.
+        // A pending transaction is about to commit newer offsets. A member that started at the current offsets would
+        // reread records that the transaction has already consumed.
         let topics = answer.groups.iter_mut().flat_map(|group| &mut group.topics);
         for topic in topics.chain(&mut answer.topics) {
             for partition in &mut topic.partitions {

@@ -1,12 +1,12 @@
 //! Authorizes the Kafka requests of accounts with limited rights.
 //!
-//! A connection calls the core on behalf of its client, and the core authorizes operations on logs. The core lets only
-//! admins call the coordinator or read the offsets log. Group and transaction requests are therefore authorized here,
-//! and only an authorized request may perform those two operations with the server's rights. A request type that
-//! [`authorize_request`] does not list closes the connection.
+//! A connection calls the core on behalf of its client, and the core authorizes operations on logs. However, the core
+//! lets only admins call the coordinator or read the offsets log. This module therefore authorizes group and
+//! transaction requests itself. An authorized request then calls the coordinator and reads the offsets log with the
+//! server's rights. If [`authorize_request`] does not list a request's type, the connection is closed.
 //!
-//! If a response has a result for each topic or group, the denied entries are removed from the request and added to the
-//! response as errors.
+//! If a response has a separate result for each topic or group, the denied topics or groups are removed from the
+//! request, and an error for each of them is added to the response.
 
 mod parts;
 
@@ -40,8 +40,8 @@ use crate::messages::{InitProducerIdRequest, InitProducerIdResponse};
 pub(crate) enum AuthorizationDecision {
     /// The request runs with only the client's rights, and the core authorizes it.
     ForCore,
-    /// The given frame is executed and may call the coordinator. The function converts its response into the response
-    /// for the client.
+    /// Execute the given frame, which may call the coordinator. The function converts the resulting response into the
+    /// response for the client.
     Allowed(Bytes, Box<dyn FnOnce(Pending) -> Pending>),
     /// The request is denied, and this frame is the response.
     Refused(Vec<u8>),
@@ -104,7 +104,8 @@ pub(crate) fn authorize_request(
             judge.authorize_whole(refusal!(JoinGroupResponse), |it: JoinGroupRequest| {
                 member(&it.group_id)?;
                 let protocols = it.protocols.iter().filter(|_| it.protocol_type == CONSUMER);
-                // Metadata that cannot be parsed names no topics that another member could read from it.
+                // Metadata that cannot be parsed needs no authorization, because no other member could extract a topic
+                // from it either.
                 judge.reads(protocols.flat_map(|it| subscription(&it.metadata).unwrap_or_default()))
             })
         }
@@ -125,8 +126,8 @@ pub(crate) fn authorize_request(
         }),
         api::SHARE_GROUP_HEARTBEAT => judge
             .heartbeat(|it: ShareGroupHeartbeatRequest| (it.group_id, it.subscribed_topic_names)),
-        // The share session authorizes the topics of these two requests, because it remembers topics from earlier
-        // requests.
+        // For these two requests, the topics are authorized by the share session and not here, because the session also
+        // includes topics from earlier requests.
         api::SHARE_FETCH => judge.authorize_whole(
             refusal!(ShareFetchResponse, error_message),
             |it: ShareFetchRequest| member(&it.group_id.unwrap_or_default()),
@@ -200,8 +201,8 @@ impl RequestAuthorizer<'_> {
     ) -> Result<AuthorizationDecision, Malformed> {
         let (head, mut reader) = RequestHead::read(self.frame.clone())?;
         Ok(match needs(Q::read(&mut reader)?) {
-            // Strip any bytes that the client put after the message, because the coordinator trusts the data in that
-            // position.
+            // Strip any bytes that the client put after the message. The coordinator trusts the data that follows a
+            // message, so the client must not be able to supply it.
             Ok(()) => {
                 let len = self.frame.len() - reader.rest().len();
                 AuthorizationDecision::Allowed(self.frame.slice(..len), Box::new(|answer| answer))
@@ -210,9 +211,9 @@ impl RequestAuthorizer<'_> {
         })
     }
 
-    /// Authorizes a member's heartbeat by its group and topics. The coordinator resolves regular expressions and
-    /// remembers subscriptions, so the account's current grants on logs are appended to each heartbeat. See
-    /// [`parse_heartbeat_trailer`].
+    /// Authorizes a member's heartbeat by its group and topics. The coordinator must also check topics, because it
+    /// resolves regular expressions and remembers subscriptions. The account's current grants on logs are therefore
+    /// appended to each heartbeat. See [`parse_heartbeat_trailer`].
     fn heartbeat<Q: Field>(
         &self,
         named: fn(Q) -> (String, Option<Vec<String>>),
@@ -280,8 +281,8 @@ impl Broker {
     }
 }
 
-/// Parses the data after a heartbeat: the account's grants on logs if its rights are limited, followed by the member's
-/// address.
+/// Parses the data that follows a heartbeat. If the account's rights are limited, the data starts with the account's
+/// grants on logs. It ends with the member's address.
 pub(crate) fn parse_heartbeat_trailer(rest: &str) -> (Option<Rights>, &str) {
     let Some((grants, host)) = rest.split_once('\0') else { return (None, rest) };
     let grants = grants.split(' ').flat_map(str::parse).collect();
@@ -295,6 +296,7 @@ fn refusal(scope: Scope, denied: &ErrorReply) -> Refusal {
         Scope::Transaction => error::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         _ => error::CLUSTER_AUTHORIZATION_FAILED,
     };
-    // The message is truncated because it contains the name, which may already have the maximum string length.
+    // Truncate the message, because it contains the resource name, and the name alone may already have the maximum
+    // length of a Kafka string.
     (code, format!("{:.1024}", denied.message))
 }

@@ -416,7 +416,7 @@ fn a_refusal_of_the_longest_name_fits_its_answer() {
     assert_eq!(answer.responses[0].error_code, crate::error::GROUP_AUTHORIZATION_FAILED);
 }
 
-/// These requests reach a queue with locked records, which the fully random requests above seldom do.
+/// Sends member requests that reach a queue with locked records. The fully random requests above seldom get that far.
 #[test]
 fn no_request_of_a_member_makes_a_share_group_panic() {
     for seed in 0..500 {

@@ -20,7 +20,8 @@ declare_limits! {
     /// each, which need 20 MB.
     pub const ELEMENTS_MAX: usize = pyralog_wire::fields::ELEMENTS_MAX, "elements";
 
-    /// Maximum size of the records in one response. Clients accept 50 MB, but a core serves many clients.
+    /// Maximum size of the records in one response. Clients accept 50 MB, but the limit is lower because a core serves
+    /// many clients.
     pub const ANSWER_BYTES_MAX: usize = 8 << 20, "bytes";
 
     /// Maximum number of in-flight requests per connection. Clients keep 5 in flight.
@@ -32,14 +33,15 @@ declare_limits! {
     /// Maximum time that a fetch waits for new records.
     pub const WAIT_MAX: Duration = Duration::from_secs(30), "ms";
 
-    /// Maximum time that a request is throttled by its user's quota. Clients time out after this long.
+    /// Maximum time for which a request is throttled because of its user's quota. Clients would time out if they waited
+    /// any longer.
     pub const THROTTLE_MAX: Duration = Duration::from_secs(30), "ms";
 
     /// Maximum number of partitions that one request accesses concurrently.
     pub const PARTITIONS_AT_ONCE: usize = 64, "partitions";
 
-    /// Maximum size of a response from the source cluster of a migration. It is several times the fetch size, which
-    /// Kafka exceeds for a large batch.
+    /// Maximum size of a response from the source cluster of a migration. It is several times the fetch size, because
+    /// Kafka exceeds the fetch size to return a large batch.
     pub const SOURCE_ANSWER_BYTES_MAX: usize = 256 << 20, "bytes";
 
     /// Amount of record data requested per partition in one fetch from the source cluster of a migration.

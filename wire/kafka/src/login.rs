@@ -20,8 +20,9 @@ pub(crate) enum Stage {
     Failed,
 }
 
-/// Handles `SaslHandshake`, which selects the mechanism. A server without accounts accepts it too, because only the
-/// next response has a field for an error message.
+/// Handles `SaslHandshake`, which selects the mechanism. Even a server without accounts accepts the handshake. It
+/// reports the problem in the `SaslAuthenticate` response instead, because only that response has a field for an error
+/// message.
 pub(crate) fn handshake(
     broker: &Broker,
     request: &SaslHandshakeRequest,
@@ -29,8 +30,8 @@ pub(crate) fn handshake(
 ) -> SaslHandshakeResponse {
     let chosen = Mechanism::ALL.into_iter().find(|it| it.name() == request.mechanism);
     let (stage, error_code) = match (broker.login.get(), chosen) {
-        // After a version 0 handshake, SASL messages come without a Kafka header. That version is advertised only
-        // because librdkafka checks for it.
+        // Version 0 is rejected, because after such a handshake the SASL messages come without a Kafka header. That
+        // version is advertised only because librdkafka checks for it.
         _ if version == 0 => (Stage::Failed, error::UNSUPPORTED_VERSION),
         (Stage::Idle, Some(mechanism)) => (Stage::Begun(mechanism), error::NONE),
         (Stage::Idle, None) => (Stage::Idle, error::UNSUPPORTED_SASL_MECHANISM),
@@ -62,8 +63,8 @@ pub(crate) async fn authenticate(
         }
         Err(refused) => match error::of(&refused) {
             error::UNKNOWN => failed(error::SASL_AUTHENTICATION_FAILED, refused.message),
-            // The server is busy, or the user has too many connections. Java's client would not retry after
-            // `SASL_AUTHENTICATION_FAILED`.
+            // The server is busy, or the user has too many connections. Keep the specific error code, because the Java
+            // client would not retry after `SASL_AUTHENTICATION_FAILED`.
             code => failed(code, refused.message),
         },
     }

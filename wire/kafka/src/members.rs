@@ -51,7 +51,8 @@ pub fn encode_list_groups() -> Vec<u8> {
     RequestHead::encode_internal_request(&api::LIST_GROUPS, &ListGroupsRequest::default()).1
 }
 
-/// Decodes the response to [`encode_list_groups`] into a map from each group's name to Kafka's name for its type.
+/// Decodes the response to [`encode_list_groups`] into a map from group name to group type, with the types named as in
+/// Kafka.
 ///
 /// # Errors
 /// Fails if the response is malformed.

@@ -46,8 +46,8 @@ pub(crate) async fn list(broker: Broker, request: ListOffsetsRequest) -> ListOff
     answer
 }
 
-/// Handles `OffsetForLeaderEpoch` by reporting that every epoch extends to the end of its partition. Consumers read
-/// only committed records, which no failover truncates.
+/// Handles `OffsetForLeaderEpoch` by reporting that every epoch extends to the end of its partition. That is safe
+/// because consumers read only committed records, which no failover truncates.
 pub(crate) async fn epoch_ends(
     broker: Broker,
     request: OffsetForLeaderEpochRequest,
@@ -75,8 +75,9 @@ async fn end_for_validation(broker: &Broker, log: LogId, index: i32) -> Result<i
     let latest =
         ListOffsetsPartition { partition_index: index, timestamp: END, ..Default::default() };
     let (end, _) = find(broker, log, &latest).await?;
-    // A new leader may still hide a transaction that the previous leader has exposed. It then responds with `Busy` to a
-    // read beyond its end offset.
+    // A new leader may still hide the records of a transaction that the previous leader has already exposed, so a
+    // consumer may be past `end`. Detect that case with a read beyond `end`, to which such a leader responds with
+    // `Busy`.
     let from = FetchFrom::Offset(Offset::new(end.unsigned_abs() + 1));
     let (partition, level) = (partition(index)?, ReadLevel::default());
     let probe = Fetch { log, partition, from, bytes_min: 0, bytes_max: 1, wait_ms: 0, level };
@@ -85,7 +86,7 @@ async fn end_for_validation(broker: &Broker, log: LogId, index: i32) -> Result<i
 }
 
 /// Returns the requested offset and the timestamp of its record. Both are -1 if no record is at or after the requested
-/// time.
+/// timestamp.
 async fn find(
     broker: &Broker,
     log: LogId,

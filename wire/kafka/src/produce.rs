@@ -1,9 +1,9 @@
 //! The `Produce` API.
 //!
 //! An idempotent producer gives its records sequence numbers, so that a retry is not appended twice. Pyralog represents
-//! the producer as a [session](pyralog_formats::batch::Session). Kafka's sequence numbers have 31 bits and wrap to 0,
-//! whereas a session's do not wrap. The partition tracks the next expected number, and reports it when a batch does not
-//! match.
+//! the producer as a [producer session](pyralog_formats::batch::Session). Kafka's sequence numbers have 31 bits and
+//! wrap to 0, whereas a session's sequence numbers do not wrap. The partition tracks the next expected number, and
+//! reports it when a batch does not match.
 
 mod duplicates;
 
@@ -34,27 +34,29 @@ use pyralog_groups::producer_id::{self, Owner};
 /// The number of records per producer and partition after which Kafka's sequence numbers wrap to 0.
 const SEQUENCES: u64 = 1 << 31;
 
-/// The newest version of `Produce` that `KafkaJS` sends. Two of its bugs would lose records, so up to this version the
-/// broker:
-/// - forwards requests instead of redirecting them. In a retry, `KafkaJS` skips the brokers that have already responded
-///   to that `send`. It would drop the records of a partition that has moved to one of them, and report success.
+/// The newest version of `Produce` that `KafkaJS` sends. Two bugs in `KafkaJS` would lose records. For requests up to
+/// this version, the broker therefore:
+/// - forwards requests instead of redirecting them. When `KafkaJS` retries a `send`, it skips the brokers that have
+///   already responded. If a partition has moved to one of those brokers, `KafkaJS` would drop the partition's records
+///   and report success.
 /// - compares the records of [`duplicates`], which costs a second pass over each batch.
 const KAFKAJS_VERSION_MAX: i16 = 7;
 
-/// The amount to add to a producer's sequence numbers in a partition, for producers whose numbers have wrapped.
+/// For each producer and partition whose sequence numbers have wrapped, the amount to add to a Kafka sequence number to
+/// get the full sequence number.
 pub(crate) type Sequences = RefCell<BTreeMap<ProducerPartition, u64>>;
 
 /// A producer id, and a partition to which that producer writes.
 type ProducerPartition = (i64, LogId, PartitionId);
 
-/// The producers of a connection whose last batch for a partition must be retried, each with the epoch and first
-/// sequence number of that batch.
+/// The failed batches that the producers on a connection must retry. For each producer and partition, it holds the
+/// producer epoch and the first sequence number of the last such batch.
 ///
-/// A producer has several batches in flight. If one fails with an uncertain outcome, the outcome of a later batch
-/// misleads the producer. librdkafka takes `OUT_OF_ORDER_SEQUENCE_NUMBER` as proof that the earlier batch is missing
-/// and resends it in a new epoch, which duplicates it. It takes a success as proof that the earlier batch is
-/// stored, which is false if that batch reused a sequence number. So every batch after a failed one is reported as
-/// timed out, until the producer retries the failed batch.
+/// A producer has several batches in flight. If one fails with an uncertain outcome, the outcome of a later batch would
+/// mislead the producer. If the later batch gets `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka concludes that the failed
+/// batch is missing, and resends it in a new epoch, which duplicates it. If the later batch succeeds, librdkafka
+/// concludes that the failed batch is stored, which is false if the failed batch reused a sequence number. Every batch
+/// after a failed one is therefore reported as timed out, until the producer retries the failed batch.
 #[derive(Debug, Default)]
 pub(crate) struct Pipelines(BTreeMap<ProducerPartition, (i16, i32)>);
 
@@ -134,8 +136,8 @@ pub(crate) async fn produce(
                 };
                 let mut answer = partition_response(index, appended);
                 if answer.error_code == error::UNKNOWN_PRODUCER {
-                    // A producer that was idle for a long time resets its sequence if it gets the log start offset, and
-                    // fails otherwise.
+                    // The partition may have forgotten a producer that was idle for a long time. That producer resets
+                    // its sequence numbers if the error includes the log start offset, and fails otherwise.
                     answer.log_start_offset = log_start(&broker, log, index).await.unwrap_or(-1);
                 }
                 answer
@@ -198,7 +200,7 @@ struct PendingProduce {
     append: Append,
     producer: Option<Producer>,
     is_transactional: bool,
-    /// The producer's session, with the first sequence number as the partition counts it, without wrapping.
+    /// The producer session. Its first sequence number is the full number that the partition uses, which does not wrap.
     session: Option<Session>,
     /// The record checksums, if a duplicate must be compared with its original.
     checksums: Option<RecordChecksums>,
@@ -308,15 +310,16 @@ impl PendingProduce {
     }
 }
 
-/// Returns the error that makes clients abort and take a new epoch. `OUT_OF_ORDER_SEQUENCE_NUMBER` would be fatal for librdkafka.
+/// Returns the error for a transactional batch that reuses sequence numbers. The error code makes clients abort the
+/// transaction and get a new epoch. `OUT_OF_ORDER_SEQUENCE_NUMBER` would be fatal for librdkafka.
 fn reused_in_transaction() -> ProduceError {
     let text =
         "different records already have these sequence numbers: abort the transaction and retry it";
     (error::UNKNOWN_PRODUCER, text.to_owned())
 }
 
-/// Returns the sequence number that the partition expects next from a session, if it has rejected a batch because of
-/// its sequence number.
+/// If a batch was rejected because of its sequence number, returns the sequence number that the partition expects next
+/// from the producer session. Otherwise returns `None`.
 async fn expected_sequence(
     broker: &Broker,
     append: Append,
@@ -332,8 +335,8 @@ async fn expected_sequence(
     {
         return Ok(None);
     }
-    // Only a gap error includes the expected number, so this probe provokes one. No session reaches its sequence
-    // number, so it is never appended.
+    // Only a gap error includes the expected number, so provoke one with a probe batch. The probe is never appended,
+    // because its sequence number is higher than any session can reach.
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     builder.push(&Record::default()).expect("an empty record fits");
     let probe = builder.finish(Some(Session { first_sequence: 1 << 62, ..session }));
@@ -354,8 +357,8 @@ fn unwrap_sequence(sequence: i32, expected: u64) -> u64 {
     }
 }
 
-/// Issues an id to a non-transactional producer. As in Kafka, the id is new even if the request includes the current
-/// one.
+/// Issues an id to a non-transactional producer. As in Kafka, the id is new even if the request includes the producer's
+/// current id.
 pub(crate) fn init_producer(broker: &Broker) -> InitProducerIdResponse {
     let producer_id = broker.host.new_producer_id();
     InitProducerIdResponse { producer_id, producer_epoch: 0, ..Default::default() }

@@ -1,8 +1,8 @@
 //! Converts a log's batches to the format that Kafka clients read. [`pyralog_formats::batch::kafka`] has a diagram of
 //! that format.
 //!
-//! A batch from a Kafka producer is sent unchanged from its existing buffer, after 16 new bytes that hold its offset.
-//! Columnar batches are converted.
+//! A batch from a Kafka producer is sent unchanged from its existing buffer, preceded by 16 new bytes that hold its
+//! offset. Columnar batches are converted.
 
 use std::mem;
 

@@ -1,8 +1,8 @@
 //! Handles requests of group members and transactional producers that reach a broker other than their coordinator.
 //!
-//! These requests are not forwarded if the client can reach the coordinator itself. A request may wait in the socket of
-//! a paused node while its client continues on another node. If it were forwarded later, a stale commit would move an
-//! offset back, and a stale `EndTxn` would end the next transaction.
+//! These requests are not forwarded if the client can reach the coordinator itself, because they may be stale. A
+//! request may wait in the socket of a paused node while its client continues on another node. If the paused node
+//! forwarded it later, a stale commit would move an offset back, and a stale `EndTxn` would end the next transaction.
 
 use bytes::Bytes;
 use pyralog_formats::ids::PartitionId;

@@ -246,8 +246,8 @@ impl Broker {
         })
     }
 
-    /// Sets the replication factor of a new topic, and deletes the topic again if that fails. An unspecified factor or
-    /// a factor of 1 keeps the cluster's default.
+    /// Sets the replication factor of a new topic. If that fails, deletes the topic. If the factor is unspecified or 1,
+    /// the topic keeps the cluster's default.
     async fn replicate(&self, topic: &str, factor: i16) -> Result<(), (i16, String)> {
         let Ok(replicas @ 2..) = u32::try_from(factor) else { return Ok(()) };
         let set = SetReplicas { name: topic.to_owned(), replicas, quorum: 0 };

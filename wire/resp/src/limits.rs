@@ -9,8 +9,8 @@ declare_limits! {
     /// Maximum length of an inline command, which is typed as one line.
     pub const LINE_BYTES_MAX: usize = 64 << 10, "bytes";
 
-    /// Maximum input buffered for a client that is not yet reading its replies. Client libraries send a whole pipeline
-    /// before they read.
+    /// Maximum input that is buffered for a client that is not yet reading its replies. The buffer is needed because
+    /// client libraries send a whole pipeline before they read any reply.
     pub const BACKLOG_BYTES_MAX: usize = 32 << 20, "bytes";
 
     /// Maximum total size of a subscriber's channel names and patterns, counting 100 extra bytes for each.

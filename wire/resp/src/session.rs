@@ -1,7 +1,7 @@
 //! The state of one Redis connection: its selected key-value space, its transaction and its subscriptions.
 //!
 //! Commands that arrive together are [batched by partition](round), so a pipeline costs one request per partition. A
-//! command that concerns the connection itself waits for the preceding commands.
+//! command that concerns the connection itself runs only after the preceding commands have finished.
 
 mod about;
 mod cluster;
@@ -37,7 +37,7 @@ use round::PipelineBatch;
 use subscriber::Subscriber;
 use transaction::Transaction;
 
-/// The size of buffered replies at which they are sent before more are produced.
+/// Once the buffered replies reach this size, they are sent before more replies are produced.
 const OUTPUT_BYTES: usize = 256 << 10;
 /// The maximum number of commands that are batched in one round.
 const ROUND_COMMANDS_MAX: usize = 4096;
@@ -81,7 +81,8 @@ pub trait Core {
     /// Returns whether each core has its own port.
     fn is_cluster(&self) -> bool;
 
-    /// Returns whether the client has connected to the port of one core, which is a node of the [`Topology`].
+    /// Returns whether the client has connected to the port of a specific core. Each such core is a node of the
+    /// [`Topology`].
     fn is_on_core_port(&self) -> bool;
 
     /// Returns a future that resolves after `time`.
@@ -96,7 +97,7 @@ pub struct RedisConnection {
     name: Vec<u8>,
     /// The selected database number or key-value space name.
     selected: String,
-    /// The selected space and whether the client may write to it, as of the most recent input.
+    /// The selected key-value space and whether the client may write to it, as of the most recent input.
     space: Option<(Rc<SpaceInfo>, bool)>,
     out: ReplyWriter,
     round: PipelineBatch,
@@ -121,7 +122,8 @@ fn send(
     async move {
         let mut deadline = None;
         loop {
-            // A blocking command that has waited this long was accepted, so a later failure starts a new series of retries.
+            // If a blocking command waits for `PATIENCE` without an error, a leader has accepted it. A later failure
+            // therefore starts a new series of retries with a new deadline.
             let accepted = deadline.as_ref().map(|_| core.sleep(PATIENCE));
             let outcome = core.ask(asked.into(), Rc::clone(&commands)).await;
             if asked.client != 0 && accepted.and_then(FutureExt::now_or_never).is_some() {
@@ -131,7 +133,8 @@ fn send(
                 Ok((Response::AskSpace(answered), replies)) => return Ok((answered, replies)),
                 Ok(_) => return Err(ErrorReply::from(ErrorCode::Internal).into()),
                 Err(error) if error.is(ErrorCode::Busy) => {
-                    // An attempt may itself take seconds, so limiting the number of retries would not bound the wait.
+                    // Retries are limited by a deadline and not by a count, because a single attempt may itself take
+                    // seconds.
                     let deadline = deadline.get_or_insert_with(|| core.sleep(PATIENCE));
                     if let Either::Left(_) = select(deadline, core.sleep(RETRY_PAUSE)).await {
                         return Err(error.into());
@@ -191,7 +194,7 @@ impl RedisConnection {
     }
 
     /// Executes the first commands of `input`. Returns the number of bytes consumed, and the number of bytes that must
-    /// follow them before another call is useful.
+    /// be available after the consumed part before another call is useful.
     pub async fn process_input(&mut self, input: &[u8]) -> (usize, usize) {
         let (mut rest, mut words, mut needed) = (input, Vec::new(), 0);
         self.space = None;
@@ -316,7 +319,8 @@ impl RedisConnection {
     /// command needs it.
     async fn admit(&mut self, words: Words<'_>) -> Result<&'static Command, CommandError> {
         let command = commands::find(words, false).inspect_err(|_| {
-            // These words mean that a web page made a browser send an HTTP request, whose body could contain commands.
+            // A command named `POST` or `Host:` means that a web page made a browser send an HTTP request. Close the
+            // connection, because the request's body could contain commands.
             self.is_over |= matches!(&*lower(words[0]), b"post" | b"host:");
         })?;
         self.subscriber.permit(command.name, self.out.is_resp3)?;
@@ -334,7 +338,7 @@ impl RedisConnection {
                 self.open(&rights);
                 self.space
                     .as_ref()
-                    .ok_or(CommandError::of("TRYAGAIN the grants have just changed"))?;
+                    .ok_or(CommandError::of("TRYAGAIN the user's permissions have just changed"))?;
             }
         }
         if let Some((space, false)) = self.space.as_ref().filter(|_| command.effect > Effect::Reads)
@@ -405,7 +409,8 @@ impl RedisConnection {
             (Err(refusal), CommandRouting::Split(merge), Keys::At(_, _, step))
                 if refusal == CROSS_SLOT_ERROR && (words.len() - 1).is_multiple_of(step.into()) =>
             {
-                // Validate first: one partition must not reject its part after another has executed its own.
+                // Validate the whole command before splitting it. Otherwise one partition could reject its part after
+                // another partition has already executed its part.
                 check_names(found.keys(words))?;
                 words.iter().try_for_each(|word| check_value(word.len()))?;
                 let part = |part: Words<'_>| {

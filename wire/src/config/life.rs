@@ -35,7 +35,8 @@ pub struct Compaction {
 
 impl Retention {
     pub(super) fn changed(self, changes: &LogChanges) -> Self {
-        // Without the object store no file may be deleted early, so disabling tiering also clears the local limits.
+        // Disabling tiering also clears the local retention limits, because without the object store no file may be
+        // deleted early.
         let (local_age_ms, local_bytes) = match changes.is_tiered {
             Some(false) => (0, 0),
             _ => (self.local_age_ms, self.local_bytes),

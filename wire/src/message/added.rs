@@ -1,7 +1,7 @@
 //! The extra field that protocol version 2 adds at the end of append and read requests.
 //!
-//! A frame header gives the version of its body. A request that leaves the field at its default is sent as version 1,
-//! so every server accepts it and it costs nothing extra.
+//! A frame header gives the protocol version of its body. A request that leaves the extra field at its default is sent
+//! as version 1, so every server accepts it and it takes no extra bytes.
 
 use core::fmt;
 

@@ -54,7 +54,7 @@ impl Request {
         Ok(())
     }
 
-    /// Checks that every field is in range, as far as the request alone can show.
+    /// Checks that every field is in range, as far as that can be determined from the request alone.
     ///
     /// # Errors
     /// Returns an error reply that names the invalid field and its allowed values.

@@ -1,8 +1,8 @@
 //! Cluster messages, which are sent between nodes or by operators.
 //!
-//! Only nodes may send the first messages in this module, and only on the inter-node port. A node is identified by its
-//! `node_id`. One run of its process is identified by `life`, a random number chosen at startup. A Raft group is
-//! identified by its number, and group 0 is the global Raft group.
+//! The messages at the start of this module may be sent only by nodes, and only on the inter-node port. A node is
+//! identified by its `node_id`. One run of its process is identified by `life`, a random number chosen at startup. A
+//! Raft group is identified by its number, and group 0 is the global Raft group.
 
 use pyralog_formats::durability::Durability;
 use pyralog_formats::ids::{Epoch, LogId, Offset, PartitionId};
@@ -24,7 +24,7 @@ pub struct Consensus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ConsensusAnswered {}
 
-/// A heartbeat, which reports that a node is alive. The response is the same message for the receiving node.
+/// A heartbeat, which reports that a node is alive. The receiving node responds with its own heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Beat {
     /// The id of the sending node.
@@ -54,8 +54,8 @@ pub struct SealPartitions {
 /// The response to a [`SealPartitions`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionsSealed {
-    /// The result for each partition, in request order. If not all results fit, the response has only the first ones,
-    /// and at least one. Send another request for the rest.
+    /// The result for each partition, in request order. If not all results fit into the response, it contains only the
+    /// first results, but always at least one. Send another request for the remaining partitions.
     pub partitions: Vec<Result<SealedReplica, ErrorBody>>,
 }
 
@@ -110,8 +110,8 @@ pub struct ReplicaPosition {
     pub reached: Offset,
 }
 
-/// Appends the leader's batches in the payload to a follower, unchanged. The response is sent when they reach the
-/// durability `level`.
+/// Appends the leader's batches, which are in the payload, unchanged to a follower's log. The response is sent when the
+/// batches reach the durability `level`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Replicate {
     /// The log id.
@@ -146,7 +146,7 @@ pub struct CommitRecords {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RecordsCommitted {}
 
-/// Reports the outcome of the epochs that the sender leads to the coordinator of a Raft group.
+/// A report from a leader to the coordinator of a Raft group. It gives the outcome of the epochs that the sender leads.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReportEpochs {
     /// The number of the Raft group.
@@ -168,8 +168,8 @@ pub struct EpochReport {
     pub partition: PartitionId,
     /// The epoch.
     pub epoch: Epoch,
-    /// Whether the epoch is established, which means that enough replicas have all records before its start. Otherwise
-    /// its leader has abandoned it.
+    /// Whether the epoch is established, which means that enough replicas have all records before the start of the
+    /// epoch. If this is `false`, the leader has abandoned the epoch.
     pub is_led: bool,
 }
 
@@ -222,7 +222,7 @@ pub struct ClusterNode {
     pub node: u64,
     /// The node's human-readable name.
     pub name: String,
-    /// The failure domain of nodes that share a power supply or a switch. Empty if unknown.
+    /// The node's failure domain, such as the nodes that share a power supply or a switch. Empty if unknown.
     pub rack: String,
     /// The host and port on which the node listens for other nodes.
     pub address: String,
@@ -254,8 +254,8 @@ impl Default for NodeAbilities {
     }
 }
 
-/// Adds a node to the cluster. A member resends it on the inter-node port after each start, because its addresses may
-/// have changed.
+/// Adds a node to the cluster. An existing member resends this request on the inter-node port after each start, because
+/// the member's addresses may have changed.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct JoinCluster {
     /// The proof that the node has the token which `pyralog cluster init` printed. See [`JoinCluster::with_token`]. An

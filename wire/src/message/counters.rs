@@ -122,9 +122,9 @@ pub struct DescribeCounter {
     pub name: String,
 }
 
-/// Advances a counter so that it continues above `value`, skipping the numbers up to it. A counter that is already
-/// above `value` is unchanged. Use this to recover a counter whose file is shorter than it was before. The response is
-/// its [`CounterInfo`].
+/// Advances a counter so that its next number is above `value`, skipping the numbers in between. A counter that is
+/// already above `value` is unchanged. Use this to recover a counter whose file is shorter than it was before. The
+/// response is the counter's [`CounterInfo`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RaiseCounter {
     /// Name of the counter.
@@ -168,7 +168,8 @@ pub struct CounterInfo {
     /// The durable limit. No number up to it is ever issued twice. The numbers between `last` and this limit are
     /// reserved.
     pub durable: u64,
-    /// The number of times that the counter started a new file, because file systems limit the file size.
+    /// The number of times that the counter has started a new file. New files are needed because file systems limit the
+    /// file size.
     pub generation: u32,
     /// The number of values that one file can hold, or 0 for an in-memory counter.
     pub stride: u64,

@@ -59,8 +59,8 @@ pub enum ReadLevel {
     /// Reads the records that the partition's leader considers committed.
     #[default]
     Committed,
-    /// Reads every record that is committed when the server starts to execute the request. The leader confirms that it
-    /// has not been replaced.
+    /// Reads every record that is committed when the server starts to execute the request. The leader first confirms
+    /// that it is still the leader.
     Linearizable,
     /// Reads at least every record below `after`, which the client has written or read before. Any replica that has
     /// these records can respond.
@@ -106,8 +106,8 @@ pub struct Fetch {
     /// The server responds once this many bytes are available, or when `wait_ms` has passed. With 0, it responds
     /// immediately.
     pub bytes_min: u32,
-    /// The maximum size of the payload in bytes. If a batch is available, at least one whole batch is returned
-    /// regardless.
+    /// The maximum size of the payload in bytes. If a batch is available, at least one whole batch is returned, even if
+    /// it exceeds this size.
     pub bytes_max: u32,
     /// The maximum time to wait for `bytes_min`, in milliseconds.
     pub wait_ms: u32,
@@ -174,7 +174,8 @@ pub struct CoordinatorAnswered {}
 
 /// Reads the batch that contains an offset, even if its transaction is open or was aborted.
 ///
-/// The response has no batch if the offset is not committed yet, or if retention has deleted it. Then `low` shows which.
+/// The response has no batch if the record at the offset is not committed yet, or if retention has deleted it. To
+/// distinguish the two cases, compare the offset with `low` in the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FetchBatch {
     /// The log id.

@@ -11,11 +11,13 @@ pub enum CatalogSection {
     Logs,
     /// All accounts with their password verifiers. Requires `admin:server`.
     Accounts,
-    /// The counters that a cluster has agreed on. A single server has none. Requires `read:counter:*`.
+    /// The counters whose values the nodes of a cluster have agreed on. A single server has none. Requires
+    /// `read:counter:*`.
     Counters,
 }
 
-/// Requests a page of the catalog. The cluster's leader responds, or the node itself if it has no quorum.
+/// Requests a page of the catalog. The cluster's leader responds. If the receiving node cannot reach a quorum, it
+/// responds itself.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ExportCatalog {
     /// The part to export.
@@ -24,7 +26,7 @@ pub struct ExportCatalog {
     pub after: String,
 }
 
-/// The response to [`ExportCatalog`]. Only the list of the requested section has entries, ordered by name.
+/// The response to [`ExportCatalog`]. Only the list for the requested section has entries. They are ordered by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CatalogExport {
     /// Whether the node has no quorum, so that the page may be outdated.
@@ -46,8 +48,8 @@ pub struct ExportedLog {
     pub description: LogDescription,
     /// The configuration of the log's key-value space, if it is one.
     pub space: Option<SpaceConfig>,
-    /// The number of replicas that each partition has, or will get once a restored server has been joined by more
-    /// nodes.
+    /// The number of replicas of each partition. On a restored server, it is the number that each partition will get
+    /// once more nodes have joined.
     pub replicas: u32,
     /// The write quorum among the replicas.
     pub quorum: u32,

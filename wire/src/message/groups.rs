@@ -20,8 +20,8 @@ pub struct GroupHeartbeat {
     pub epoch: u32,
     /// The member's next action.
     pub intent: MemberIntent,
-    /// The start position of a new consumer group: earliest or latest. It applies if the member joins and gets only
-    /// partitions without a committed offset.
+    /// The start position of a new consumer group: earliest or latest. It applies only if the member is joining and
+    /// none of its assigned partitions has a committed offset.
     pub from: FetchFrom,
     /// The human-readable name of the client program.
     pub client: String,
@@ -32,8 +32,8 @@ pub struct GroupHeartbeat {
 /// The action that a member takes after a [`GroupHeartbeat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MemberIntent {
-    /// The member processes nothing until the response, and then reads the partitions listed there. The server may
-    /// reassign its partitions to other members.
+    /// The member processes nothing until the response arrives, and then reads the partitions that the response lists.
+    /// The server may therefore reassign the member's current partitions to other members.
     Read,
     /// The member is still processing records, and keeps its partitions.
     Hold,

@@ -13,8 +13,8 @@ pub struct ClusterHealth {
     pub life: u64,
     /// The duration in milliseconds of the node's last disk probe, or of the current probe if that has taken longer.
     pub disk_latency_ms: u32,
-    /// A catalog version since which the node's accounts have not changed. A catalog of this or a later version
-    /// includes them.
+    /// A catalog version since which the node's accounts have not changed. Every catalog of this or a later version has
+    /// the same accounts.
     pub accounts_version: u64,
     /// The members, including the responding node.
     pub members: Vec<MemberCondition>,
@@ -33,9 +33,11 @@ pub struct MemberCondition {
     pub problem: String,
     /// Whether the member has handed over its leaderships because of `problem`.
     pub is_standby: bool,
-    /// The highest value of its disk clock that the responding node has seen. The clock advances with synced writes.
+    /// The highest value of the member's disk clock that the responding node has seen. A disk clock is a counter that
+    /// advances with synced writes.
     pub disk_clock: u64,
-    /// The version of its program, such as `0.3.0`. It is empty if the member does not respond, or runs 0.2.
+    /// The version of the member's program, such as `0.3.0`. It is empty if the member does not respond, or if it runs
+    /// version 0.2.
     pub version: String,
 }
 
@@ -47,12 +49,12 @@ impl ClusterHealth {
     }
 }
 
-/// Makes a node forward all further requests on this connection. It must be the first request, and others may follow
-/// only after its response.
+/// Makes a node forward all further requests on this connection. This must be the first request, and other requests may
+/// be sent only after its response has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Relay {
-    /// The member to forward the requests to. With `None`, they are client requests that are already authorized, and
-    /// the node routes them like its own.
+    /// The member to forward the requests to. With `None`, the requests are already authorized client requests, and the
+    /// node routes them like the requests of its own clients.
     pub to: Option<u64>,
 }
 

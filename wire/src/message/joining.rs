@@ -1,8 +1,9 @@
-//! The proofs with which a joining node and its cluster show each other that they have the join token, without sending
-//! it.
+//! The proofs that a joining node and its cluster exchange. Each side proves that it has the join token, without
+//! sending the token.
 //!
-//! The joining node sends its request to the client port, which is not encrypted. Both messages carry a keyed hash of
-//! the node information in them, so an eavesdropper does not learn the token and tampering is detected.
+//! The joining node sends its request to the client port, which is not encrypted. The request and the response each
+//! carry a hash of their node information, keyed with the token. An eavesdropper therefore does not learn the token,
+//! and tampering is detected.
 
 use blake3::{Hash, Hasher, derive_key};
 
@@ -13,8 +14,8 @@ const JOIN_RESPONSE_CONTEXT: &str =
     "pyralog cluster, version 1: the members that a new node gets to know";
 
 impl JoinCluster {
-    /// Creates the join request of a new node. It has default capabilities, because the actual ones are known only
-    /// after the node has started.
+    /// Creates the join request of a new node. The request has default capabilities, because the node's actual
+    /// capabilities are known only after it has started.
     #[must_use]
     pub fn with_token(token: &str, node: ClusterNode) -> Self {
         let proof = hash(JOIN_REQUEST_CONTEXT, token, [0; 3], [&node]).into();
@@ -46,7 +47,8 @@ impl ClusterJoined {
     /// Returns whether this response is meant for `node` and comes from a member that has `token`.
     #[must_use]
     pub fn knows(&self, token: &str, node: u64) -> bool {
-        // A response to another node also has a valid proof, so check that `node` is listed.
+        // A response that was meant for another node would also have a valid proof, so check that `node` is listed as a
+        // member.
         self.members.iter().any(|member| member.node == node)
             && Hash::from(self.proof)
                 == hash(JOIN_RESPONSE_CONTEXT, token, self.numbers(), &self.members)

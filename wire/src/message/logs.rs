@@ -39,8 +39,8 @@ pub struct LogRoute {
     pub shards: Vec<u16>,
 }
 
-/// Requests the shards that can serve reads of a partition at a level that [any
-/// replica](crate::message::ReadLevel::is_for_replicas) may serve.
+/// Requests the shards that can serve reads of a partition if the read level allows [any
+/// replica](crate::message::ReadLevel::is_for_replicas).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FindReplicas {
     /// The log id.
@@ -72,8 +72,8 @@ pub struct FindFile {
 pub struct FileFound {
     /// The path of the file on the server's host. It is empty if no file contains the record.
     pub path: String,
-    /// An id that distinguishes the file from its earlier and later uses, and from files with the same path on other
-    /// hosts. See [`pyralog_formats::mark::StampKey::name`].
+    /// An id that distinguishes this use of the file from its earlier and later uses, and from files with the same path
+    /// on other hosts. See [`pyralog_formats::mark::StampKey::name`].
     pub name: u64,
     /// The byte position in the file at which to start reading.
     pub position: u64,

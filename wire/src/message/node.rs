@@ -120,8 +120,8 @@ pub struct DescribeEndpoints {
 
 /// The response to [`DescribeEndpoints`].
 ///
-/// Each list has one address per core if the cores have their own ports, and otherwise the shared address. A list is
-/// empty if its listener is disabled, or if the clients of other nodes cannot reach it.
+/// If the cores have their own ports, each list has one address per core. Otherwise it has only the shared address. A
+/// list is empty if its listener is disabled, or if the clients of other nodes cannot reach that listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeEndpoints {
     /// The addresses for Kafka clients.

@@ -18,8 +18,8 @@ pub struct GetCheckpoint {
 /// The response to a [`GetCheckpoint`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CheckpointGot {
-    /// The checkpoint in the format of `docs/reference/formats.md`. It has 224 bytes if it is signed, and only the
-    /// 128-byte statement if the log is not signed. It is empty if there is no checkpoint yet.
+    /// The checkpoint in the format of `docs/reference/formats.md`. It has 224 bytes if it is signed. If the log is not
+    /// signed, it consists of only the 128-byte statement. It is empty if there is no checkpoint yet.
     pub checkpoint: Vec<u8>,
     /// The offset after the last hashed record.
     pub hashed: Offset,
@@ -77,8 +77,8 @@ pub struct ReadTree {
 
 /// The response to a [`ReadTree`].
 ///
-/// The payload contains the tree nodes, 40 bytes each. It has fewer than requested if the tree of the newest checkpoint
-/// ends first.
+/// The payload contains the tree nodes, 40 bytes each. It has fewer nodes than requested if the tree of the newest
+/// checkpoint ends before that many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TreeRead {
     /// The number of batches that the newest checkpoint covers.
@@ -112,7 +112,8 @@ pub struct KeepCheckpoint {
     pub partition: PartitionId,
     /// The epoch that the sender leads.
     pub epoch: Epoch,
-    /// The checkpoint, encoded as in a [`CheckpointGot`]. An empty value only queries the replica's newest checkpoint.
+    /// The checkpoint, encoded as in a [`CheckpointGot`]. If it is empty, the request stores nothing and only queries
+    /// the replica's newest checkpoint.
     pub checkpoint: Vec<u8>,
 }
 

@@ -3,7 +3,7 @@
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Reads and verifies every closed segment of a partition that has a local file on the server.
+/// Reads and verifies those closed segments of a partition that have a local file on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Scrub {
     /// The log id.

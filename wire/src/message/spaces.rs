@@ -142,7 +142,7 @@ pub struct AskSpace {
     pub log: LogId,
     /// The partition that owns the keys.
     pub partition: PartitionId,
-    /// The id of a client that may block for elements or messages. With 0, no command blocks.
+    /// The id of the client, if its commands may block to wait for elements or messages. With 0, no command blocks.
     pub client: u64,
     /// Whether the commands may modify data. This requires the write permission.
     pub may_write: bool,
@@ -162,7 +162,8 @@ pub struct SpaceAnswered {
 
 macro_rules! stats {
     ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
-        /// The statistics of a key-value space, or of one of its partitions since the partition was loaded.
+        /// The statistics of a key-value space or of one of its partitions. A partition's statistics cover the time
+        /// since it was loaded.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct SpaceStats { $($(#[doc = $doc])+ pub $name: u64,)+ }

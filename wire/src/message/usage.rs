@@ -29,7 +29,7 @@ pub struct PartitionUsage {
     pub partition: PartitionId,
     /// The number of readable records.
     pub records: u64,
-    /// Whether `records` is exact. Otherwise it is an upper bound, because compaction has not counted the records yet.
+    /// Whether `records` is exact. It is only an upper bound if compaction has not counted the records yet.
     pub is_exact: bool,
     /// The size of the records in bytes, across files, memory and the object store. Each record is counted once.
     pub bytes: u64,

@@ -42,8 +42,8 @@ impl ServerConfig {
     /// Returns an error for the first value that is out of range.
     pub fn check(&self) -> Result<(), ConfigError> {
         let limits = &self.limits;
-        // The outbox must hold the largest reply plus the small reservations of all other requests, so that fetches
-        // waiting at the tail never block another fetch's payload.
+        // The outbox must hold the largest reply plus the small reservations of all other requests. Otherwise the
+        // reservations of fetches that wait at the tail could leave no room for another fetch's payload.
         let small = u64::from(limits.credit_requests) * u64::from(SMALL_REPLY_BYTES_MAX);
         let outbox_bytes_min = u64::from(FRAME_BYTES_MAX) + small;
         for (field, value, min, max) in [

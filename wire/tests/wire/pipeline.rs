@@ -80,7 +80,8 @@ fn a_token_answers_once() {
     assert!(server.refuse(first.token, &ErrorCode::Internal.into(), &mut down).is_err());
     assert!(server.reserve_reply(first.token, 1).is_err());
     assert_eq!(down.len(), len);
-    // The slot is reused, and the old token must not be able to reply to the new request.
+    // The new request reuses the slot of the old request, but the old request's token must not be valid for replying to
+    // it.
     replies(&mut client, &down);
     up.clear();
     let again = client.send(&ping(2), 0, &mut up).unwrap();

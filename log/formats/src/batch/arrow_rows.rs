@@ -1,8 +1,8 @@
 //! The rows of a batch together with the buffer that holds them, and zero-copy conversion to Arrow columns.
 //!
-//! Sharing needs no `unsafe` code: bytes are received into an Arrow buffer (a 64-byte aligned [`super::MutableBuffer`],
-//! frozen into a [`Buffer`]), and the columns are slices of that buffer. Arrow's validating constructors repeat the
-//! layout checks. Conversion to columns requires the `arrow` feature.
+//! Sharing the buffer needs no `unsafe` code: bytes are received into an Arrow buffer (a 64-byte aligned
+//! [`super::MutableBuffer`], frozen into a [`Buffer`]), and the columns are slices of that buffer. Arrow's validating
+//! constructors repeat the layout checks. Conversion to columns requires the `arrow` feature.
 
 #[cfg(feature = "arrow")]
 mod columns;

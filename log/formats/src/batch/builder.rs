@@ -24,8 +24,8 @@ use crate::limits::{
 /// Bytes reserved for the header and the directory before the value bytes.
 const PREFIX_BYTES: usize = HEADER_BYTES + 128;
 
-/// Size bound in bytes of a batch with no records: the reserved prefix, the padding of every column that a producer
-/// fills, and the first entry of each of the five offsets columns.
+/// Upper bound on the size of an empty batch, in bytes. It counts the reserved prefix, the padding of every column that
+/// a producer fills, and the first entry of each of the five offsets columns.
 pub(super) const EMPTY_BYTES: usize = PREFIX_BYTES + (COLUMNS - 1) * ALIGNMENT + 5 * 4;
 
 const _: () = assert!(HEADER_BYTES + LENGTH_BYTES + DIRECTORY_BYTES_MAX == PREFIX_BYTES);
@@ -83,8 +83,8 @@ impl Default for BuilderConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PushError {
-    /// The record does not fit in the current batch, or its create time differs from another record's by 2^32 us (71
-    /// minutes) or more. Finish the batch and push the record again. An empty builder is never full.
+    /// The record does not fit in the current batch, or its create time is 2^32 us (71 minutes) or more away from that
+    /// of another record in the batch. Finish the batch and push the record again. An empty builder is never full.
     Full,
     /// The record exceeds a per-record limit, so it cannot fit in any batch.
     TooLarge {
@@ -143,7 +143,7 @@ pub struct RowsBuilder {
     headers: HeaderColumns,
     /// Whether any record has headers. If none does, the header columns stay empty.
     headed: bool,
-    /// The offset deltas and the number of offsets, if the batch is being rewritten without some of its records.
+    /// Set while a batch is rewritten without some of its records: the offset deltas and the number of offsets spanned.
     thinned: Option<(Vec<u8>, u32)>,
 }
 
@@ -194,7 +194,7 @@ impl RowsBuilder {
     }
 
     /// Returns an upper bound on the length of the batch if it were finished now. Without compression, the bound
-    /// exceeds the actual length by at most 852 bytes, plus five per record and one per header.
+    /// exceeds the actual length by at most 852 bytes, plus 5 bytes per record and 1 byte per record header.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
@@ -250,8 +250,8 @@ impl RowsBuilder {
     }
 
     /// Writes the pushed records to `out` as an unsealed batch, and starts the next batch. The previous contents of
-    /// `out` are discarded, but its allocation is reused. Without a codec, the builder keeps that allocation for its
-    /// next batch.
+    /// `out` are discarded, but its allocation is reused. Without a codec, the builder swaps buffers with `out`, and
+    /// builds its next batch in the old allocation of `out`.
     ///
     /// # Errors
     /// Returns [`BatchError::Empty`] if there are no records, [`BatchError::Sessionless`] if the session id is zero,
@@ -278,7 +278,7 @@ impl RowsBuilder {
     }
 
     /// Starts a batch that spans at least `offset_count` offsets, some of which have no record. The caller must call
-    /// [`Self::push_offset_delta`] after each record that it pushes. This mode applies only to the current batch.
+    /// [`Self::push_offset_delta`] after pushing each record. The next batch is an ordinary batch again.
     pub(super) fn thin(&mut self, config: BuilderConfig, offset_count: u32) {
         self.clear();
         self.config = config;
@@ -394,8 +394,8 @@ fn append(extents: &mut Extents, body: &mut Vec<u8>, kind: ColumnKind, column: &
     extents.set(kind, start..start + column.len());
 }
 
-/// Checks a record against the per-record limits. Returns the amount that it adds to [`RowsBuilder::bytes`], assuming
-/// that other records have keys and headers.
+/// Checks a record against the per-record limits. Returns the number of bytes that the record adds to
+/// [`RowsBuilder::bytes`], assuming that the batch already has key and header columns.
 #[cfg(feature = "kafka")]
 #[inline]
 pub(super) fn max_size_increase(record: &Record<'_>) -> Result<usize, PushError> {
@@ -418,8 +418,8 @@ fn check_record(record: &Record<'_>) -> Result<usize, PushError> {
 }
 
 /// Writes the header and checksum of a batch and leaves the batch in `out`. `plain` holds space for the header,
-/// followed by the uncompressed body. The body is compressed into `out`, or the two buffers are swapped if it stays
-/// uncompressed.
+/// followed by the uncompressed body. The body is compressed into `out`. If the body stays uncompressed, `plain` and
+/// `out` are swapped instead.
 fn complete(
     mut header: BatchHeader,
     compressor: &mut Compressor,
@@ -462,7 +462,7 @@ pub struct ArrowBody<'a> {
 }
 
 impl ArrowBody<'_> {
-    /// Creates an unsealed batch. The stream is copied once, and a codec reads that copy.
+    /// Creates an unsealed batch. The Arrow stream is copied once. If there is a codec, it compresses from that copy.
     ///
     /// # Errors
     /// Returns [`BatchError::TooLarge`], [`BatchError::Empty`] or [`BatchError::CreateTimes`] if the body is invalid,

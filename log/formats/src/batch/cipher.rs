@@ -5,10 +5,10 @@
 //! |----------------------- encrypted ---------------------------------|
 //! ```
 //!
-//! The key of a batch is the BLAKE3 hash of the batch's random salt, keyed with the log's key. There is therefore no
-//! nonce counter, and a crash, truncation or failover cannot cause nonce reuse. The header is not encrypted, and it is
-//! all that replication, recovery, retention and tiering need. Decryption returns exactly the bytes that an unencrypted
-//! log would have stored, so checksums and proofs refer to the plaintext batch.
+//! Each batch has its own key: the BLAKE3 hash of the batch's random salt, keyed with the log's key. No nonce counter
+//! is needed, so a crash, truncation or failover cannot cause nonce reuse. The header is not encrypted, and
+//! replication, recovery, retention and tiering need only the header. Decryption returns exactly the bytes that an
+//! unencrypted log would have stored, so checksums and proofs refer to the plaintext batch.
 
 use core::fmt;
 
@@ -53,8 +53,8 @@ impl SecretKey {
         Some(Self(self.open(&mut bytes, b"key")?.try_into().ok()?))
     }
 
-    /// Returns a keyed hash that represents a record key in an index. Without this secret key, a guessed record key
-    /// cannot be tested against the hash.
+    /// Returns the keyed hash that an index stores in place of `record_key`. A guessed record key cannot be tested
+    /// against the hash without the secret key (`self`).
     #[must_use]
     pub fn blind(&self, record_key: &[u8]) -> [u8; 32] {
         blake3::Hasher::new_keyed(&self.0).update(b"i").update(record_key).finalize().into()
@@ -150,8 +150,8 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// Returns the associated data that the tag authenticates: the header fields that are needed to read the body and that
-/// the log never changes.
+/// Returns the associated data that the authentication tag covers: the header fields that are needed to read the body
+/// and that the log never changes.
 fn associated_data(header: &BatchHeader) -> [u8; 16] {
     let counts = u64::from(header.record_count) << 32 | u64::from(header.removed);
     (u128::from(counts) << 64 | u128::from(header.base_create_time.get().cast_unsigned()))

@@ -1,8 +1,9 @@
 //! Compression and decompression of batch bodies, with reusable contexts and buffers.
 //!
-//! An LZ4 body is one raw block, and a Zstandard body is one frame. The header stores the uncompressed length, which
-//! has a limit. The decompressor writes into a buffer of exactly that length, so a decompression bomb cannot expand
-//! beyond it. The LZ4 frame format was rejected because its lengths and checksums would duplicate those in the header.
+//! An LZ4 body is one raw block, and a Zstandard body is one frame. The batch header stores the uncompressed
+//! length, which is bounded. The decompressor writes into a buffer of exactly that length, so a decompression bomb
+//! cannot expand beyond it. The LZ4 frame format was rejected because its lengths and checksums would duplicate those
+//! in the batch header.
 
 use super::{
     Batch, BatchError, BodyKind, Buffer, Codec, HEADER_BYTES, MutableBuffer, Rows, SecretKey,
@@ -24,7 +25,8 @@ impl Compressor {
     /// codec, compression fails, or the result is not smaller.
     pub(super) fn compress(&mut self, codec: Codec, plain: &[u8], out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        // Neither codec can run out of output space. After any other failure, the body is stored uncompressed.
+        // `out` is sized for the worst case, so neither codec can run out of space. If compression fails anyway, the
+        // body is stored uncompressed.
         let len = match codec {
             Codec::None => None,
             Codec::Lz4 => {

@@ -158,9 +158,9 @@ impl CreateTimeSpan {
 
 /// The column of create times.
 ///
-/// Deltas are stored relative to the first time, modulo 2^32. The whole span is below 2^32 us, so subtracting the
-/// modular delta of the smallest time gives the true deltas. No subtraction is needed if the first time is the
-/// smallest.
+/// The smallest create time is not known in advance, so deltas are first stored relative to the first record's create
+/// time, modulo 2^32. All create times lie within 2^32 us, so subtracting the stored delta of the smallest create time
+/// gives the final deltas. This step is skipped if the first create time is the smallest.
 #[derive(Default)]
 pub(super) struct CreateTimes {
     /// One little-endian `u32` per record.
@@ -179,7 +179,10 @@ impl CreateTimes {
 
     /// Adds a create time.
     pub(super) fn push(&mut self, time: Timestamp) {
-        debug_assert!(self.fits_in_span(time), "the caller must check that the time fits the span");
+        debug_assert!(
+            self.fits_in_span(time),
+            "the caller must check that the create time fits in the batch's time span"
+        );
         if self.span.is_none() {
             self.first = time;
         }

@@ -1,9 +1,9 @@
 //! The directory of a rows body, which lists the columns that are present and their positions.
 //!
 //! A body starts with the directory length (`u32`) and the directory, an rkyv archive. The columns follow in
-//! [`ColumnKind`] order, each at a multiple of 64 bytes. The directory has one bit per kind and one extent per set bit,
-//! so a column cannot occur twice and a single cursor detects overlaps. A list with a kind in each entry was rejected
-//! because it is larger and needs more validation.
+//! [`ColumnKind`] order, each at a multiple of 64 bytes. The directory has one presence bit per column kind, and one
+//! byte range for each bit that is set. A column therefore cannot occur twice, and one pass over the ranges detects
+//! overlaps. A list with a kind in each entry was rejected because it is larger and needs more validation.
 
 use std::ops::Range;
 
@@ -103,8 +103,8 @@ struct Extent {
     len: u32,
 }
 
-/// The byte ranges of the columns of a body. Invariant: the ranges are aligned, ordered, disjoint and within the body
-/// that they were read from.
+/// The byte ranges of the columns of a body. Invariant: the ranges are aligned, ordered and disjoint, and lie within
+/// that body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Extents([Option<(u32, u32)>; COLUMNS]);
 

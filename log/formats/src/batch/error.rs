@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// The reason that bytes are not a valid batch, or not valid for the requested use. The cause is the sender or the
-/// storage or transport medium.
+/// The reason why bytes are not a valid batch, or not valid for the requested use. Such an error originates with the
+/// sender, in storage or in transit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BatchError {
@@ -48,8 +48,8 @@ pub enum BatchError {
         /// All flag bits.
         found: u8,
     },
-    /// A byte that must be zero is not zero. This applies to reserved bytes, padding, and the owner's line of an
-    /// unsealed batch.
+    /// A byte that must be zero is not zero. This applies to reserved bytes, padding, and the header fields that the
+    /// partition's owner has yet to fill in an unsealed batch.
     NotZero {
         /// The position of the byte in the batch.
         position: usize,
@@ -72,8 +72,8 @@ pub enum BatchError {
         /// The size of the gap in offsets, according to the header.
         gap: u64,
     },
-    /// The stored and uncompressed lengths differ although there is no codec, or the decompressed length does not match
-    /// the header.
+    /// Either the batch has no codec but its stored and uncompressed lengths differ, or the decompressed length does
+    /// not match the header.
     Length {
         /// The length in the header, in bytes.
         expected: usize,
@@ -201,7 +201,10 @@ impl fmt::Display for BatchError {
             Self::Trailing { expected, found } => {
                 write!(formatter, "expected one batch of {expected} bytes, but found {found} bytes")
             }
-            Self::Magic { found } => write!(formatter, "not a batch: it starts with {found:#010x}"),
+            Self::Magic { found } => write!(
+                formatter,
+                "not a batch: the data starts with {found:#010x} instead of the batch magic"
+            ),
             Self::Version { expected, found } => {
                 write!(
                     formatter,
@@ -211,7 +214,9 @@ impl fmt::Display for BatchError {
             }
             Self::Codec { found } => write!(formatter, "unknown codec {found}"),
             Self::BodyKind { found } => write!(formatter, "unexpected body kind {found}"),
-            Self::Flags { found } => write!(formatter, "unknown flags in {found:#010b}"),
+            Self::Flags { found } => {
+                write!(formatter, "the batch flags {found:#010b} contain an unknown bit")
+            }
             Self::NotZero { position } => {
                 write!(formatter, "byte {position} of the batch must be zero")
             }

@@ -89,7 +89,7 @@ pub struct BatchHeader {
     pub max_create_time: Timestamp,
     /// The producer session and first sequence number, if the producer uses a session.
     pub session: Option<Session>,
-    /// The number of offsets directly before the base offset whose records were removed by compaction.
+    /// The size of the gap directly before the base offset: the number of offsets whose records compaction removed.
     pub gap_before: u64,
     /// The number of offsets within the batch whose records were removed.
     pub removed: u32,
@@ -234,7 +234,8 @@ impl BatchHeader {
         self.check()
     }
 
-    /// Writes the producer's line and an unsealed owner's line. The checksum is written later.
+    /// Writes the header of an unsealed batch: the producer's fields, with the owner's fields left zero. The checksum
+    /// is written later.
     pub(super) fn write(&self, line: &mut [u8; HEADER_BYTES]) {
         assert_eq!(self.check_producer(), Ok(()), "a header must be valid before it is written");
         *line = [0; HEADER_BYTES];
@@ -274,8 +275,8 @@ pub fn record_count(batch: &[u8]) -> u32 {
     u32_at(line, RECORD_COUNT)
 }
 
-/// Seals the batch at the start of `batch` by filling in the owner's line in place. Writes to the first 64 bytes, reads
-/// the second 64 and hashes 120. The body does not need to be in `batch`.
+/// Seals the batch at the start of `batch` by filling in the owner's header fields in place. Writes only to the first
+/// 64 bytes, reads the next 64 bytes, and checksums 120 bytes. The body does not need to be in `batch`.
 ///
 /// Sealing a batch again replaces the owner's fields. A promoted replica may do so if the batch has not been read yet.
 ///
@@ -286,7 +287,8 @@ pub fn seal(batch: &mut [u8], owner: Owner) {
     seal_behind_gap(batch, owner, 0);
 }
 
-/// Seals a batch like [`seal`], and records that the `gap_before` offsets directly before it have no records.
+/// Seals a batch like [`seal`], and notes in its header that the `gap_before` offsets directly before the batch have no
+/// records.
 ///
 /// # Panics
 /// Panics in the same cases as [`seal`], and if `gap_before` exceeds the base offset.
@@ -324,7 +326,7 @@ pub(super) fn write_body_crc(batch: &mut [u8]) {
 }
 
 /// Writes the producer's checksum into a header whose body is stored separately. `sum` receives the checksum of the
-/// header fields and must extend it over the body.
+/// header fields, and must return that checksum extended over the body.
 #[cfg(feature = "kafka")]
 pub(super) fn write_body_crc_with(line: &mut [u8; HEADER_BYTES], sum: impl FnOnce(u32) -> u32) {
     let crc = sum(crc32c::crc32c(&line[VERSION..]));
@@ -377,8 +379,8 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Verifies a batch received from a producer: the owner's line must be empty, no record may be removed, the padding
-    /// must be zero and the producer's checksum must match. Makes one pass over the body and does not decode the rows.
+    /// Verifies a batch received from a producer. The owner's header fields, the `removed` count and the padding must
+    /// be zero, and the producer's checksum must match. Makes one pass over the body and does not decode the rows.
     ///
     /// # Errors
     /// Returns [`BatchError::NotZero`] or [`BatchError::BodyChecksum`] if a check fails.

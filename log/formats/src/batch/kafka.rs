@@ -69,7 +69,7 @@ impl fmt::Display for BadRecords {
 
 impl std::error::Error for BadRecords {}
 
-/// The producer id, epoch and sequence number of a batch, which identify a retry of that batch.
+/// The producer id, epoch and sequence number of a batch. The server uses them to detect a retry of that batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
     /// The producer id. Never negative.
@@ -141,7 +141,7 @@ impl<'a> KafkaBatch<'a> {
         self.attributes() & TRANSACTIONAL != 0
     }
 
-    /// Returns whether this is a control batch, which only a server writes, such as a transaction marker.
+    /// Returns whether this is a control batch, such as a transaction marker. Only a server writes control batches.
     #[must_use]
     pub fn is_control(&self) -> bool {
         self.attributes() & CONTROL != 0
@@ -154,8 +154,8 @@ impl<'a> KafkaBatch<'a> {
             .map_or(Codec::None, Compression::closest_native_codec)
     }
 
-    /// Calls `take` with the offset delta of each record, and either the record or the reason that Pyralog cannot store
-    /// it. Compressed records may expand to at most `bytes_max` bytes.
+    /// Calls `take` for each record with its offset delta, and with either the record or the reason why Pyralog cannot
+    /// store it. Compressed records may expand to at most `bytes_max` bytes.
     ///
     /// # Errors
     /// Fails if the records cannot be decoded or if `take` returns an error.
@@ -240,7 +240,7 @@ impl From<UnsupportedHeaders> for BadRecords {
 }
 
 /// A cursor over the remaining bytes of encoded records. Methods return `None` for malformed input. Parsing is as
-/// strict as the strictest client, because clients receive exactly these bytes.
+/// strict as in the strictest Kafka client, because consumers later receive these bytes unchanged.
 struct KafkaRecordReader<'a>(&'a [u8]);
 
 #[expect(

@@ -62,7 +62,8 @@ pub enum BodyKind {
     Arrow = 1,
     /// A Kafka record batch exactly as its producer sent it. Native protocol readers receive it as [`Self::Rows`].
     Kafka = 2,
-    /// A body of another kind that the server has [encrypted](super::SecretKey). Only backups receive it in this form.
+    /// A body that the server has [encrypted](super::SecretKey). Its plaintext is one of the other kinds. Only backups
+    /// receive the encrypted form.
     Encrypted = 3,
 }
 

@@ -55,9 +55,10 @@ pub(super) const HEADERS: [ColumnKind; 6] = [
 
 /// The layout of a validated body. It does not hold the body itself.
 ///
-/// Invariants for the validated body: the length of every column matches its number of entries. Offsets start at 0,
-/// never decrease and end at the length of their bytes. Null entries are empty. The header keys are valid UTF-8, both
-/// together and individually. No create time overflows. Offset deltas increase and stay within the batch.
+/// Invariants for the validated body: the length of every column matches its number of entries. The entries of an
+/// offsets column start at 0, never decrease and end at the length of the matching bytes column. Null entries are
+/// empty. The header keys are valid UTF-8, both concatenated and individually. No create time overflows. Offset deltas
+/// increase and stay within the batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Layout {
     pub(super) extents: Extents,
@@ -147,7 +148,8 @@ impl<'a> Columns<'a> {
         let mut previous = 0;
         for index in 0..=entries {
             let found = offset_at(offsets, index);
-            // A negative offset always fails the range check. The first offset must be 0, and the last must be `end`.
+            // A negative offset becomes `usize::MAX`, which fails the range check. The first offset must be 0, and the
+            // last must be `end`.
             let current = usize::try_from(found).unwrap_or(usize::MAX);
             let bounds = if index == entries { end..=end } else { previous..=end };
             if !bounds.contains(&current) || current < previous || (index == 0 && current != 0) {

@@ -162,7 +162,8 @@ impl<'a> PartialBody<'_, 'a> {
             .ok_or(SingleRecordError::Hidden)
     }
 
-    /// Reads an entry of an offsets column. Returns a range that is at most `max` long and ends at or before `end`.
+    /// Reads the byte range of one entry from an offsets column. The range is at most `max` bytes long and ends at or
+    /// before `end`.
     fn span(
         &mut self,
         kind: ColumnKind,

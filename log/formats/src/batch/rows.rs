@@ -14,7 +14,7 @@ pub struct Rows<'a> {
     values: Binary<'a>,
     keys: Option<Binary<'a>>,
     create_times: Option<&'a [u8]>,
-    /// Each row's offset relative to the base offset. Present only if some offsets have no record.
+    /// Each row's offset relative to the base offset. Present only if the batch's offset range has gaps.
     offset_deltas: Option<&'a [u8]>,
     headers: Option<HeaderColumns<'a>>,
 }
@@ -75,7 +75,8 @@ impl<'a> Rows<'a> {
         (index < self.layout.len).then(|| self.row(index))
     }
 
-    /// Returns the number of rows whose offset is below `offset`. If a row has that offset, this is its index.
+    /// Returns the number of rows whose offset is below `offset`. If a row has exactly that offset, the result is the
+    /// row's index.
     #[must_use]
     pub fn rows_before(&self, offset: Offset) -> usize {
         let delta = offset.since(self.layout.base_offset);

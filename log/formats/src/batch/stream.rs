@@ -1,7 +1,7 @@
 //! Streams: sequences of batches and commit marks, each a multiple of 64 bytes long.
 //!
-//! Append payloads, fetch payloads and the part of a segment after its header are streams. The first four bytes of an
-//! item identify its type. This module only locates commit marks, and the `mark` module decodes them.
+//! Append payloads, fetch payloads and the part of a segment after its header are all streams. The first four bytes of
+//! an item identify its type. This module finds commit marks but does not decode them: the `mark` module does.
 
 use super::{ALIGNMENT, BATCH_MAGIC, Batch, BatchError, BodyKind};
 use crate::layout::u32_at;

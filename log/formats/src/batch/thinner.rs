@@ -38,8 +38,8 @@ impl Default for Thinner {
 }
 
 impl Thinner {
-    /// Rebuilds the batch that has this header and these rows in `out`, with only the rows whose index `keep` accepts.
-    /// At least one row must be kept. The result is unsealed, so call [`super::seal_behind_gap`] to restore the owner's
+    /// Rebuilds the batch given by `header` and `rows` into `out`, keeping only the rows whose index `keep` accepts. At
+    /// least one row must be kept. The result is unsealed, so call [`super::seal_behind_gap`] to restore the owner's
     /// fields. A rows body keeps its codec.
     ///
     /// Returns false if the remaining rows and the delta column do not fit in one batch. The caller must then discard

@@ -1,10 +1,10 @@
 //! Transactional batches, and the markers that end transactions.
 //!
 //! A transaction consists of the batches that a producer session has sent with [`Flags::TRANSACTIONAL`] since its last
-//! marker. The marker is a batch of the same session that also has [`Flags::CONTROL`], so readers skip it. The marker's
-//! sequence number encodes the outcome and is not part of the session's numbering. Its schema id field holds the
-//! coordinator's epoch. This lets a partition reject a long-delayed marker, which could arrive after the producer has
-//! begun its next transaction.
+//! marker. A marker is a batch of the same session that also has [`Flags::CONTROL`], so readers skip it. The marker's
+//! sequence number field encodes the outcome and is not part of the session's numbering. The marker's schema id field
+//! holds the coordinator's epoch. That epoch lets a partition reject a long-delayed marker, which could arrive after
+//! the producer has begun its next transaction.
 
 use super::header::{header_bytes_mut, write_body_crc};
 use super::{
@@ -67,7 +67,7 @@ pub fn marker(
 }
 
 /// Replaces the flags of the sealed or unsealed batch in `batch`, and recomputes the checksum in one pass over the
-/// body. The batch must be sealed afterwards.
+/// body. The result is always unsealed, so the caller must seal it.
 ///
 /// # Errors
 /// Fails if the bytes are not a valid batch. They are then unchanged.

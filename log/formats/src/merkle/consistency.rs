@@ -16,9 +16,9 @@ pub struct ConsistencyProof {
     pub nodes: Vec<Node>,
 }
 
-/// Returns the leaf ranges whose nodes make up a consistency proof, in proof order. Each node of the proof is the
-/// [`bag`](super::bag) of the [`cover`](super::cover) of one range. The result is empty if `first` is zero or is not
-/// less than `second`.
+/// Returns the leaf ranges of a consistency proof, in proof order. Each range gives one node of the proof:
+/// [`cover`](super::cover) splits the range into complete subtrees, and [`bag`](super::bag) joins them. The result is
+/// empty if `first` is zero or is not less than `second`.
 #[must_use]
 pub fn consistency_ranges(first: u64, second: u64) -> Vec<Range<u64>> {
     let mut ranges = Vec::new();
@@ -50,8 +50,8 @@ impl ConsistencyProof {
     /// The empty tree is a prefix of every tree.
     ///
     /// # Errors
-    /// Fails if the proof does not establish the prefix relation. Two different roots of the same size are by
-    /// themselves proof that the history was forked.
+    /// Fails if the proof does not show that `first` is a prefix of `second`. If two trees of the same size have
+    /// different roots, that alone proves that the history was forked.
     pub fn verify(&self, first: &Root, second: &Root) -> Result<(), ProofError> {
         if first.size > second.size || first.is_impossible() || second.is_impossible() {
             return Err(ProofError::Size);
@@ -71,8 +71,8 @@ impl ConsistencyProof {
             return Err(self.step_count_error());
         }
         let mut pairs = self.nodes.iter().copied().zip(ranges);
-        // Start with the subtree that both trees share: the whole first tree, or its last subtree that is complete in
-        // the second tree.
+        // Start with a subtree that both trees share. If the first tree as a whole is a subtree of the second, use it.
+        // Otherwise use the last complete subtree of the first tree.
         let is_whole = first.size == second.size || first.size.is_power_of_two();
         let below = if is_whole { Some((first.node, 0..first.size)) } else { pairs.next() };
         let (node, mut part) = below.ok_or_else(|| self.step_count_error())?;

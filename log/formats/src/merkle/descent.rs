@@ -7,8 +7,8 @@ use super::inclusion::{InclusionProof, Place, Step};
 use super::numbering::{NodeId, cover};
 use crate::ids::Offset;
 
-/// A search in progress from the root to a leaf. Invariant: the offset is at least `first`, and belongs to the subtree
-/// of a wanted node unless the tree ends before the offset.
+/// A search in progress from the root to a leaf. Invariant: `offset` is at least `first`, and lies under one of the
+/// `wanted` nodes unless the tree ends before `offset`.
 #[derive(Clone, Debug)]
 pub struct Descent {
     offset: Offset,
@@ -50,7 +50,8 @@ impl Descent {
         Ok(Self { offset, wanted, first: 0, steps: Vec::new(), found: None })
     }
 
-    /// Returns the nodes that the caller must supply next: first the peaks, and then two children at a time.
+    /// Returns the nodes that the caller must supply next: first the peaks of the tree, and then the two children of
+    /// one node at each step.
     #[must_use]
     pub fn wanted(&self) -> &[NodeId] {
         &self.wanted

@@ -25,8 +25,8 @@ impl Frontier {
         (peaks.len() == cover(0..size).len()).then_some(Self { size, peaks })
     }
 
-    /// Appends a leaf, which takes two hashes on average. Pushes the leaf and the nodes that it completes onto
-    /// `completed`, in node number order.
+    /// Appends a leaf, which costs two hashes on average. Pushes the leaf onto `completed`, followed by the inner nodes
+    /// whose subtrees are now complete, in node number order.
     pub fn append(&mut self, leaf: Node, completed: &mut Vec<Node>) {
         let mut node = leaf;
         completed.push(node);

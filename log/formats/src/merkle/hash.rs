@@ -113,8 +113,8 @@ impl Root {
         Self { size: 0, node: Node::empty() }
     }
 
-    /// Returns whether no tree can have this root. Every batch has at least one record, and an empty tree has none.
-    /// Check an untrusted root before computing anything from it.
+    /// Returns whether this root is impossible, given that every batch has at least one record and an empty tree has
+    /// none. Call this on an untrusted root before computing anything from the root.
     #[must_use]
     pub fn is_impossible(&self) -> bool {
         let Self { size, node } = self;
@@ -143,8 +143,8 @@ pub fn join(left: Node, right: Node) -> Node {
     let mut bytes = [0; 2 * NODE_BYTES];
     put(&mut bytes, 0, left.encode());
     put(&mut bytes, NODE_BYTES, right.encode());
-    // Only a forged proof can overflow the sum. Saturating is safe because the hash includes both counts, so it differs
-    // from every hash that was ever signed.
+    // Only a forged proof can overflow the sum. Saturating is safe: the hash includes both counts, so the forged node's
+    // hash differs from every hash that was ever signed.
     let records = left.records.saturating_add(right.records);
     Node { hash: keyed(&NODE, &bytes), records }
 }

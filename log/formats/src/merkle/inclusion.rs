@@ -14,7 +14,8 @@ use crate::limits::MERKLE_STEPS_MAX;
 pub struct Step {
     /// The hash of the child that is not on the path.
     pub sibling: Hash,
-    /// The number of records under the left child, whichever child is on the path. The offset determines the direction.
+    /// The number of records under the left child, regardless of which child is on the path. The verifier compares the
+    /// offset with this count to choose the child.
     pub left_records: u64,
 }
 
@@ -43,8 +44,8 @@ struct SubtreeRange {
 }
 
 impl InclusionProof {
-    /// Verifies that the batch that contains `offset` in the tree of `root` has the hash `batch`, and returns the
-    /// position of the batch.
+    /// Verifies that `batch` is the hash of the batch that contains `offset` in the tree of `root`. Returns the
+    /// position of that batch.
     ///
     /// Computes one hash per step, and one for the leaf.
     ///
@@ -79,9 +80,10 @@ impl InclusionProof {
         climbed.is_ok_and(|(node, _)| node == root.node)
     }
 
-    /// Returns the frontier of all leaves before the leaf that contains `offset`. The left siblings on the path are its
-    /// peaks, so a reader can continue from that leaf without other nodes. The result is trustworthy only if the proof
-    /// passes [`Self::verify`]. Returns `None` if the steps or counts do not form a path in the tree of `root`.
+    /// Returns the frontier of all leaves before the leaf that contains `offset`. The peaks of that frontier are the
+    /// left siblings on the proof's path, so a reader can extend the tree from that leaf without fetching other nodes.
+    /// The result is trustworthy only if the proof passes [`Self::verify`]. Returns `None` if the steps or counts do
+    /// not form a path in the tree of `root`.
     #[must_use]
     pub fn before(&self, root: &Root, offset: Offset) -> Option<Frontier> {
         let (mut size, mut index, mut start, mut peaks) = (root.size, 0, 0_u64, Vec::new());
@@ -104,8 +106,8 @@ impl InclusionProof {
         Frontier::from_peaks(index, peaks)
     }
 
-    /// Descends to the leaf by the record counts and hashes on the way back up. Returns the root node of `part` and the
-    /// position of the leaf.
+    /// Uses the record counts to descend to the leaf, and computes the hashes on the way back up. Returns the root node
+    /// of `part` and the position of the leaf.
     fn compute_subtree_root(
         &self,
         part: &SubtreeRange,

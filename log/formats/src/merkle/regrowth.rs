@@ -1,7 +1,8 @@
 //! Rebuilds a Merkle tree from its nodes in node number order, and verifies each node against the earlier nodes.
 //!
-//! With two hashes per leaf, a caller that has stored or received the nodes can verify that they form a tree, and
-//! compute its root. The caller must still compare the root with a signed checkpoint, and the leaves with the batches.
+//! A caller that has stored or received the nodes can verify that they form a tree, and compute its root. This costs
+//! two hashes per leaf. The caller must still compare the root with a signed checkpoint, and the leaves with the
+//! batches.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -9,8 +10,8 @@ use std::ops::Range;
 use super::{Frontier, Node, ProofError, nodes_before};
 use crate::ids::Offset;
 
-/// A tree that is being rebuilt from its nodes. Invariant: `expected` holds the nodes that the last leaf completed and
-/// that have not been supplied yet.
+/// A tree that is being rebuilt from its nodes. Invariant: `expected` holds the inner nodes that were computed from the
+/// last leaf and that the caller has not supplied yet.
 #[derive(Clone, Debug, Default)]
 pub struct Regrowth {
     frontier: Frontier,
@@ -29,7 +30,7 @@ pub struct GrownLeaf {
 }
 
 impl Regrowth {
-    /// Resumes rebuilding with the nodes that follow the tree whose right edge is `frontier`.
+    /// Resumes rebuilding from an existing tree, whose right edge is `frontier`.
     #[must_use]
     pub fn behind(frontier: Frontier) -> Self {
         Self { frontier, ..Self::default() }
@@ -64,7 +65,7 @@ impl Regrowth {
     /// Returns the right edge of the rebuilt tree.
     ///
     /// # Errors
-    /// Fails if some of the nodes that the last leaf completes were not supplied.
+    /// Fails if the input ended early, before all inner nodes that follow the last leaf were supplied.
     pub fn finish(self) -> Result<Frontier, ProofError> {
         if self.expected.is_empty() { Ok(self.frontier) } else { Err(ProofError::Size) }
     }

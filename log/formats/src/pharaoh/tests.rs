@@ -89,7 +89,7 @@ quickcheck! {
         let shards = usize::from(shards) % 16 + 1;
         let Ok(parts) = set.split(shards) else { return set.len() < shards };
         let sizes: Vec<_> = parts.iter().map(SlotSet::len).collect();
-        // The parts in shard order equal the whole set, so they are disjoint and consecutive.
+        // Concatenated in shard order, the parts equal the whole set, so they are disjoint and consecutive.
         parts.len() == shards
             && parts.iter().flat_map(SlotSet::iter).eq(set.iter())
             && sizes.iter().max().unwrap() - sizes.iter().min().unwrap() <= 1

@@ -139,7 +139,7 @@ pub fn difference(
     if let Some(count) = reordered(&remembered[index..], &found[index..]) {
         return Some((Change::Reordered, offsets(count)));
     }
-    // If the next remembered batch is found at this position, the current batch was dropped.
+    // If this position now holds the batch that used to come next, the current batch was dropped.
     let moved_up = remembered
         .get(index + 1)
         .is_some_and(|next| next.digest.is_some() && next.digest == is.digest);
@@ -149,8 +149,8 @@ pub fn difference(
     Some((Change::Altered, offsets(was.leaf.records)))
 }
 
-/// Returns the number of affected records if the leading batches contain the same records in a different order, within
-/// one batch or across several.
+/// Checks whether the leading batches of `remembered` and `found` contain the same records in a different order, within
+/// one batch or across several. If so, returns the number of affected records.
 fn reordered(remembered: &[Entry], found: &[Entry]) -> Option<u64> {
     let mut sums = ((0_u128, 0_u64), (0_u128, 0_u64));
     for (was, is) in remembered.iter().zip(found) {

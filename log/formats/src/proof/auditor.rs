@@ -4,7 +4,7 @@
 //! The auditor stores one entry per batch and the last checkpoint that it accepted. Each round fetches the newest
 //! checkpoint, reads the batches up to it, and compares the computed root with the signed root. Equal roots prove that
 //! the new checkpoint extends the last one, without a consistency proof from the server. If the roots differ, the
-//! auditor locates the difference with the leaves that the server reports.
+//! auditor uses the leaves that the server reports to locate the difference.
 //!
 //! All requests to the server go through the [`Source`] trait, so tests can simulate a dishonest server.
 
@@ -270,8 +270,8 @@ impl Auditor {
         self.entries.push(entry);
     }
 
-    /// Appends the server's leaves for records that were removed before they were audited. The root comparison later
-    /// verifies these leaves.
+    /// For records that were deleted before they were audited, appends the leaves that the server reports. The root
+    /// comparison later verifies these leaves.
     fn append_removed_leaves<S: Source>(
         &mut self,
         source: &mut S,
@@ -333,8 +333,8 @@ impl Auditor {
         seen
     }
 
-    /// Fetches the server's leaves for the batches that the auditor has entries for. The result may be incomplete: the
-    /// roots are already known to differ, so a server cannot suppress the alarm by withholding leaves.
+    /// Fetches the server's leaves for the batches that the auditor has entries for. An incomplete result is accepted.
+    /// The roots are already known to differ, so a server cannot suppress the alarm by withholding leaves.
     fn fetch_server_leaves<S: Source>(&self, source: &mut S) -> Vec<Node> {
         let size = self.entries.len() as u64;
         let mut leaves = Vec::new();
@@ -348,8 +348,8 @@ impl Auditor {
         leaves
     }
 
-    /// Returns an alarm for the point where the checkpoint's tree diverges from the batches that were read, as far as
-    /// the server's leaves show it.
+    /// Returns an alarm for the point where the checkpoint's tree diverges from the batches that were read. The
+    /// location is only as precise as the leaves that the server provides.
     fn locate<S: Source>(&self, source: &mut S, new: &SignedCheckpoint) -> Alarm {
         let leaves = self.fetch_server_leaves(source);
         let audited = self.trust.last().map_or(0, |last| last.checkpoint().tree_size);
@@ -360,7 +360,8 @@ impl Auditor {
         let start: u64 = self.entries[..same].iter().map(|entry| entry.leaf.records).sum();
         let Some(entry) = self.entries.get(same).filter(|_| same < leaves.len()) else {
             let what = if leaves.is_empty() {
-                "the records read do not produce the signed root, and the server does not provide its tree"
+                "the records that were read do not produce the signed root, and the server does \
+                 not provide its Merkle tree"
             } else {
                 "the signed root is not the root of the tree that is served"
             };
@@ -379,7 +380,7 @@ impl Auditor {
             .collect();
         let change = difference(offsets.start, &claimed, &self.entries[same..]);
         let (change, offsets) = change.unwrap_or((Change::Altered, offsets));
-        let what = "the records read differ from the records that were signed";
+        let what = "the records that were read differ from the records that were signed";
         Alarm::new(Kind::Changed(change), offsets, what)
     }
 

@@ -9,7 +9,7 @@
 //!
 //! The signed bytes include the magic, and the key signs only checkpoints, so no other Pyralog data can be passed off
 //! as a checkpoint. `previous` is the hash of the preceding checkpoint, so a node that presents two histories must sign
-//! two successors of the same checkpoint. The time is only the signer's claim.
+//! two successors of the same checkpoint. The timestamp is only the signer's claim.
 //!
 //! A serialization library (CBOR, rkyv) was rejected because its encoding would have to be proven canonical. A fixed
 //! layout of 224 bytes is canonical by construction.
@@ -46,7 +46,7 @@ const PREVIOUS: usize = 96;
 pub struct Checkpoint {
     /// The cluster id.
     pub cluster: u64,
-    /// The log id. A name is not used because it can be reused for another log.
+    /// The log id. The log's name is not used, because a name can be reused for another log.
     pub log: LogId,
     /// The partition id.
     pub partition: PartitionId,
@@ -55,7 +55,7 @@ pub struct Checkpoint {
     /// The number of batches in the tree.
     pub tree_size: u64,
     /// The offset after the last record in the tree. The tree starts at offset 0, so this is also the number of offsets
-    /// that it commits to.
+    /// that the tree covers.
     pub end_offset: Offset,
     /// The root hash of the tree.
     pub root: [u8; 32],
@@ -160,8 +160,8 @@ impl Checkpoint {
             time: Timestamp::new(i64_at(bytes, TIME)),
             previous: array_at(bytes, PREVIOUS),
         };
-        // With trust on first use, a client computes with values from an unknown signer, so the tree must be validated
-        // here.
+        // A valid signature is not enough: with trust on first use, a client accepts these values from an unknown
+        // signer and computes with them.
         if found.tree().is_impossible() { Err(CheckpointError::Format) } else { Ok(found) }
     }
 }

@@ -4,8 +4,8 @@
 //!
 //! - A fork: the checkpoints have the same size but different trees.
 //! - A rollback: the later checkpoint (by the signer's own clock) is smaller.
-//! - A fork: the larger tree had a different root when it was the size of the smaller tree. A consistency proof from
-//!   that root establishes this.
+//! - A fork: when the larger tree had the size of the smaller tree, their roots differed. The evidence includes that
+//!   past root and a consistency proof from it to the larger tree.
 //!
 //! ```text
 //! | magic 8 | first checkpoint 224 | second checkpoint 224 | has a past u32 | 0 u32 | [past root 40 | proof] |
@@ -36,7 +36,7 @@ pub struct NoEvidence;
 
 impl fmt::Display for NoEvidence {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("this is not evidence of two checkpoints that contradict each other")
+        formatter.write_str("the evidence does not show two checkpoints that contradict each other")
     }
 }
 
@@ -47,7 +47,8 @@ impl std::error::Error for NoEvidence {}
 pub struct Equivocation {
     first: SignedCheckpoint,
     second: SignedCheckpoint,
-    /// The root that the second tree had at the size of the first tree, and the consistency proof for that root.
+    /// The root that the second tree had when it was as large as the first tree, and the consistency proof for that
+    /// root.
     past: Option<(Node, ConsistencyProof)>,
 }
 
@@ -58,8 +59,8 @@ impl Equivocation {
         Self { first, second, past: None }
     }
 
-    /// Creates evidence from a checkpoint, a larger checkpoint, and the root that the larger tree had at the size of
-    /// the smaller tree.
+    /// Creates evidence from a checkpoint, a larger checkpoint, and the root that the larger tree had when it was the
+    /// size of the smaller tree.
     #[must_use]
     pub const fn with_past(
         first: SignedCheckpoint,

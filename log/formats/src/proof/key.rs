@@ -1,8 +1,8 @@
 //! The node's Ed25519 key pair: the secret key with its file format, and the public key that clients pin.
 //!
 //! The file layout is `magic 8 | version u32 | CRC32C u32 | seed 32 | public key 32`. The public key is stored to
-//! detect a flipped bit in the seed. A corrupt seed would still be a valid key, and every client would treat the node
-//! as an impostor.
+//! detect a flipped bit in the seed. Without this check, a corrupt seed would load as a different valid key, and every
+//! client would treat the node as an impostor.
 
 use std::fmt;
 
@@ -62,9 +62,9 @@ impl std::error::Error for KeyError {
     }
 }
 
-/// An Ed25519 public key in compressed form. The decompressed point is six times as large, so it is recomputed for
-/// every signature, at a tenth of the cost of verification. Invariant: the point is not weak, so a signature is valid
-/// for only one message.
+/// An Ed25519 public key in compressed form. The decompressed point is six times as large, so it is not stored. It is
+/// recomputed for every signature, which costs a tenth as much as the verification. Invariant: the point is not weak,
+/// so a signature is valid for only one message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct PublicKey([u8; KEY_BYTES]);
 

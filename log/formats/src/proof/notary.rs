@@ -2,12 +2,12 @@
 //!
 //! The record holds `magic 8 | commitment 32`. The commitment is a hash of a salt, the file's hash and length, and the
 //! receipt's description of the file. The salt is 32 random bytes, so the commitment reveals nothing without the
-//! receipt. Given the receipt, the commitment binds the whole description.
+//! receipt. No part of the receipt's description can be changed without changing the commitment.
 //!
-//! A receipt proves that the key holder stated that a record with this commitment was in this log when the checkpoint
-//! was signed. If the receipt includes an earlier checkpoint that ends before the record, it also proves that the
-//! record was not yet in the log at that time, by the same signer's clock. It does not prove that the signer's clock
-//! was correct, who created the file, or that nobody had the file earlier.
+//! A receipt proves a statement by the key holder: a record with this commitment was in this log when the checkpoint
+//! was signed. A receipt may also include an earlier checkpoint that ends before the record. It then also proves that
+//! the record was not yet in the log at that earlier time, by the same signer's clock. A receipt does not prove that
+//! the signer's clock was correct, who created the file, or that nobody had the file earlier.
 
 use std::fmt;
 use std::io::{self, Read};

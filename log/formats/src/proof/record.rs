@@ -9,9 +9,9 @@
 //! column entries and the record's bytes. For any other batch, it discloses the whole batch. Chunks are 1 KiB, so
 //! neighboring records in the same chunks are disclosed too.
 //!
-//! A verifier never trusts a position from the proof. The path gives the number of records to its left, the root gives
-//! the total, and the hashes cover both. The requested offset therefore determines the leaf, and the header in the
-//! disclosed chunk must match the offsets computed from the tree.
+//! A verifier never trusts a position from the proof. The Merkle path gives the number of records before the batch, the
+//! root gives the total, and the hashes cover both numbers. The requested offset therefore determines the leaf. The
+//! batch header in the disclosed chunk must then match the offsets computed from the tree.
 
 use std::fmt;
 use std::ops::Range;
@@ -215,8 +215,8 @@ impl RecordProof {
         Ok(Self { offset: Offset::new(u64_at(fixed, 8)), inclusion, slice: slice.to_vec() })
     }
 
-    /// Verifies that the record at `offset`, which the caller chooses, is in the tree of `checkpoint`, and returns the
-    /// record. The caller must separately check the checkpoint's signer and log.
+    /// Verifies that the record at `offset` is in the tree of `checkpoint`, and returns the record. The offset comes
+    /// from the caller, not from the proof. The caller must separately check the checkpoint's signer and log.
     ///
     /// # Errors
     /// [`RecordProofError`]: then nothing is proven.

@@ -8,10 +8,10 @@
 //! | content length u32 | runs u32 | runs x (first chunk u32, chunks u32) | the walk |
 //! ```
 //!
-//! A chunk's chaining value depends on its position in the content. A disclosed chunk that leads to the correct hash
-//! therefore *is* the chunk at that position, whatever length the slice claims. The length itself is proven only if the
-//! last chunk is disclosed. A caller that needs the length must read it from the disclosed bytes (a batch header has
-//! it) and compare.
+//! A chunk's chaining value depends on its position in the content. If a disclosed chunk leads to the correct hash, it
+//! is therefore the real chunk at that position, even if the slice claims a false content length. The length itself is
+//! proven only if the last chunk is disclosed. A caller that needs the length must read it from the disclosed bytes (a
+//! batch header has it) and compare it with the claimed length.
 //!
 //! The `bao-tree` crate was rejected because it keeps the tree in a file next to the content and encodes for network
 //! streaming. Here the prover has the whole content and the verifier has a few chunks, so `blake3::hazmat` and one
@@ -46,7 +46,8 @@ pub enum SliceError {
         /// The claimed length of the content in bytes.
         found: usize,
     },
-    /// There are no runs or too many, or the runs are out of order, touch each other or extend beyond the content.
+    /// The slice has no chunk runs or too many, or the runs are out of order, touch each other or extend beyond the
+    /// content.
     Runs,
 }
 
@@ -133,7 +134,7 @@ enum Disclosure {
     All,
 }
 
-/// Returns the extent to which `runs` disclose the subtree that covers the byte range `place`.
+/// Returns how much of the subtree at byte range `place` is disclosed by `runs`.
 fn disclosure_of(place: &Range<usize>, runs: &[Run]) -> Disclosure {
     let chunks = place.start / CHUNK_LEN..place.end.div_ceil(CHUNK_LEN);
     let touched = |run: &&Run| run.start < chunks.end && chunks.start < run.end;

@@ -1,12 +1,12 @@
 //! A client's trust state for a partition: the pinned keys and the last accepted checkpoint, which can only move
 //! forward.
 //!
-//! A checkpoint is accepted if it is signed by a pinned key, refers to the same partition, and has a tree that is at
-//! least as large as the last tree and is proven to extend it. Without pinned keys, the first key seen is pinned (trust
-//! on first use). That detects later changes, but not a server that was dishonest from the start.
+//! A checkpoint is accepted if it is signed by a pinned key, refers to the same partition, and is proven to extend the
+//! last accepted tree. Its tree must not be smaller than that tree. Without pinned keys, the first key seen is pinned
+//! (trust on first use). Trust on first use detects later changes, but not a server that was dishonest from the start.
 //!
-//! The checkpoints of an unsigned log are checked against its earlier checkpoints in the same way, but a violation
-//! cannot be proven to a third party.
+//! If a log's checkpoints are unsigned, each is still checked against the earlier ones, but a violation cannot be
+//! proven to a third party.
 //!
 //! The trust state of a partition is one checkpoint, which can be saved in a file between runs.
 
@@ -88,7 +88,7 @@ impl fmt::Display for Distrust {
         match self {
             Self::Foreign { expected, found } => write!(
                 formatter,
-                "the checkpoint is about log {} partition {} of cluster {}, not about log {} partition {} of cluster {}",
+                "the checkpoint is for log {} partition {} of cluster {}, not for log {} partition {} of cluster {}",
                 found.log,
                 found.partition,
                 found.cluster,

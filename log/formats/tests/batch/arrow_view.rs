@@ -53,7 +53,7 @@ fn every_column_of_an_uncompressed_batch_shares_the_received_buffer() {
         assert!(range.contains(&pointer), "column {index} was copied");
         assert_eq!(pointer.addr() % 64, 0, "column {index} is not aligned");
     }
-    // The Arrow values are not only within the buffer, but at the same address as the values of the rows.
+    // The Arrow values must lie within the buffer, and at the same address as the values of the rows.
     let bytes = Batch::parse(&buffer).unwrap();
     let mut decoder = Decoder::new();
     let first = decoder.rows(&bytes).unwrap().get(1).unwrap();

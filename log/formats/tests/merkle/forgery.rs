@@ -118,7 +118,8 @@ fn ten_thousand_mutations_of_consistency_proofs_are_refused() {
 
 #[test]
 fn a_last_batch_that_is_there_twice_makes_another_root() {
-    // This is the attack of CVE-2012-2459: a tree that pairs an odd node with itself has the same root for both lists.
+    // This is the attack of CVE-2012-2459. If a tree pairs an unpaired last node with itself, duplicating the last leaf
+    // does not change the root.
     for size in [1, 3, 5, 6, 7] {
         let tree = Tree::new(size);
         let mut doubled = Tree::new(size);

@@ -4,17 +4,17 @@ use super::writer::{BuildError, Entry, Writer};
 use super::{ATTEMPTS_MAX, Header, Mode, hash, partition_bits, partition_of};
 use crate::limits::KEY_BYTES_MAX;
 
-/// The rule for combining several values of one key. It is applied as a left fold, ordered by source and then by
-/// insertion order within each source.
+/// The rule for combining several values of one key. It is applied as a left fold over the values, which are ordered by
+/// source and then by insertion order within each source.
 ///
-/// Values are plain numbers such as offsets, positions and counts. Reducers for structured values, which append, merge
-/// documents or select by an embedded time or priority, are not provided.
+/// Values are plain numbers such as offsets, positions and counts. There are no reducers for structured values, such as
+/// appending, merging documents, or selecting by an embedded timestamp or priority.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Reducer {
     /// Keeps the first value from the lowest-numbered source.
     First,
-    /// Keeps the last value from the highest-numbered source. This is the newest value only if sources are numbered by
-    /// age. For offsets, use [`Self::Max`] to get the newest.
+    /// Keeps the last value from the highest-numbered source. This is the newest value only if sources are numbered
+    /// from oldest to newest. For offsets, use [`Self::Max`] to get the newest.
     Last,
     /// Keeps the largest value. For offsets, this is the newest.
     #[default]

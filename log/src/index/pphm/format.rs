@@ -237,8 +237,8 @@ impl Directory {
         PphmKeyLocation { key, bytes: start..start + u64::from(len), hash, partition }
     }
 
-    /// Looks up the key in `bytes`, which must be the file's bytes at `place`. In fingerprint mode, the result may be
-    /// the value of another key.
+    /// Looks up the key in `bytes`, which must have been read from the file at `place`. In fingerprint mode, the result
+    /// may be the value of another key.
     ///
     /// # Errors
     /// Fails if the bytes differ from the bytes that were written at that location.

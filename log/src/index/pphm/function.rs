@@ -63,8 +63,8 @@ pub(super) fn pilots(scattered: &[u64]) -> Option<Vec<u16>> {
                 !std::mem::replace(&mut taken[slot], true)
             });
             if !settled {
-                // The last slot was already taken, so skip it. It belongs to another bucket, or to an earlier key that
-                // is freed below.
+                // The last slot in `slots` caused the collision, so do not free it as its own entry. It belongs to
+                // another bucket, or to an earlier key of this bucket, whose slot is freed below.
                 slots.pop();
                 for slot in &slots {
                     taken[*slot] = false;

@@ -116,7 +116,7 @@ pub enum BuildError {
     },
     /// The sum of a key's values overflows `u64`.
     Overflow,
-    /// More keys share the high bits of their hash than can occur by chance.
+    /// A partition has more keys than can occur by chance: too many hashes have the same high bits.
     Crowded {
         /// The number of keys in the partition.
         found: usize,

@@ -13,8 +13,9 @@ fn world(budget: &Budget) -> PartitionSimulation {
     world
 }
 
-/// Appends batches of about 1 MiB, two per buffer, until the buffers are full, and returns how many were accepted.
-/// Buffer space is checked before checksums, so a corrupt batch is then also rejected as `Busy`.
+/// Appends batches of about 1 MiB, two per buffer, until the buffers are full, and returns how many were accepted. Also
+/// checks that a corrupt batch is rejected as `Busy` when the buffers are full, because buffer space is checked before
+/// checksums.
 fn burst(world: &mut PartitionSimulation, level: Durability) -> usize {
     let (batch, now) = (unsealed(1, MIB - 8192, 1, None), world.now);
     let mut rotten = batch.clone();

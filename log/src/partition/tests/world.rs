@@ -42,7 +42,7 @@ pub(super) struct PartitionSimulation {
     pub(super) now: ClockReadings,
     settings: PartitionSettings,
     files: BTreeMap<Offset, File>,
-    /// The write in flight. `sync` holds the blocks that the sync in flight covers.
+    /// The write in flight. The next field, `sync`, holds the blocks that the in-flight sync covers.
     flight: Option<Write>,
     sync: Option<SyncCoverage>,
     log: Vec<ExpectedBatch>,
@@ -412,7 +412,7 @@ impl PartitionSimulation {
         self.seen = self.seen.max(marks.high);
     }
 
-    /// Reads the plan's file in the same way as the shell, a few bytes at a time.
+    /// Reads the plan's file in the same way as the partition's I/O layer, a few bytes at a time.
     fn read_file(&self, plan: &FilePlan) -> (Vec<Slice>, Offset, Offset) {
         assert!(plan.from < plan.limit, "{plan:?}: nothing of it is on disk");
         let file = &self.files[&plan.segment];

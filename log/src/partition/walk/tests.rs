@@ -171,15 +171,16 @@ fn batches_that_a_walk_starts_with_are_told_by_their_offset() {
 
 #[test]
 fn what_the_place_held_in_an_earlier_life_is_damage() {
-    // A write of the current incarnation was lost, and the previous incarnation had written a group of the same length
-    // there.
+    // A write of the current incarnation was lost. The position still holds an equally long write group from the
+    // previous incarnation.
     let lives = [1, 1, 2, 2, 2, 2];
     let mut other = segment(5, lives);
     let known = walk_context_of(&other, lives);
     misplace(&segment(5, ONE_LIFE), 3, &mut other, 3);
     assert_eq!(offsets(&other, &known, 0), Ok(0..9));
     assert_eq!(offsets(&other, &known, 9), Err((start(&other, 3).position.get(), 9)));
-    // Within a past incarnation, the marks reveal a lost write too: a mark never follows one with a newer incarnation.
+    // A lost write of a past incarnation is detected too, because incarnations never decrease from one mark to the
+    // next.
     let lives = [1, 2, 2, 2, 3, 3];
     let mut other = segment(5, lives);
     let known = self::walk_context_of(&other, lives);
@@ -197,7 +198,8 @@ fn what_the_file_held_for_another_log_is_damage() {
 
 #[test]
 fn a_batch_behind_the_end_of_its_group_is_damage() {
-    // The preceding mark belongs to a write group that is shorter than the older group that it overwrote.
+    // The mark declares a shorter write group than the old data that follows it, as if a short group had overwritten
+    // the start of a longer one.
     let mut other = segment(5, ONE_LIFE);
     let known = walk_context_of(&other, ONE_LIFE);
     let mut shorter = segment(5, ONE_LIFE);

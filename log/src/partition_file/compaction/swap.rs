@@ -17,9 +17,9 @@ use crate::segment_file;
 use crate::segment_writer::{NewSegment, WrittenSegment};
 
 impl PartitionShell {
-    /// Returns the parameters of the segment that replaces the segments in this offset range. Its commit marks carry
-    /// the incarnation that readers expect: the current one if it started in or before the range, and otherwise the
-    /// previous one.
+    /// Returns the parameters of the new segment that replaces the segments in this offset range. The new commit marks
+    /// carry the incarnation that readers expect. That is the current incarnation if it started in or before the range,
+    /// and otherwise the previous incarnation.
     pub(in super::super) fn replacement(
         &self,
         files: &PartitionFiles,
@@ -40,8 +40,8 @@ impl PartitionShell {
     /// the object store.
     ///
     /// # Errors
-    /// Fails if the file system fails. The partition keeps serving the content of its files, and the next run or
-    /// recovery completes the swap.
+    /// Fails if the file system fails. The partition then keeps serving the content of its files, and the next
+    /// compaction run or recovery completes the swap.
     pub(in super::super) async fn swap(
         &self,
         files: &PartitionFiles,
@@ -64,7 +64,7 @@ impl PartitionShell {
         let swap = SegmentSwap { first, end, generation: closed.generation };
         let is_named = files.manifest.update(|manifest| {
             // An uploaded segment must not be swapped, or the manifest would list the old object as a copy of the new
-            // segment. Once the swap is recorded, the manifest accepts no upload of these offsets.
+            // segment. Once the manifest contains the swap, it accepts no upload of these offsets.
             let is_stored = has_stored(manifest, first..end);
             manifest.swap = (!is_stored).then_some(swap);
             !is_stored
@@ -73,8 +73,8 @@ impl PartitionShell {
             segment_file::remove_if_exists(&staged).await?;
             return Ok(false);
         }
-        // The old key index does not apply to the new segment. A failure to delete it is harmless, because its tag does
-        // not match the new segment.
+        // The old key index does not apply to the new segment. A failure to delete the index is harmless: its tag does
+        // not match the new segment, so it is never used.
         segment_file::remove_if_exists(&files.dir.join(keys_name(first))).await.ok();
         file::rename(&staged, &files.dir.join(segment_name(first))).await?;
         // No other task runs between the rename and this call, so a reader that opens the file finds the segment that
@@ -104,8 +104,8 @@ impl PartitionShell {
     ) {
         let opening = files.opening.get();
         if closed.base <= opening.segment && opening.segment < closed.end {
-            // The current incarnation started in a replaced segment. It now starts at the start of the new segment,
-            // because all marks there carry it.
+            // The current incarnation started in a replaced segment. Move its start to the beginning of the new
+            // segment, because all marks in the new segment carry this incarnation.
             let position = FilePosition::STREAM_START;
             files.opening.set(IncarnationStart { segment: closed.base, position, ..opening });
         }
@@ -137,8 +137,9 @@ impl PartitionShell {
         segment_file::remove_if_exists(&files.dir.join(SWAP_NAME)).await
     }
 
-    /// Completes an interrupted swap in the background, unless compaction is running. This is needed because compaction
-    /// may have been disabled since, and nothing is uploaded while the manifest records a swap.
+    /// Completes an interrupted swap in the background, unless compaction is running. The next compaction run cannot be
+    /// relied on for this, because compaction may have been disabled. Nothing is uploaded until the swap is removed
+    /// from the manifest.
     pub(in super::super) fn start_swap_recovery(self: &Rc<Self>) {
         let Some(files) = &self.files else { return };
         if files.manifest.get().swap.is_none() {
@@ -156,8 +157,8 @@ impl PartitionShell {
         });
     }
 
-    /// Removes the swap from the manifest, after the replaced segments are durably deleted and a recovery checkpoint
-    /// records the result. For an interrupted swap, it performs the remaining steps.
+    /// Removes the swap from the manifest, once the replaced segments are durably deleted and a recovery checkpoint
+    /// lists the new segment. If the swap was interrupted, performs its remaining steps first.
     async fn finish_swap(&self, files: &PartitionFiles) -> Result<(), IoError> {
         let Some(swap) = files.manifest.get().swap else { return Ok(()) };
         let is_made = |closed: &ClosedSegment| closed.generation == swap.generation;

@@ -147,7 +147,8 @@ impl Partition {
         if !self.shell.has_closed_segment(closed)
             && let Some(files) = &self.shell.files
         {
-            // The segment was deleted before its index file existed, so the index file was not deleted with it.
+            // The segment was deleted before its index file was written, so that file is left over and must be deleted
+            // here.
             remove_if_exists(&files.dir.join(keys_name(closed.base))).await.ok();
         }
         // Drop the table even if it could not be written to a file. Lookups then scan the segment.
@@ -423,7 +424,8 @@ impl KeyFileWriter {
         // Estimate the total by assuming that every pass has as many keys as the first.
         let all = (first.len() * SHARDS).div_ceil(first.covered().len().max(1));
         let whole = first.covered().len() == SHARDS;
-        // Each hash partition must come from a single pass, and passes end at shard boundaries.
+        // Each hash partition must come from a single pass, and passes end at shard boundaries. With several passes,
+        // use at least one hash partition per shard.
         let bits_min = if whole { 0 } else { SHARDS.ilog2().try_into().unwrap_or(0) };
         let bits = partition_bits(all as u64).max(bits_min);
         let (mode, seed, tag) = (Mode::Fingerprint, keys.seed, tag(closed));

@@ -1,16 +1,16 @@
 //! Read-ahead: while a lagging reader receives one block, its next block is read from the disk.
 //!
-//! Trace points on a disk that reads 2.1 GB/s show these times for a block of 8 MiB: 4.0 ms for the disk, 0.8 ms for
+//! On a disk that reads 2.1 GB/s, tracing shows these times for a block of 8 MiB: 4.0 ms for the disk, 0.8 ms for
 //! checksums, and 1.8 ms for the copy into the socket. A client requests the next block as soon as it sees the response
 //! header, but the core receives that request only after the copy. Without read-ahead, the disk would be idle for 2.6
-//! of every 6.6 ms. With it, the next read starts as soon as the previous one completes. This costs one extra task per
-//! block and no copy.
+//! of every 6.6 ms. With read-ahead, the next read starts as soon as the previous one completes. This costs one extra
+//! task per block and no copy.
 //!
 //! - Read-ahead applies only to a reader that continues where a file read ended, and to one block at a time: the next
 //!   block is started when a fetch takes the current one. Random reads cause no extra disk I/O.
-//! - A block holds the same bytes as an ordinary read, so it contains only visible records. It is handed to the first
-//!   fetch of its offset, which verifies it. If the read-ahead failed, the fetch reads the data itself and reports its
-//!   own error.
+//! - A read-ahead block holds the same bytes as an ordinary read, so it contains only visible records. The first fetch
+//!   at the block's offset takes the block and verifies it. If the read-ahead failed, the fetch reads the data itself
+//!   and reports its own error.
 //! - Blocks count against the core's memory budget for fetches, and together may use only a share of it. A block's
 //!   memory is released when a fetch takes the block, when a fetch finds the budget exhausted, or when the block is
 //!   unused for [`AHEAD_IDLE`].
@@ -196,7 +196,7 @@ impl<'a> SequentialFetch<'a> {
 
 impl Partition {
     /// Loads the block that starts at `from`. Returns `None` if the read fails or the records are in memory. In-memory
-    /// records are better read on request, which is faster and returns all records available by then.
+    /// records are not read ahead, because reading them on request is faster and returns all records available by then.
     async fn load_next_block(&self, from: Offset, bytes_max: usize) -> Option<LoadedBlock> {
         let located =
             self.shell.machine.borrow_mut().locate(from, ReadView::Committed, bytes_max).ok()?;

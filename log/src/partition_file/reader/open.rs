@@ -253,7 +253,8 @@ impl PartitionShell {
         if is_of_generation(&file, closed).await? {
             return Ok(Some(file));
         }
-        // Compaction renames the new file before it updates the state machine, so wait until it has finished.
+        // Compaction renames the new file before it updates the state machine, so wait until any swap in progress has
+        // finished.
         drop(files.removing.take().await);
         if !self.has_closed_segment(closed) {
             return Ok(None);

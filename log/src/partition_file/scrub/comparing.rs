@@ -1,8 +1,8 @@
 //! Checksums of committed records, which replicas exchange to compare their logs without sending the records.
 //!
-//! One checksum covers all batches of a range in their stored form. If it differs, the records of the range are
-//! compared individually, because compaction may have removed different records on each replica. The records that both
-//! replicas have must be identical.
+//! One checksum covers all batches of a range in their stored form. Different range checksums do not prove corruption,
+//! because compaction may have removed different records on each replica. The replicas then compare the records
+//! individually. The records that both replicas have must be identical.
 
 use std::ops::Range;
 

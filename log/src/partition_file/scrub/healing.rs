@@ -1,10 +1,11 @@
 //! Repair: fetches corrupt records from another replica and rewrites their segment.
 //!
 //! The files of replicas differ, but their committed records have the same offsets and bytes. Batches from another
-//! replica can therefore replace the corrupt ones. The new segment is swapped in as it is after compaction.
+//! replica can therefore replace the corrupt ones. The repaired segment is swapped in the same way as a compacted
+//! segment.
 //!
 //! Compacted ranges are not repaired. The other replica may have been compacted at a different time, so a repair could
-//! bring back a record that was removed here together with its tombstone.
+//! bring back a record that this replica has already removed, along with the record's tombstone.
 
 use std::ops::Range;
 use std::pin::Pin;

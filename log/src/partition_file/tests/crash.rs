@@ -1,5 +1,5 @@
-//! Crash tests: a partition is written, then killed, cut off from power, torn or corrupted. The recovered log is
-//! compared with the appended records.
+//! Crash tests: a partition is written, and then suffers a kill, a power failure, a torn write or corruption. The
+//! recovered log is compared with the appended records.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -331,8 +331,8 @@ fn damage_below_the_checkpoint_is_met_by_readers_and_reported_with_its_range() {
 #[test]
 fn a_group_in_the_place_of_an_earlier_one_is_reported_and_not_skipped_to() {
     on_core(async |bench: PartitionFixture| {
-        // The index has either every batch or only the first. With only the first, a reader cannot find where intact
-        // data resumes.
+        // With large bodies, the sparse index lists every batch. With small bodies, it lists only the first, so a
+        // reader cannot find where intact data resumes.
         for (body, damage) in [(90_000, 2..3), (5000, 2..9)] {
             let bench = bench.in_subdirectory(&body.to_string(), |_| {});
             let log = closed_with(&bench, 9, body).await;

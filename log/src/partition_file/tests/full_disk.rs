@@ -96,8 +96,9 @@ fn a_full_disk_lets_go_of_what_is_in_the_store() {
     }));
 }
 
-/// A checkpoint written while a batch is in flight records that batch in its producer session. If the batch is then
-/// rejected for lack of space, another batch has its offset by the next start.
+/// A checkpoint that is written while a batch is in flight includes that batch in its producer session. The batch is
+/// then rejected for lack of disk space, and another batch takes its offset. After a restart, a retry of the rejected
+/// batch must not count as a duplicate.
 #[test]
 fn a_batch_that_was_refused_is_no_repeat_after_a_loss_of_power() {
     let host = host();

@@ -1,4 +1,4 @@
-//! Tests that a segment that is corrupt on disk is read from the object store, if it has a copy there.
+//! Tests that a corrupt local segment is read from the object store, if the store has a copy.
 
 use super::harness::{PartitionFixture, on_core};
 use super::simulated::append_until;

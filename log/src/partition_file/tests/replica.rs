@@ -200,10 +200,10 @@ fn a_cut_near_the_end_of_a_long_segment_reads_little_of_it() {
     });
 }
 
-/// Without the checkpoint, only the manifest records how many incarnations wrote after the truncation point. Otherwise
-/// the next incarnation would mistake a stale mark of the last one for its own. In this test, it writes exactly up to
-/// that mark, which is at the start of a block. The log has `memory` durability, so no zeros are written ahead that
-/// could hide the mark.
+/// Without the recovery checkpoint, only the manifest shows how many incarnations wrote after the truncation point. If
+/// it did not, the next incarnation would mistake a stale mark of the previous incarnation for its own. In this test,
+/// the next incarnation writes exactly up to such a mark, which is at the start of a block. The log has `memory`
+/// durability, so no zeros are written ahead that could hide the mark.
 #[test]
 fn marks_behind_a_cut_are_older_than_those_that_come_up_to_them() {
     let (host, mut old) = (Host::new(1), Leader::default().next(0, 3));

@@ -36,7 +36,8 @@ struct Model {
     closed: Vec<Segment>,
     /// The base offset of the active segment.
     head: u64,
-    /// The newest append time. The log may remember only an earlier time, but at least `known_us`.
+    /// The newest append time. After losing its checkpoint, the log may remember an earlier timestamp, but not one
+    /// before `known_us`.
     append_us: i64,
     known_us: i64,
     life: SegmentLifecycle,
@@ -72,7 +73,7 @@ impl Model {
         self.batches.last().map_or(0, |last| last.end)
     }
 
-    /// Returns the append time of a segment's newest record, which is the only time that retention uses.
+    /// Returns the append time of a segment's newest record, which is the only timestamp that retention uses.
     fn newest_us(&self, segment: &Segment) -> i64 {
         let inside = |batch: &&SentBatch| segment.base <= batch.base && batch.end <= segment.end;
         self.batches.iter().rfind(inside).map_or(i64::MIN, |batch| batch.append_us)

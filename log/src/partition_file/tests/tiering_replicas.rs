@@ -177,7 +177,8 @@ fn whichever_replica_leads_next_has_the_oldest_record() {
         );
         replicas.append(next, 200, &[new]).await;
 
-        // The former leader resumes as if it still led, and the other replicas sweep the objects that it leaves.
+        // The former leader resumes as if it were still the leader, and the other replicas sweep the orphaned objects
+        // that it creates.
         time::sleep(SWEEP_INTERVAL + ORPHAN_AGE_MIN).await;
         let agreed = Rc::clone(&replicas.agreed);
         settle(&replicas.partition(halted)).await.unwrap();
@@ -260,8 +261,8 @@ struct LeaderData {
     batches: Vec<Vec<u8>>,
 }
 
-/// Lets a replica that was offline follow again. It restarts its log after the records in the object store, and deletes
-/// its old files.
+/// Makes a replica that was offline a follower again. The replica restarts its log after the records in the object
+/// store, and deletes its old files.
 async fn catch_up(
     bench: PartitionFixture,
     store: MemoryStore,

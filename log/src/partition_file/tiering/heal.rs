@@ -1,7 +1,7 @@
 //! Replaces corrupt local segment files with their copies in the object store, which serve all further reads.
 //!
-//! A segment is verified before it is uploaded, so the object equals the intact file. The file is deleted in the same
-//! way as by local retention, and its corruption entries are cleared.
+//! A segment is verified before it is uploaded, so the object is an intact copy of the file. The corrupt file is
+//! deleted in the same way as by local retention, and its corruption entries are cleared.
 
 use std::rc::Rc;
 
@@ -94,8 +94,8 @@ impl PartitionShell {
         stored.copied().collect()
     }
 
-    /// Clears the corruption entries of a deleted file, and returns whether there were any. They are logged, because no
-    /// other trace of them remains.
+    /// Clears the corruption entries of a deleted file, and returns whether there were any. The entries are logged
+    /// first, because no other trace of the corruption remains.
     pub(super) fn forget_damages(&self, segment: Offset) -> bool {
         let damages = self.machine.borrow_mut().take_damages(segment);
         for damage in &damages {

@@ -2,15 +2,16 @@
 //! store.
 //!
 //! The leader uploads a segment and proposes its object to the other replicas ([`Partition::objects_to_agree`]). Once
-//! they agree, each replica lists the object in its manifest ([`Partition::apply_agreed_objects`]). A replica deletes its local
-//! files when they exceed local retention and the object store has their records. Nothing therefore depends on an
-//! object that is unknown to the next leader.
+//! they agree, each replica lists the object in its manifest ([`Partition::apply_agreed_objects`]). A replica deletes
+//! its local files when they exceed local retention and the agreed objects contain their records. No replica therefore
+//! relies on an object that the next leader does not know about.
 //!
 //! Deletion uses the reverse order: the leader removes the records, the replicas agree to drop their objects from the
 //! list, and the leader deletes the objects.
 //!
-//! A former leader that is unaware of its successor does no harm. Its uploads are never agreed on. It deletes only
-//! objects that were dropped from the list before it led, or objects of an earlier epoch that were never agreed on.
+//! A former leader that is unaware of its successor does no harm. The replicas never agree on its uploads. It deletes
+//! only objects that were dropped from the list before it became the leader, or objects of an earlier epoch that were
+//! never agreed on.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -37,8 +38,8 @@ pub struct ObjectListProposal {
 }
 
 impl Partition {
-    /// Applies the object list that the replicas agreed on. It takes effect in the background, and must be passed again
-    /// after a restart.
+    /// Applies the object list that the replicas agreed on. The list takes effect in the background. After a restart,
+    /// the caller must pass it again.
     pub fn apply_agreed_objects(&self, agreed: &Rc<AgreedObjects>) {
         let shell = &self.shell;
         let Some(files) = &shell.files else { return };
@@ -61,8 +62,8 @@ impl Partition {
         });
     }
 
-    /// Returns the offset at which this follower restarts its log if it shares no record with the leader from that
-    /// offset onwards. This is the leader's low watermark, or the end of the records in the object store.
+    /// Returns the leader's low watermark, or the end of the records in the object store if that is higher. If this
+    /// follower shares no record with the leader from that offset onwards, it restarts its log there.
     ///
     /// # Errors
     /// Returns [`ReplicaError::UnknownObjects`] if this replica's object list is older than the leader's. Also fails if
@@ -194,8 +195,8 @@ impl PartitionShell {
         if machine.role() == Role::Alone { Epoch::ZERO } else { machine.settings().epoch }
     }
 
-    /// Verifies that this node can access the objects that other replicas uploaded, before it relies on them or adds
-    /// its own.
+    /// Verifies that this node can access the objects that other replicas uploaded. This must happen before the node
+    /// relies on those objects or uploads its own.
     pub(super) async fn verify_store_access(
         &self,
         files: &PartitionFiles,
@@ -224,7 +225,8 @@ impl PartitionShell {
         }
     }
 
-    /// Works like [`Self::has`], but uses binary search because it is called for many segments.
+    /// Returns whether the state machine lists this segment, like [`Self::has`]. Uses binary search because it is
+    /// called for many segments.
     fn is_known(&self, closed: &ClosedSegment) -> bool {
         let machine = self.machine.borrow();
         let found = machine.closed().binary_search_by_key(&closed.base, |known| known.base);
@@ -241,7 +243,8 @@ impl PartitionShell {
             .map(|first| first.base)
     }
 
-    /// Returns the offset range of the oldest local files, as far as they are contiguous and listed in `segments`.
+    /// Returns the offset range that starts at the oldest local file and extends over the contiguous files that
+    /// `segments` lists.
     pub(super) fn oldest_files(
         &self,
         files: &PartitionFiles,

@@ -16,8 +16,8 @@ use crate::remote::{Operation, Upload};
 use crate::segment::{SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
 use crate::tier::{ObjectName, Tier};
 
-/// A reader that goes through a segment file from start to end and uploads every byte, whichever ranges the scan
-/// requests.
+/// A reader for the verification scan of a segment file. It reads and uploads every byte from start to end, even if the
+/// scan requests only some ranges.
 struct SegmentUploader<'a> {
     file: &'a DirectFile,
     key: &'a str,
@@ -206,7 +206,7 @@ impl PartitionShell {
         }
     }
 
-    /// Records an uploaded object in the manifest. If the segment has since been deleted, the object is left for the
+    /// Adds an uploaded object to the manifest. If the segment has since been deleted, the object is left for the
     /// sweep. In a replicated partition, the replicas must agree on the object first.
     async fn note_uploaded(
         &self,

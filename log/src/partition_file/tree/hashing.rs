@@ -25,7 +25,7 @@ pub(super) async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool
     let is_much = shell.machine.borrow().readable_bytes(unhashed().start) >= MERKLE_AWAY_BYTES_MIN;
     let turn = if is_much && away::has_spare_cpu() { Some(away::turn().await) } else { None };
     let offsets = unhashed();
-    // Read more for a pool thread, because the cost of the handover does not depend on the size.
+    // Read more if a pool thread does the hashing, because handing over a job costs the same regardless of its size.
     let bytes_max = if turn.is_some() { FETCH_READ_BYTES_MAX } else { READ_BYTES_MAX };
     let read = match partition.read(offsets.start, bytes_max).await {
         Ok(read) => read,

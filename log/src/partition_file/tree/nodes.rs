@@ -1,7 +1,7 @@
 //! The node file of a Merkle tree: one header block, then 40 bytes per node in order of node number.
 //!
-//! The file is append-only, except that its last block is rewritten with the same leading bytes. The state file
-//! determines how many nodes are valid, so this file needs no detection of torn writes.
+//! The node file is append-only, except that an append rewrites the last block with the same leading bytes. The state
+//! file determines how many nodes are valid, so torn writes to the node file need not be detected.
 
 use std::path::Path;
 

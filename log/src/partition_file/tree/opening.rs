@@ -79,7 +79,8 @@ pub(super) async fn open(
     let found = TreeFilesState { state, has_peaks, low, end };
     let is_replica = shell.machine.borrow().role() != Role::Alone;
     let row = decide(&found).map_err(|fault| match fault {
-        // A replica can recover: its leader sends the records, and another replica has the nodes.
+        // A replica can recover from these faults: its leader sends the missing records, and another replica has the
+        // missing nodes.
         TreeFault::NodesGone { .. } | TreeFault::Ahead { .. } if is_replica => {
             TreeFault::Incomplete { low }
         }
@@ -114,8 +115,8 @@ async fn read_state(
     tree: &Tree,
     files: &PartitionFiles,
 ) -> Result<Option<TreeState>, TreeFault> {
-    // Sync the directory first. The checkpoint that is read here gets published, and an earlier sync of its file name
-    // may have failed.
+    // Sync the directory first. The checkpoint that is read below will be published, but its file name may not be
+    // durable if an earlier directory sync failed.
     file::sync_dir(&files.dir).await.map_err(failed)?;
     let path = files.dir.join(TREE_STATE_NAME);
     let bytes = match file::read_small(path, STATE_BYTES_MAX).await {

@@ -16,8 +16,8 @@ use crate::merkle::{
 use crate::partition::TreeError;
 use crate::partition_file::Partition;
 
-/// The number of nodes per read. The nodes of six levels, or the right edge of a few more levels, are adjacent in the
-/// file.
+/// The number of nodes per read. Related nodes are adjacent in the file, so one read covers a whole subtree of six
+/// levels, or the right edge of a slightly taller one.
 const NEIGHBOURS: usize = 100;
 
 /// A node reader that caches the nodes read for one request.
@@ -37,7 +37,7 @@ impl NodeReader {
         if let Some(node) = known {
             return Ok(node);
         }
-        // Read the nodes up to this one, because children are stored before their parents.
+        // Read the range that ends at this node, because children are stored before their parents.
         let first = (number + 1).saturating_sub(NEIGHBOURS as u64);
         let nodes = self.file.read(first, NEIGHBOURS).await?;
         let at = usize::try_from(number - first).expect("the index is below NEIGHBOURS");
@@ -78,7 +78,7 @@ impl Partition {
     /// # Errors
     /// Fails if no such tree was published, the tree does not contain the offset, or its nodes are unreadable or
     /// corrupt.
-    #[must_use = "it does nothing until it is awaited"]
+    #[must_use = "the future does nothing until it is awaited"]
     pub fn prove(&self, offset: Offset, size: u64) -> crate::Boxed<'_, Result<Located, TreeError>> {
         Box::pin(async move {
             let mut reader = self.tree_reader(size)?;
@@ -94,7 +94,7 @@ impl Partition {
     ///
     /// # Errors
     /// Fails if either tree was not published, or if nodes are unreadable or corrupt.
-    #[must_use = "it does nothing until it is awaited"]
+    #[must_use = "the future does nothing until it is awaited"]
     pub fn prove_consistency(
         &self,
         first: u64,

@@ -1,9 +1,9 @@
 //! The Merkle checkpoints of a replicated partition.
 //!
 //! Every replica hashes the committed records, so all replicas have the same tree. Only the leader creates checkpoints,
-//! and it publishes one to clients once a majority of the replicas stores it. A new leader first queries a majority for
-//! their newest checkpoint. It therefore has every checkpoint that a client may have seen, and its own checkpoints
-//! follow those in both offset and time.
+//! and it publishes a checkpoint to clients once a majority of the replicas stores it. A new leader first asks a
+//! majority of the replicas for their newest checkpoint. The leader therefore knows every checkpoint that a client may
+//! have seen, and its own checkpoints follow those in both offset and timestamp.
 //!
 //! ```text
 //! leader     hashes ── makes a checkpoint, keeps it ──┐                     ┌── tells clients
@@ -11,8 +11,8 @@
 //!                                                          root is theirs
 //! ```
 //!
-//! A replica stores a checkpoint only after hashing the covered records, which it has synced. If the records before its
-//! first one have been deleted, it copies the nodes from another replica.
+//! A replica stores a checkpoint only after it has synced and hashed the records that the checkpoint covers. If the
+//! records before the start of its log have been deleted, it copies their nodes from another replica.
 
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ impl Tree {
         }
     }
 
-    /// Returns whether this replica creates the next checkpoint as soon as it is due. A leader must publish its
+    /// Returns whether this replica may create the next checkpoint as soon as it is due. A leader must publish its
     /// previous checkpoint before it creates another.
     pub(super) fn creates_checkpoints(&self, shell: &PartitionShell) -> bool {
         match role_and_epoch(shell) {
@@ -110,8 +110,8 @@ impl Tree {
         }
     }
 
-    /// Handles a checkpoint that has just been stored. A leader must replicate it first, and any other replica
-    /// publishes it immediately.
+    /// Handles a checkpoint that has just been stored. A leader must replicate the checkpoint before publishing it. Any
+    /// other replica publishes it immediately.
     pub(super) fn on_checkpoint_stored(
         &self,
         shell: &PartitionShell,
@@ -221,8 +221,8 @@ impl Partition {
         role_and_epoch(&self.shell).0 != Role::Alone && tree.is_some_and(|tree| tree.lacks_nodes())
     }
 
-    /// Returns the newest checkpoint that this replica stores, for the leader of `epoch`. From now on, the replica
-    /// stores no checkpoint from an earlier leader. Resolves when the stored checkpoint has been loaded.
+    /// Returns the newest checkpoint that this replica stores, in response to the leader of `epoch`. From now on, the
+    /// replica rejects checkpoints from earlier leaders. Resolves when the stored checkpoint has been loaded.
     ///
     /// # Errors
     /// Fails if the replica is in another epoch, or if its stored checkpoint is lost.
@@ -249,7 +249,7 @@ impl Partition {
     /// on stable storage. If the future is dropped, the checkpoint may or may not be stored.
     ///
     /// # Errors
-    /// Fails if the replica is in another epoch, the checkpoint is signed with another key, or it does not match this
+    /// Fails if the replica is in another epoch, or if the checkpoint is signed with another key or does not match this
     /// replica's tree.
     pub async fn keep_checkpoint(&self, epoch: Epoch, stated: &Stated) -> Result<(), TreeError> {
         let tree = self.shell.tree.as_ref().ok_or(TreeError::NoTree)?;
@@ -290,8 +290,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Resolves when a majority of this leader's replicas has the newest checkpoint that clients may have seen.
-    /// Resolves immediately if the log has no proofs.
+    /// Resolves when a majority of the replicas stores the newest checkpoint that clients may have seen. Resolves
+    /// immediately if the log has no proofs.
     pub async fn until_checkpoint_published(&self) {
         loop {
             let changed = self.shell.changed.listen();
@@ -328,8 +328,8 @@ impl Partition {
         }
     }
 
-    /// Returns up to `count` nodes for another replica, starting at number `first`, together with the checkpoint of
-    /// their tree. That is the newest checkpoint that this replica stores, whether or not it has been published.
+    /// Returns up to `count` nodes for another replica, starting at number `first`. Also returns the checkpoint of
+    /// their tree, which is the newest checkpoint that this replica stores, whether or not it has been published.
     ///
     /// # Errors
     /// Fails if this replica stores no checkpoint, or the nodes cannot be read.
@@ -397,8 +397,8 @@ impl Partition {
             if is_partition_closing(shell) {
                 return Ok(false);
             }
-            // A leader whose epoch started below the tree's end appends records that differ from those that the tree
-            // covers.
+            // If this replica is the leader and its epoch started below the tree's end, it will append new records at
+            // offsets that the tree already covers.
             let began = files.manifest.get().epoch_began();
             if role_and_epoch(shell).0 == Role::Leader && began < end {
                 let fault = TreeFault::Ahead { tree: end, log: began };

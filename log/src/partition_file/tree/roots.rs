@@ -100,7 +100,7 @@ impl Partition {
                     tracing::warn!(segment = %closed.base, %error, "cannot write the segment's root file; will retry");
                     return;
                 }
-                // Do not retry. The tree reports this error itself to any request for a proof.
+                // Do not retry. The tree itself reports this error in response to any proof request.
                 Err(RootWriteError::Tree(error)) => {
                     tracing::error!(segment = %closed.base, %error, "cannot compute the Merkle root of a segment");
                 }
@@ -145,7 +145,7 @@ impl Partition {
         Ok((!is_right).then_some(CorruptRange { segment, positions, offsets }))
     }
 
-    /// Rewrites the root file of a segment whose root is incorrect although every batch matches the tree.
+    /// Rewrites a segment's root file if the stored root is incorrect although every batch matches the tree.
     pub(in crate::partition_file) async fn rewrite_incorrect_root(
         &self,
         files: &PartitionFiles,

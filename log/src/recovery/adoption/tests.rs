@@ -141,8 +141,8 @@ fn what_the_checkpoint_says_was_synced_is_not_written_again() {
     let closed = ScanInput { start: segment.position, start_offset: segment.offset, ..start };
     let nothing = ((segment.offset.get(), segment.position), vec![]);
     assert_eq!(found(&segment, closed), nothing);
-    // Without its index, the segment is scanned from its start, and the promise is an offset instead of a byte
-    // position.
+    // Without its index, the segment is scanned from its start, and the synced part is given as an offset instead of a
+    // byte position.
     let promised = ScanInput { promised: segment.offset, ..subject(&segment) };
     assert_eq!(found(&segment, promised), nothing);
 }
@@ -168,8 +168,8 @@ fn promised_damage_is_not_written_again() {
 
 #[test]
 fn a_hole_that_ends_behind_the_promise_is_not_written_again() {
-    // Only a mark after the hole shows that the groups before the hole were synced. The mark at which the log resumes
-    // does not cover all the data before it.
+    // Only a mark after the hole shows that the groups before the hole were synced. The first mark after the hole does
+    // not declare all earlier data synced.
     let mut segment = segment(7, 7);
     segment.synced = segment.groups[6].1;
     for group in 7..9 {

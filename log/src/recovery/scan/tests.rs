@@ -173,9 +173,9 @@ fn a_former_life_with_the_same_sizes_and_offsets_is_never_taken_for_data() {
     }
 }
 
-/// The same log is recreated in a recycled file, with the same offsets and sizes. Either its bodies differ or, as for a
-/// producer that resends everything, only its append times. The test tries every mixture of sectors from the two
-/// generations.
+/// The same log is recreated in a recycled file, with the same offsets and sizes. The new log differs either in its
+/// batch bodies or only in its append times, as when a producer resends everything. The test tries every mixture of
+/// sectors from the two generations.
 #[test]
 fn a_torn_first_group_in_a_recycled_file_is_whole_or_nothing_for_every_mixture_of_sectors() {
     for other_bodies in [false, true] {
@@ -324,7 +324,7 @@ fn arbitrary_damage_never_loses_a_synced_record_silently() {
                 _ => segment.file[start..end].fill(value),
             }
         }
-        // The checkpoint supplies the promise: the offset that the last mark records as synced.
+        // The recovery checkpoint supplies the synced offset, which equals the one in the last mark.
         let promised = ScanInput { promised: segment.synced, ..subject(&segment) };
         let found = scan(&segment.file, promised);
         let mut next = BASE.get();

@@ -139,7 +139,8 @@ fn an_open_loop_shows_a_stall_in_full() {
     assert!(ack.at(0.99) > 900 * SECOND / 1000, "p99 {}", ack.at(0.99));
     assert!((280..420).contains(&(ack.at(0.87) / 1_000_000)), "p87 {}", ack.at(0.87));
     assert!(ack.at(0.79) < 5 * SECOND / 1000, "p79 {}", ack.at(0.79));
-    // The record scheduled just before the stall completed at its first instant, and no other did during that second.
+    // Only one record completed during the stalled second: the one scheduled just before the stall, which completed at
+    // the very start of that second.
     let stalled = recorded.slices.iter().find(|slice| slice.second == 2);
     assert_eq!(stalled.map(|slice| slice.counts.records), Some(1));
 }

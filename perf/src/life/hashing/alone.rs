@@ -167,8 +167,8 @@ impl Acks {
     }
 }
 
-/// Appends to a new partition for a warm-up and then a measured period, and deletes it. The next partition reuses its
-/// files.
+/// Appends to a new partition for a warm-up period and then a measured period, and deletes the partition. The next
+/// partition reuses its files.
 async fn run(config: PartitionConfig, [settle, slice]: [Duration; 2]) -> anyhow::Result<Sample> {
     let acks = Rc::new(Acks::default());
     let sink: Rc<dyn Completions> = acks.clone();

@@ -89,7 +89,7 @@ struct Replica {
     sealed: Epoch,
     is_up: bool,
     life: u64,
-    /// If set, the replica may be missing records until its log reaches this length.
+    /// If set, the replica may be missing acknowledged records until its log reaches this length.
     lacks: Option<usize>,
     follows: Epoch,
     reign: Option<LeaderState>,
@@ -309,7 +309,7 @@ impl FailoverModel {
         assert!(low >= removed, "node {node} leads epoch {epoch} from {low}, not {removed}");
     }
 
-    /// Asserts that a new leader has every committed record that was not lost by a whole write quorum.
+    /// Asserts that a new leader has every committed record, except those that a whole write quorum has lost.
     fn check_committed_records(&mut self, leader: NodeId, epoch: Epoch) {
         let log = &self.replicas[&leader].log;
         let common = log.iter().zip(&self.finals).take_while(|(own, known)| own == known).count();
@@ -372,7 +372,7 @@ impl FailoverModel {
         };
     }
 
-    /// Makes a leader resign if too many replicas need records that are corrupt on it.
+    /// Makes a leader resign if too many replicas need records that are corrupt on the leader.
     fn resign(&mut self, node: NodeId) {
         let replica = self.replicas.get_mut(&node).unwrap();
         let can_go_on = |reign: &LeaderState| {
@@ -398,7 +398,7 @@ impl FailoverModel {
         self.replicas.get_mut(&CORRUPT_NODE).unwrap().damaged.retain(|record| !is_healed(record));
     }
 
-    /// Advances a leader's commit point. Any quorum set counts until the newest one is established.
+    /// Advances a leader's commit point. Any quorum set can commit records until the newest set is established.
     fn commit(&mut self, node: NodeId) {
         let is_synced = self.is_synced;
         let replica = self.replicas.get_mut(&node).unwrap();

@@ -8,8 +8,8 @@ use crate::ids::GroupId;
 use crate::raft::encoding::{Encoded, Malformed, read_tag};
 use crate::raft::type_config::Types;
 
-/// A change to a Raft group's log. It is stored as a record and applied in memory, and replayed when the store is
-/// reopened.
+/// A change to a Raft group's log. Each change is applied in memory and stored as a record. The records are replayed
+/// when the store is reopened.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Change {
     /// Sets the latest vote.
@@ -102,10 +102,10 @@ pub(super) struct GroupState {
 impl GroupState {
     /// Applies any change except `Change::Remove`.
     ///
-    /// Replay may start at any point before the output of [`Self::changes`] was written, and then repeats changes in
-    /// order. This allows a group to be rewritten and its older records to be discarded. An entry that is already
-    /// present therefore changes nothing. An entry that does not follow the existing ones replaces them; its
-    /// predecessors arrive later, with the rewritten group.
+    /// A Raft group can be rewritten with [`Self::changes`] so that its older records can be discarded. Replay may
+    /// therefore start at any point before the rewrite, and may see a change twice. For that reason, an entry that is
+    /// already present changes nothing. An entry that does not directly follow the existing ones replaces those at or
+    /// after its index. If its predecessors are missing, they arrive later, as part of the rewrite.
     pub(super) fn apply(&mut self, change: Change) {
         match change {
             Change::Vote(vote) => self.vote = Some(vote),
@@ -129,7 +129,7 @@ impl GroupState {
     }
 
     /// Returns changes that rebuild this state from scratch, and that have no effect when applied to this state. There
-    /// is always at least one, so that the group is recorded in the log.
+    /// is always at least one change, so that even an empty Raft group appears in the log.
     pub(super) fn changes(&self) -> impl Iterator<Item = Change> {
         let purged = self.purged.map(Change::Purge);
         let vote = self.vote.map(Change::Vote);

@@ -1,10 +1,10 @@
 //! The log shared by all Raft groups of a core, stored in one partition. Changes that arrive during one write share the
 //! next write and fsync.
 //!
-//! A change is applied in memory and queued immediately. One task repeatedly drains the queue, writes and syncs it, and
-//! notifies the waiters. When the log has grown much larger than its live data, the task rewrites every Raft group at
-//! the end of the log and discards the older records. [`GroupState::apply`] explains why a crash at any point of this
-//! is safe.
+//! A change is applied in memory and queued immediately. One task repeatedly drains the queue, writes and syncs the
+//! changes, and notifies the waiters. When the log has grown much larger than its live data, the task rewrites every
+//! Raft group at the end of the log and discards the older records. [`GroupState::apply`] explains why a crash during
+//! this rewrite is safe.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
@@ -295,8 +295,8 @@ impl Log {
         Ok(first)
     }
 
-    /// Appends a batch. If the disk is full, waits for space unless the log is closing. openraft stops a Raft group
-    /// after any error, which is worse than a temporarily slow node.
+    /// Appends a batch. If the disk is full, waits for space instead of failing, unless the log is closing. openraft
+    /// stops a Raft group after any error, which is worse than a temporarily slow node.
     async fn append_when_possible(&self, batch: &[u8]) -> Result<Appended, AppendError> {
         let mut is_told = false;
         loop {
@@ -352,7 +352,7 @@ async fn replay(
                 apply(&mut groups, change);
             }
         }
-        assert!(read.next_offset > next, "a read at offset {next} makes progress");
+        assert!(read.next_offset > next, "a read at offset {next} must make progress");
         next = read.next_offset;
     }
     Ok(groups)

@@ -15,8 +15,8 @@ use crate::ids::{GroupId, NodeId};
 use crate::raft::type_config::Types;
 
 impl RaftStore {
-    /// Returns the commands that follow a group's snapshot, in order. They include those not known to be committed, because the lost
-    /// voters may have committed them.
+    /// Returns the commands that follow a Raft group's snapshot, in order. The result includes commands that are not
+    /// known to be committed, because the lost voters may have committed them.
     #[must_use]
     pub fn commands_after_snapshot(&self, group: GroupId) -> Vec<Vec<u8>> {
         let first = next_index(self.snapshot(group).and_then(|snapshot| snapshot.meta.last_log_id));

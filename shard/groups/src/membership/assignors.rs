@@ -6,8 +6,8 @@ use pyralog_formats::ids::LogId;
 
 use crate::PartitionKey;
 
-/// Maximum number of times that rebalancing examines a partition that it cannot move, in addition to one per partition.
-/// With differing subscriptions, a less even assignment is preferred to delaying other clients.
+/// The work limit of rebalancing. It may examine unmovable partitions this many times, plus once per partition. When
+/// members have different subscriptions, a less even assignment is better than delaying other clients.
 const BALANCE_PROBES_MAX: usize = 10_000;
 
 /// A partition assignment strategy.
@@ -145,7 +145,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs the assignor for each of the two `subscriptions` in turn. Checks both times that every partition of a
+    /// Runs the assignor for each of the two `subscriptions` in turn. After each run, checks that every partition of a
     /// subscribed topic is assigned to exactly one subscriber.
     fn is_sound(assignor: Assignor, subscriptions: [&[BTreeSet<LogId>]; 2]) -> bool {
         let topics: BTreeMap<_, _> = (0..).map(LogId::new).zip([7, 5, 3, 1]).collect();

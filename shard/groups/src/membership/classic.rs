@@ -321,8 +321,8 @@ impl ClassicGroup {
         self.members.values().all(|member| member.supports_protocol(&protocol.name))
     }
 
-    /// Removes and returns a member's previous entry, which is under its current id or, for a static member, its id
-    /// from before a restart.
+    /// Removes and returns a member's previous entry. The entry is stored under the member's current id or, for a
+    /// static member that has restarted, under the id that the member had before the restart.
     fn replace(
         &mut self,
         id: &str,

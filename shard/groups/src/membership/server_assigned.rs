@@ -469,7 +469,7 @@ impl ServerAssignedGroup {
         Err(CoordinatorError::StaleMemberEpoch)
     }
 
-    /// Returns the group's incarnation, a number that changes each time a member joins the empty group.
+    /// Returns the group's incarnation, a number that changes whenever a member joins while the group is empty.
     pub(crate) fn incarnation(&self) -> u64 {
         self.incarnation
     }

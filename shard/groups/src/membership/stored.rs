@@ -5,7 +5,7 @@
 //! value   0 protocol u8: 1 classic, 2 KIP-848 | 1 the group, in the flexible field encoding; none without members
 //! ```
 //!
-//! The shell appends the batches from [`Groups::take_changes`] before it sends any response that depends on them.
+//! The I/O layer appends the batches from [`Groups::take_changes`] before it sends any response that depends on them.
 //! Timers are not stored, so each restored member gets a full session timeout. Share groups are not stored, because a
 //! member that rejoins a share group does not disturb the others.
 

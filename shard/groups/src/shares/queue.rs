@@ -8,10 +8,11 @@
 //!       release, lock expires      the same, at the last attempt
 //! ```
 //!
-//! Only *open* (in-flight) records are tracked, which have been delivered but are not done. The window limits their
-//! count, whereas Kafka limits their offset range. One slow record therefore does not block later records.
+//! Only *open* (in-flight) records are tracked. A record is open if it has been delivered but is not done. The window
+//! limits the number of open records, whereas Kafka limits their offset range. One slow record therefore does not block
+//! later records.
 //!
-//! The queue is stored without its locks, in the header [`HEADER`] of the group's committed offset. Integers are
+//! The queue is stored without its locks, in the record header [`HEADER`] of the group's committed offset. Integers are
 //! little-endian.
 //!
 //! ```text
@@ -125,8 +126,8 @@ impl Queue {
 
     /// Locks available records below `high`, oldest first. Returns each offset with the number of its attempt.
     ///
-    /// A record that has failed before is delivered alone on its last attempt. Otherwise a record that crashes its
-    /// consumer would use up the attempts of all records delivered with it.
+    /// A record that has failed before is delivered alone on its last attempt. If it were delivered with others, a
+    /// record that crashes its consumer would use up their attempts too.
     pub(super) fn acquire(
         &mut self,
         lock: &Lock,
@@ -159,7 +160,8 @@ impl Queue {
         acquired
     }
 
-    /// Applies the acknowledgements from the holder of `lock`. Renewed records get `lock` as their new lock.
+    /// Applies the acknowledgements from the member that holds `lock`. If an acknowledgement renews a record's lock,
+    /// `lock` becomes the new lock.
     ///
     /// # Errors
     /// Fails if the acknowledgements are invalid, or if the member does not hold the lock on one
@@ -231,8 +233,8 @@ impl Queue {
         self.end = self.end.min(high);
     }
 
-    /// Releases the locks that `over` selects, and counts each as a failed attempt. Returns the offsets that are
-    /// dropped because they have no attempts left.
+    /// Releases the locks for which `over` returns `true`, and counts each as a failed delivery attempt. Returns the
+    /// offsets of the records that are dropped because they have no attempts left.
     pub(super) fn expire(&mut self, over: impl Fn(&Lock) -> bool, settings: &Settings) -> Vec<u64> {
         for open in self.open.iter_mut().filter(|open| open.lock.as_ref().is_some_and(&over)) {
             open.fail();

@@ -1,5 +1,5 @@
-//! The settings of a share group under their Kafka names, and the format in which the offsets log stores explicitly set
-//! values.
+//! The settings of a share group, under their Kafka names. This module also defines how the offsets log stores the
+//! values that were set explicitly.
 //!
 //! ```text
 //! key      0 version u8 = 1 | 1 kind u8 = 4 | 2 name of the group, empty for the epoch of the coordinator

@@ -1,10 +1,11 @@
 //! Rejects requests that arrive late on a connection that their producer has abandoned.
 //!
-//! Before transaction version 2 (KIP-890), all transactions of a producer have the same epoch. An `EndTxn` or
-//! `TxnOffsetCommit` that the network delays past its timeout would therefore act on the producer's next transaction.
-//! The connection identifies such a stale request, because a client closes its connection on a timeout. These requests
-//! are executed only if their connection was opened during the current transaction, or is the one that the producer
-//! used last. Otherwise they get a retriable error, and only a live client retries.
+//! Before transaction version 2 (KIP-890), all transactions of a producer have the same epoch. If the network delays an
+//! `EndTxn` or `TxnOffsetCommit` past its timeout, the request would therefore act on the producer's next transaction.
+//! A client closes its connection on a timeout, so a stale request can be recognized by the connection on which it
+//! arrives. These two requests are executed only if their connection was opened during the current transaction, or is
+//! the connection that the producer used last. Otherwise they get a retriable error. A live client retries, whereas a
+//! stale request is never retried.
 
 use bytes::Bytes;
 
@@ -20,8 +21,8 @@ impl Connection {
         Self(format!("{address}@{opened_ms}").into())
     }
 
-    /// Returns whether the connection was opened before `time_ms`. A broker of an earlier release sends no time, so its
-    /// connections count as new.
+    /// Returns whether the connection was opened before `time_ms`. A broker of an earlier release sends no timestamp,
+    /// so its connections count as new.
     fn is_older_than(&self, time_ms: i64) -> bool {
         let opened =
             str::from_utf8(&self.0).ok().and_then(|it| it.rsplit_once('@')?.1.parse().ok());
@@ -29,14 +30,15 @@ impl Connection {
     }
 }
 
-/// The connections that a producer used last. They are unknown after the coordinator has moved.
+/// The connections that a producer used last. They are unknown after a coordinator failover.
 #[derive(Debug, Default)]
 pub(super) struct ProducerConnections {
     /// The connection that carries the requests for the transaction coordinator.
     transactions: Option<Connection>,
     /// The connection that carries `TxnOffsetCommit`, which most clients send on a separate connection.
     offsets: Option<Connection>,
-    /// Whether the epoch is new, so that no `TxnOffsetCommit` of an earlier transaction can be in flight.
+    /// Whether this is the first transaction of the producer's epoch, in which case no `TxnOffsetCommit` of an earlier
+    /// transaction can be in flight.
     is_first_transaction: bool,
     /// Whether the producer has announced a `TxnOffsetCommit` that has not arrived yet.
     awaits_offsets: bool,
@@ -49,7 +51,8 @@ impl ProducerConnections {
         Self { transactions, is_first_transaction: true, ..Self::default() }
     }
 
-    /// Records an `AddPartitionsToTxn`. A late one is harmless, because it adds nothing that readers would see.
+    /// Remembers the connection of an `AddPartitionsToTxn`. A delayed request of this type is harmless, because it adds
+    /// nothing that readers would see.
     pub(super) fn add_partitions(&mut self, connection: &Connection) {
         self.transactions = Some(connection.clone());
     }

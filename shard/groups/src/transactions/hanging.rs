@@ -1,5 +1,5 @@
-//! Aborts hanging transactions, which are open in a partition but which no producer will end. They occur when a record
-//! arrives after the end of its transaction.
+//! Aborts hanging transactions. A hanging transaction is open in a partition, but no producer will ever end it. This
+//! happens when a record arrives after its transaction has ended.
 
 use pyralog_formats::batch::{Outcome, marker};
 

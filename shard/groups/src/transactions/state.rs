@@ -84,10 +84,11 @@ pyralog_wire::structures! {
         timeout_ms: i32 [0..],
         /// The stage of the current transaction.
         stage: Stage [0..],
-        /// The time at which the transaction began, or at which the previous one ended.
+        /// The time at which the current transaction began. If no transaction is open, the time at which the previous
+        /// one ended.
         changed_ms: i64 [0..],
-        /// Whether the producer may still use the previous epoch, because its transaction timed out or it has not
-        /// received the new epoch.
+        /// Whether the producer may still present the previous epoch. This is the case if its transaction timed out, or
+        /// if it has not received the new epoch.
         is_expired: bool [0..],
         /// The partitions that the transaction writes to.
         partitions: Vec<TransactionPartition> [0..],

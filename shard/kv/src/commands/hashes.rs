@@ -169,7 +169,8 @@ fn add_float(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Parses the optional count of a random sampling command, and whether `option` requests the values too.
+/// Parses the optional count of a random sampling command. Also returns whether the flag `option` was given, which
+/// requests the values too.
 pub(super) fn sample_size(
     words: Words<'_>,
     option: &str,

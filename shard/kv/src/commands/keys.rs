@@ -293,8 +293,8 @@ impl<'w> Scan<'w> {
         self.pattern.is_none_or(|pattern| matches(pattern, name))
     }
 
-    /// Returns the range of indexes that this step scans in a collection of `len` elements. The start of the range is
-    /// the next cursor.
+    /// Returns the range of indexes that this step scans in a collection of `len` elements. The scan runs from the last
+    /// index to the first, so the start of the range is the next cursor.
     pub(super) fn step(&self, len: usize) -> Range<usize> {
         let end = usize::try_from(self.cursor)
             .ok()

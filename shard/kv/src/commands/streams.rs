@@ -114,7 +114,8 @@ fn reply<'s>(out: &mut ReplyWriter, entries: impl Iterator<Item = (Id, Option<&'
 struct Trim {
     len_max: Option<usize>,
     id_min: Option<Id>,
-    /// Whether `~` was given. Entries are then removed in batches, so most additions remove none.
+    /// Whether `~` (approximate trimming) was given. Entries are then removed in batches, so most additions remove no
+    /// entry.
     is_rough: bool,
     limit: Option<usize>,
 }
@@ -454,7 +455,8 @@ fn read(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     }
     if let (0, Some(ms)) = (found.1, wait_ms) {
         call.wait(keys, Some(Streams::NAME), ms);
-        // Retries use the resolved ids, because `$` means the last id at the time when the command started to block.
+        // Retries of the blocked command use the resolved ids, because `$` means the stream's last id at the time when
+        // the command started to block.
         let fixed = words[..words.len() - ids.len()]
             .iter()
             .copied()

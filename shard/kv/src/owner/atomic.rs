@@ -8,8 +8,9 @@ use crate::words::{Cause, CommandError, Words, exceed};
 
 impl CommandContext<'_> {
     /// Executes `run`, and rolls back its changes and messages if it exceeds a [limit](Cause::Limit). After any other
-    /// error they are kept, as in Redis. A nested call is part of the outer call, so if it exceeds a limit, the caller
-    /// must fail the outer call with the same limit.
+    /// error, the changes and messages are kept, as in Redis. A nested call does not roll back by itself, because it is
+    /// part of the outer call. If a nested call exceeds a limit, the caller must therefore fail the outer call with the
+    /// same limit.
     pub(crate) fn atomically(&mut self, words: Words<'_>, run: Run) -> CommandResult {
         if self.table.is_in_transaction() {
             return run(self, words);
@@ -33,7 +34,8 @@ impl CommandContext<'_> {
         }
     }
 
-    /// Returns the outcome of a command, or the limit that its reply or its changes exceed.
+    /// Returns `done`, the outcome of a command. If the command's reply or changes exceed a limit, returns the error
+    /// for that limit instead.
     #[inline]
     pub(super) fn check_limits(&self, done: CommandResult) -> CommandResult {
         if done.as_ref().is_err_and(CommandError::is_limit) {

@@ -1,4 +1,5 @@
-//! The limits of a running script. Once one is exceeded, every further step of the script fails, so `pcall` cannot catch it.
+//! The limits of a running script. Once a limit is exceeded, every further step of the script fails, so the script
+//! cannot use `pcall` to catch the error and continue.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -55,8 +56,8 @@ impl ScriptBudget {
         self.exceeded.borrow().clone().map_or(Ok(()), Err)
     }
 
-    /// Records an exceeded memory limit if `error`, which a script caught or ended with, is an allocation failure. Lua
-    /// reports that as an ordinary error.
+    /// Marks the memory limit as exceeded if `error` is an allocation failure. `error` is an error that a script caught
+    /// or ended with. The check is needed because Lua reports an allocation failure as an ordinary error.
     pub(super) fn inspect(&self, error: &mlua::Value) {
         let is_memory = match error {
             mlua::Value::String(text) => *text.as_bytes() == *b"not enough memory",

@@ -18,7 +18,8 @@ const UNPACKED_MAX: usize = 8000;
 
 type Fold = fn(i32, i32) -> i32;
 
-/// The remaining budget of one conversion. The interpreter's memory limit does not cover the value tree.
+/// The remaining budget of one conversion. A separate budget is needed because the interpreter's memory limit does not
+/// cover the value tree.
 struct ConversionBudget<'b> {
     budget: &'b ScriptBudget,
     bytes: usize,
@@ -44,8 +45,8 @@ impl<'b> ConversionBudget<'b> {
     }
 }
 
-/// The input of the `MessagePack` decoder. The decoder reads each value's type as a single byte, so one-byte reads
-/// count the values.
+/// The input of the `MessagePack` decoder. The decoder reads each value's type as a single byte, so each one-byte read
+/// is charged to the budget as one value.
 struct Packed<'p, 'b>(&'p [u8], ConversionBudget<'b>);
 
 impl Read for Packed<'_, '_> {
@@ -150,8 +151,8 @@ fn unpack(lua: &Lua, packed: &LuaString, budget: &ScriptBudget) -> Result<Variad
     Ok(values)
 }
 
-/// Converts a Lua value to a value tree. The conversion is limited, because a table may contain itself, or contain
-/// another table many times.
+/// Converts a Lua value to a value tree. The depth and size of the conversion are limited, because a table may contain
+/// itself, or may contain the same table many times.
 fn tree(value: &Value, depth: usize, room: &mut ConversionBudget<'_>) -> Result<Tree> {
     room.spend(1, value.as_string().map_or(1, |text| text.as_bytes().len() + 1))?;
     let depth = depth.checked_sub(1).ok_or_else(|| room.exceed())?;

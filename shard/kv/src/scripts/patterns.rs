@@ -19,8 +19,8 @@ enum Item<'p> {
     Balanced(u8, u8),
     /// A frontier pattern, `%f[…]`.
     Frontier(&'p [u8]),
-    /// A back-reference, such as `%1`. The captured text is unknown here, so every length is tried and none counts as a
-    /// match.
+    /// A back-reference, such as `%1`. The simulation does not know the captured text, so it tries every length and
+    /// never counts the result as a match.
     Again,
     End,
 }
@@ -185,8 +185,8 @@ impl Search<'_> {
     }
 }
 
-/// Returns whether the search that the Lua string function `function` starts at offset `at` terminates quickly. `gsub`
-/// and `gmatch` repeat the search, and `gmatch` does not support anchors.
+/// Returns whether a call of the Lua string function `function` terminates quickly when its search starts at offset
+/// `at`. `gsub` and `gmatch` repeat the search, and `gmatch` does not support anchors.
 pub(super) fn ends_soon(
     text: &[u8],
     pattern: &[u8],

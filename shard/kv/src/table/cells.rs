@@ -1,7 +1,7 @@
 //! Stores keys in densely packed cells, which are grouped into size classes.
 //!
-//! When a cell is removed, the last cell of its size class moves into the gap. So memory does not fragment, and a
-//! random number can select a key.
+//! When a cell is removed, the last cell of its size class moves into the gap. As a result, memory does not fragment,
+//! and a random index is enough to select a random key.
 //!
 //! ```text
 //! 0 version u56 | 7 expiry in ms, u48, or 0 | 13 last use u24 | 16 uses u8 | 17 lengths of key and value, u12 each | 20 key | value
@@ -15,7 +15,8 @@ const PAGE_BYTES: usize = 8 << 10;
 const HEAD_BYTES: usize = 20;
 /// The maximum combined size of the key and the value in a cell.
 pub(super) const CONTENT_BYTES_MAX: usize = 1024 - HEAD_BYTES;
-/// A marker in the key length field. The cell's value is then the number of an object, and the object holds the key.
+/// A marker in the key length field which means that the cell refers to an object. The cell's value is then the
+/// object's number, and the object holds the key.
 const IS_OBJECT: usize = 0xFFF;
 /// The latest expiry time that a cell can store, which is in the year 10889.
 const EXPIRY_MAX: u64 = (1 << 48) - 1;
@@ -48,8 +49,8 @@ pub(super) enum Content<'c> {
 struct SizeClass {
     size: usize,
     per_page: usize,
-    /// 2^40 divided by `per_page`, rounded up. It replaces a division, which would take longer than the rest of a
-    /// lookup.
+    /// 2^40 divided by `per_page`, rounded up. Multiplying by this value replaces a division by `per_page`, which would
+    /// take longer than the rest of a lookup.
     inverse: usize,
     len: usize,
     pages: Vec<Box<[u8]>>,
@@ -100,8 +101,8 @@ impl SizeClass {
         (page, start..start + self.size)
     }
 
-    /// Returns the memory accounted to one cell. The first cell also accounts for a whole page, to cover the partly
-    /// filled page.
+    /// Returns the memory that is charged for one cell. The first cell of a size class is also charged for a whole
+    /// page, to cover the class's partly filled page.
     fn cost(&self) -> usize {
         PAGE_COST.div_ceil(self.per_page) + if self.len == 1 { PAGE_COST } else { 0 }
     }

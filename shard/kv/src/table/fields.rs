@@ -5,7 +5,7 @@ use indexmap::IndexMap;
 use super::journal::ElementJournal;
 use super::value::{Collection, ElementCallback, StoredElements, allocated};
 
-/// The number of fields up to which a hash keeps insertion order. Applications rely on this order.
+/// A hash keeps its fields in insertion order as long as it has at most this many. Applications rely on this order.
 pub(crate) const ORDERED_MAX: usize = 128;
 
 /// The fields of a hash or set. A field never moves to a higher index, so a scan from last to first misses no field.

@@ -1,8 +1,8 @@
 //! The index that maps the hash of a key to its cell.
 //!
 //! The index consists of many small hash tables, each for a range of hashes, so that no resize takes long. The tables
-//! store the hashes, so resizing reads no cell. A scan proceeds in hash order, which changes to the tables do not
-//! affect.
+//! store the hashes, so a resize does not read any cell. A scan proceeds in hash order, so changes to the tables do not
+//! affect it.
 
 use hashbrown::HashTable;
 
@@ -81,8 +81,8 @@ impl Index {
         }
     }
 
-    /// Rebuilds a table with a little spare capacity. Otherwise a half-full table would double in size as keys are
-    /// added and removed.
+    /// Rebuilds a hash table with a little spare capacity. Without the rebuild, a half-full table would double in size
+    /// as keys are added and removed.
     fn rebuild(&mut self, index: usize) {
         let old = &mut self.tables[index];
         let mut new = HashTable::with_capacity(old.len() + old.len() / 16 + 1);

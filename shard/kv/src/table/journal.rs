@@ -1,4 +1,4 @@
-//! Encodes the changes of a table as log records. The newest record with each key is the current one.
+//! Encodes the changes of a table as log records. For each record key, the newest record holds the current state.
 //!
 //! | item | record key | value | headers |
 //! |---|---|---|---|
@@ -7,9 +7,9 @@
 //! | an element of a collection | `FF 'e'`, the id, the element's name | the element | `stream`, `id` for a stream entry |
 //! | a flush of all keys | `FF 'f'` | empty | |
 //!
-//! A key that starts with the byte `FF`, which UTF-8 text never does, is prefixed with `FF 'k'`. Elements are stored
-//! under the collection's id, so renaming or deleting a collection does not rewrite them. The tombstones for the
-//! elements of a deleted collection are written later.
+//! Reserved record keys start with the byte `FF`, which never occurs in UTF-8 text. A user key that starts with `FF` is
+//! therefore prefixed with `FF 'k'`. Elements are stored under the collection's id, so renaming or deleting a
+//! collection does not rewrite them. The tombstones for the elements of a deleted collection are written later.
 //!
 //! A crash preserves either all of a batch or none of it. If the records of a command fill more than one batch, they
 //! are written as a log transaction: transactional batches followed by a commit marker. Readers and compaction ignore
@@ -32,8 +32,8 @@ pub(super) const TYPE: &str = "type";
 /// The capacity reserved for a new batch, so that a small batch needs no reallocation.
 const SMALL_BATCH_BYTES: usize = 4 << 10;
 
-/// The size at which a batch of changed keys is closed. Even with one more key, the batch fits into one append to the
-/// small log of an in-memory space.
+/// A batch of changed keys is closed once it reaches this size. Even if the last key takes it over this size, the batch
+/// fits into one append to the small log of an in-memory space.
 const KEYS_BATCH_BYTES: usize = 128 << 10;
 
 type Headers<'h> = &'h [(&'static str, Option<&'h [u8]>)];
@@ -52,11 +52,11 @@ pub(crate) enum JournalMode {
 pub struct Changes {
     /// The encoded batch.
     pub batch: Vec<u8>,
-    /// The version up to which the log contains all changes once this batch is appended.
+    /// Once this batch is appended, the log contains all changes up to this version.
     pub version: u64,
-    /// Whether the batch records a flush of all keys, which makes all records before the flush obsolete.
+    /// Whether the batch contains a flush of all keys. A flush makes all earlier records obsolete.
     pub has_flush: bool,
-    /// Whether the batch is a transaction marker. It takes effect only when it is synced.
+    /// Whether the batch is a transaction marker. A marker takes effect only when it is synced.
     pub is_marker: bool,
 }
 
@@ -189,8 +189,9 @@ impl Journal {
         }
     }
 
-    /// Closes a batch that must not take effect without the rest of the current command. Earlier commands in the batch
-    /// also wait for the commit marker.
+    /// Closes a batch in the middle of a command. The batch is written as part of a log transaction, because it must
+    /// not take effect without the rest of the command. Earlier commands in the same batch therefore also take effect
+    /// only with the commit marker.
     fn close_batch_within_command(&mut self) {
         if !self.may_use_markers || self.keeps != JournalMode::Everything {
             return self.close_batch();
@@ -204,8 +205,8 @@ impl Journal {
         }
     }
 
-    /// Marks the end of a command. Batches are closed here if possible, because a crash preserves either all of a batch
-    /// or none of it.
+    /// Marks the end of a command. Whenever possible, batches are closed between commands, because a crash preserves
+    /// either all of a batch or none of it.
     pub(crate) fn end_command(&mut self) {
         self.settled = self.version;
         if self.needs_marker {

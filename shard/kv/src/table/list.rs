@@ -1,5 +1,5 @@
 //! A Redis list. Its elements have increasing numeric labels with gaps between them, so an insertion or removal at any
-//! position writes one record.
+//! position writes only one record.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -7,11 +7,12 @@ use std::ops::Range;
 use super::journal::ElementJournal;
 use super::value::{Collection, ElementCallback, StoredElements, allocated};
 
-/// The gap between the labels of adjacent elements. It allows 16 insertions at one position, and 2^47 at each end.
+/// The gap between the labels of adjacent elements. It allows 16 insertions at one position, and 2^47 insertions at
+/// each end, before a relabeling is needed.
 const GAP: u64 = 1 << 16;
 const FIRST_LABEL: u64 = 1 << 63;
-/// The label range that must be free above the last element. It exceeds the distance by which one relabeling can shift
-/// a list.
+/// The range of labels that must be free above the last element. It is larger than the distance by which one relabeling
+/// can raise the labels.
 const ROOM_ABOVE: u64 = 1 << 48;
 
 #[derive(Clone, Default)]
@@ -61,8 +62,9 @@ impl List {
         }
     }
 
-    /// Frees a label at index `at` by raising the labels of as many following elements as necessary. If the list has
-    /// reached either end of the label range, relabels it from the middle of the range.
+    /// Makes room for a label at index `at` by raising the labels of as many following elements as necessary. If the
+    /// list has reached either end of the label range, relabels the whole list instead, starting from the middle of the
+    /// range.
     fn relabel_for_insert(&mut self, log: &mut ElementJournal<'_>, at: usize) {
         let before = at.checked_sub(1).map(|before| self.elements[before].0);
         let has_room = self.elements.back().is_some_and(|(last, _)| *last < u64::MAX - ROOM_ABOVE);
@@ -75,8 +77,9 @@ impl List {
             }
             None => (0, (0..self.len() as u64).map(|number| FIRST_LABEL + number * GAP).collect()),
         };
-        // In this order no element overtakes another, so the list is valid after each record, wherever a crash
-        // truncates the log.
+        // Apply the decreasing labels from first to last, and then the increasing labels from last to first. In this
+        // order no element overtakes another, so the list is valid after each record, wherever a crash truncates the
+        // log.
         let (down, up): (Vec<_>, Vec<_>) =
             (from..).zip(labels).partition(|(at, new)| *new < self.elements[*at].0);
         for (at, new) in down.into_iter().chain(up.into_iter().rev()) {

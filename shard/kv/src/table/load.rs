@@ -1,8 +1,8 @@
 //! Rebuilds a table from the records of its log, and serves string keys during the replay.
 //!
-//! Records are replayed from oldest to newest. A command does not have to wait for the replay: the newest record of
-//! each of its keys is looked up and applied early. Such a key is *settled*, and the replay skips its records.
-//! Collections are complete only when the replay ends.
+//! Records are replayed from oldest to newest. A command does not have to wait for the replay to end. Instead, the
+//! newest record of each of the command's keys is looked up and applied early. Such a key is *settled*, and the replay
+//! skips its records. Collections are complete only when the replay ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,7 +18,7 @@ use super::journal::{EXPIRES, TYPE};
 use super::store::{NewValue, Object};
 use super::value::{Collection as _, StoredElements, Value};
 
-/// The error for a log that contains data which this release never writes for a key-value space.
+/// The error for a log that contains data which this release would never write for a key-value space.
 #[derive(Debug)]
 pub struct UnrecognizedRecordError(Option<Offset>);
 
@@ -62,8 +62,8 @@ impl Table {
         self.loading.as_ref().is_none_or(|loading| loading.settled.contains(key))
     }
 
-    /// Loads a key ahead of the replay from its newest record, or from `None` if it has no record. Does nothing if the
-    /// key holds a collection.
+    /// Loads a key from its newest record, ahead of the replay. The record is `None` if the key has none. Does nothing
+    /// if the key holds a collection.
     pub(crate) fn load_key_from_newest(
         &mut self,
         key: &[u8],

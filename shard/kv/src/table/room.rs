@@ -10,11 +10,12 @@ use crate::limits::{KEYS_MAX, STEP_KEYS_MAX};
 
 /// The number of keys sampled per eviction. The least valuable of them is evicted.
 const SAMPLES: usize = 10;
-/// The number of key accesses per tick of the logical clock that measures key age. The 24-bit clock wraps after a
-/// billion accesses.
+/// The number of key accesses per tick of the logical clock that measures key age. The clock has 24 bits, so it wraps
+/// after a billion accesses.
 const USES_PER_TICK: u32 = 64;
 const TICK_MASK: u32 = (1 << 24) - 1;
-/// The half-life of a key's access count, measured in table accesses per key in the table.
+/// The half-life of a key's access count. The count is halved whenever the table has had this many accesses per key
+/// that it holds.
 const HALF_LIFE_USES: usize = 8;
 
 #[derive(Default)]
@@ -45,8 +46,8 @@ impl Table {
     /// Returns the access count of a key, decayed by its age.
     fn uses(&self, head: CellHeader) -> u8 {
         let half_life = self.store.cells.len() * HALF_LIFE_USES / USES_PER_TICK as usize + 1;
-        // Count the half-life boundaries of the table's clock, so that the count of an occasionally used key also
-        // decays.
+        // Halve the count once for each half-life boundary that the table's clock has crossed since the key's last
+        // access. Dividing the age alone would never decay the count of a key that is used at least once per half-life.
         let now = (self.room.uses / USES_PER_TICK) as usize;
         let halvings = (self.age(head) as usize + half_life - 1 - now % half_life) / half_life;
         head.uses.unbounded_shr(u32::try_from(halvings).unwrap_or(u32::MAX))
@@ -96,7 +97,8 @@ impl Table {
     fn free_orphan_elements(&mut self) -> bool {
         let Some(mut object) = self.room.orphans.pop() else { return false };
         self.room.bytes -= object.bytes();
-        // An orphan predates any open transaction, so its tombstones are not part of the transaction.
+        // The collection was orphaned before any open transaction began, so its tombstones must not be staged as part
+        // of that transaction.
         let staged = self.journal.staged.take();
         let mut log = self.journal.elements(&[], object.id);
         if (0..STEP_KEYS_MAX).all(|_| object.value.shed(&mut |name, _| log.set(name, None))) {
@@ -129,8 +131,8 @@ impl Table {
         }
     }
 
-    /// Frees memory for `wanted` more bytes. Returns `false` if that is impossible. After the budget has been lowered,
-    /// each call frees only an amount proportional to `wanted`.
+    /// Frees enough memory to store `wanted` more bytes. Returns `false` if that is impossible. If the table is far
+    /// over budget because the budget was lowered, each call frees only an amount proportional to `wanted`.
     pub(crate) fn make_room(&mut self, wanted: usize) -> bool {
         let enough =
             self.budget.saturating_sub(wanted).max(self.bytes().saturating_sub(2 * wanted + 4096));
@@ -143,7 +145,7 @@ impl Table {
     }
 
     /// Evicts one key. Returns `false` if no key may be evicted. Nothing is evicted during loading, because the
-    /// eviction could overwrite a newer record of the key.
+    /// eviction's tombstone could supersede a newer record of the key that has not been replayed yet.
     fn evict_one(&mut self) -> bool {
         let len = self.store.cells.len();
         if len == 0 || self.evict == Eviction::Refuse || self.is_loading() {

@@ -155,7 +155,8 @@ impl Collection for Sorted {
 
     fn shed(&mut self, each: ElementCallback<'_>) -> bool {
         let Some((member, score)) = self.scores.pop() else { return false };
-        // This may remove a different member. That is harmless, because a set that is being freed gets no rank queries.
+        // This may remove a different member from `blocks` than was removed from `scores`. That is harmless, because a
+        // set that is being freed gets no rank queries.
         self.blocks.last_mut().and_then(Vec::pop);
         self.blocks.pop_if(|block| block.is_empty());
         self.bytes -= cost(&member);

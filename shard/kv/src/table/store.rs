@@ -94,7 +94,8 @@ impl Store {
         self.objects[number].as_ref().expect("a cell refers to this object")
     }
 
-    /// Returns the object in slot `number`: `Some(Err(()))` if the slot is unused, and `None` past the last slot.
+    /// Returns the object in slot `number`. Returns `Some(Err(()))` if the slot is unused, and `None` if `number` is
+    /// past the last slot.
     pub(super) fn nth_object(&self, number: usize) -> Option<Result<&Object, ()>> {
         self.objects.get(number).map(|object| object.as_deref().ok_or(()))
     }

@@ -22,7 +22,8 @@ use super::journal::ElementJournal;
 use super::value::{Collection, ElementCallback, StoredElements, allocated};
 use crate::limits::VALUE_BYTES_MAX;
 
-/// The approximate memory, in half-full B-trees, of an entry, a pending entry, and a consumer group or consumer.
+/// The approximate memory cost in bytes, assuming half-full B-trees. The three constants are for a stream entry, for a
+/// pending entry, and for a consumer group or consumer.
 const ENTRY_COST: usize = 64;
 const PENDING_COST: usize = 128;
 const MEMBER_COST: usize = 1024;
@@ -152,7 +153,8 @@ impl Stream {
         log.set(&[b"m"], Some(&counts.value()));
     }
 
-    /// Appends an entry. `packed` is `fields`, the field names and values, encoded as a RESP array.
+    /// Appends an entry. `fields` holds the field names and values, and `packed` holds the same data encoded as a RESP
+    /// array.
     pub(crate) fn add(
         &mut self,
         log: &mut ElementJournal<'_>,
@@ -245,8 +247,8 @@ impl Stream {
         true
     }
 
-    /// Records that a consumer made a request at `now`, and whether it received entries. Returns whether the consumer
-    /// is new. If an existing consumer received nothing, no record is written.
+    /// Updates a consumer that made a request at `now`, taking into account whether it received entries. Returns
+    /// whether the consumer is new. If an existing consumer received nothing, no log record is written.
     pub(crate) fn touch_consumer(
         &mut self,
         log: &mut ElementJournal<'_>,
@@ -267,8 +269,8 @@ impl Stream {
         is_new
     }
 
-    /// Registers an inverse that restores a consumer's `seen` and `active` times on rollback, or removes the consumer
-    /// if `old` is `None`.
+    /// Registers an inverse operation for rollback. It restores a consumer's `seen` and `active` timestamps, or removes
+    /// the consumer if `old` is `None`.
     fn save_consumer(
         log: &mut ElementJournal<'_>,
         (group, consumer): (&[u8], &[u8]),

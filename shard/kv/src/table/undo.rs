@@ -1,9 +1,9 @@
 //! The undo log, which lets a table roll back a transaction or script that exceeds a limit.
 //!
-//! Commands change the table in place. The first change to a key saves its cell header and either its string or its
-//! collection id. Each change to an element saves its inverse, so the cost depends on the amount changed and not on the
-//! size of the collection. Collections that lose their key are kept until the transaction ends. Records are
-//! [staged](Staged), and reach the journal only on commit.
+//! Commands change the table in place. Before the first change to a key, the undo log saves the key's cell header and
+//! either its string or its collection id. For each change to an element it saves the inverse operation, so the cost
+//! depends on the amount changed and not on the size of the collection. Collections that lose their key are kept until
+//! the transaction ends. Records are [staged](Staged), and reach the journal only on commit.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +17,8 @@ use super::value::Value;
 /// Approximate memory that a staged record or an inverse needs in addition to its payload.
 pub(super) const CHANGE_OVERHEAD_BYTES: usize = 128;
 
-/// The size from which only the latest string value of a key stays staged. This matters because setting one bit
-/// rewrites the whole string.
+/// For string values of at least this size, only the latest value of each key stays staged. This matters because
+/// setting one bit rewrites the whole string.
 const COALESCED_BYTES_MIN: usize = 1 << 10;
 
 type Inverse = Box<dyn FnOnce(&mut dyn Any, &mut ElementJournal<'_>)>;
@@ -29,8 +29,8 @@ pub(super) struct UndoLog {
     keys: BTreeMap<Box<[u8]>, Option<(CellHeader, SavedValue)>>,
     /// Collections that were deleted or replaced.
     pub(super) detached: Vec<Object>,
-    /// The store as it was before the first flush. Later changes need no undo, because a rollback discards the new
-    /// store.
+    /// The store as it was before the transaction's first flush of all keys. Later changes need no undo entries,
+    /// because a rollback discards the new store.
     pub(super) flushed: Option<Store>,
     version: u64,
     last_removal: u64,
@@ -199,8 +199,8 @@ impl Table {
             };
             self.store.put(None, &key, new, head);
         }
-        // The error reply may depend on any earlier change, but it must not wait for a version that no record will
-        // have.
+        // Reset the version to its value before the transaction. The error reply may depend on any change up to that
+        // version. It must not wait for a rolled-back version, because no record will ever have that version.
         (self.journal.version, self.seen) = (undo.version, undo.version);
         self.last_removal = undo.last_removal;
         self.fates.iter_mut().for_each(Vec::clear);

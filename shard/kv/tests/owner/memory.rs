@@ -48,7 +48,8 @@ fn the_budget_holds_while_the_sizes_of_values_change() {
             };
             let is_full = matches!(&reply, Reply::Error(text) if text.starts_with("OOM"));
             assert!(evict == Eviction::Refuse || !is_full);
-            // A command may exceed the budget by allocating a page and doubling the capacity of a collection.
+            // A command may exceed the memory budget slightly, because it can allocate a page and double the capacity
+            // of a collection.
             assert!(cache.owner.stats().memory_bytes <= BUDGET + BUDGET / 50, "{evict} at {step}");
         }
         let stats = cache.owner.stats();

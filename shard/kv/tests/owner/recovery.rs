@@ -39,7 +39,8 @@ pub(super) fn command(rng: &mut Rng, step: usize) -> Vec<Vec<u8>> {
     pattern.split(' ').map(|pattern| word(pattern, rng, step)).collect()
 }
 
-/// Removes `seen-time` values from a reply. A read that delivers nothing updates this time without writing a record.
+/// Removes `seen-time` values from a reply. They do not survive a restart, because a read that delivers nothing updates
+/// the `seen-time` without writing a record.
 fn remove_seen_times(reply: &mut Reply) {
     let Reply::List(all) = reply else { return };
     if let Some(at) = all.iter().position(|it| *it == Reply::Bytes(b"seen-time".to_vec())) {

@@ -3,8 +3,8 @@
 //!
 //! Buffers belong to a core and are reference-counted with `Rc`, so they cannot be sent to another thread. A frozen
 //! buffer is immutable, however, so any thread may read its *bytes* while the memory is kept alive. The slices of a
-//! loan therefore stay on their core, and only [`Bytes`] that point into them are sent. Dropping the last of these
-//! queues the loan's number and rings the core's bell, and the core then drops the slices. Memory that is still lent
+//! loan therefore stay on their core, and only [`Bytes`] that point into them are sent. Dropping a loan's last `Bytes`
+//! queues the loan's number for the core and wakes the core, which then drops the slices. Memory that is still lent
 //! when a core shuts down is leaked.
 
 use super::Slice;
@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-/// Lends slices of this core to any thread. Returns one `Bytes` per slice, in order, that points to the same memory.
-/// `held`, for example a share of a memory budget, stays on the core. It is dropped there with the slices, after the
-/// last `Bytes`.
+/// Lends slices of this core to any thread. Returns one `Bytes` per slice, in order, each pointing to its slice's
+/// memory. `held` is a value to keep alive during the loan, such as a share of a memory budget. After the last `Bytes`
+/// is dropped, the core drops `held` and the slices.
 ///
 /// # Panics
 /// Panics if called outside a core.
@@ -94,9 +94,10 @@ struct LentSlice {
     reason = "buffers are reference-counted with Rc, but any thread may read their frozen bytes; \
          docs/internals/unsafe.md"
 )]
-// SAFETY: The pointer refers to a slice that `Loans` holds, or has leaked, until this part's `Loan` is dropped. The
-// bytes are frozen: there is no `&mut` to them and the kernel does not write to them, so reads from any number of
-// threads cannot race. The slice stays on its core, and its reference count is never touched here.
+// SAFETY: The pointer refers to a slice that stays alive until this `LentSlice`'s `Loan` is dropped, because `Loans`
+// either holds the slice or has leaked it. The bytes are frozen: there is no `&mut` to them and the kernel does not
+// write to them, so reads from any number of threads cannot race. The slice stays on its core, and `LentSlice` never
+// touches its reference count.
 unsafe impl Send for LentSlice {}
 
 #[expect(unsafe_code, reason = "see above")]
@@ -107,8 +108,7 @@ impl AsRef<[u8]> for LentSlice {
     #[expect(unsafe_code, reason = "see above")]
     fn as_ref(&self) -> &[u8] {
         // SAFETY: The pointer comes from a slice's `&[u8]`, so it is non-null and valid for `len` initialized bytes.
-        // The memory stays alive and unchanged as long as this part exists (see `Send`), and the result borrows this
-        // part.
+        // The memory stays alive and unchanged as long as `self` exists (see `Send`), and the result borrows `self`.
         unsafe { std::slice::from_raw_parts(self.start, self.len) }
     }
 }

@@ -1,10 +1,11 @@
 //! An allocator that backs direct I/O buffers with huge pages.
 //!
-//! The kernel passes a device one segment for each run of contiguous physical pages, and splits a transfer that has too
-//! many segments. A virtual disk allows 254, which is less than 1 MiB with 4 KiB pages. With huge pages, a transfer of
-//! 8 MiB has four segments and is not split. `io_uring` registers a core's memory in advance, and this only works if
-//! *all* of that memory is in huge pages, so it must start at a huge page boundary. glommio takes the memory from the
-//! global allocator and registers it immediately, so only the allocator can request huge pages in time.
+//! The kernel passes each run of contiguous physical pages to a device as one segment, and splits a transfer that has
+//! too many segments. A virtual disk allows 254 segments, which is less than 1 MiB with 4 KiB pages. With huge pages, a
+//! transfer of 8 MiB has four segments and is not split. A core's memory is registered with `io_uring` in advance.
+//! Registered memory benefits only if *all* of it is in huge pages, so it must start at a huge page boundary. glommio
+//! takes the memory from the global allocator and registers it immediately, so only the allocator can request huge
+//! pages before the registration.
 //!
 //! See `docs/reference/performance.md` for the measured effect.
 
@@ -62,8 +63,8 @@ unsafe impl GlobalAlloc for IoPages {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: The proof for `alloc` applies. The kernel zeroes large allocations, so the system allocator's method
-        // is the cheap one.
+        // SAFETY: The proof for `alloc` applies. Forwarding to the system allocator is cheaper than zeroing here,
+        // because the kernel already zeroes large allocations.
         unsafe { System.alloc_zeroed(widened(layout).unwrap_or(layout)) }
     }
 

@@ -7,8 +7,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-/// A signal without a payload. Create a [`Listener`], check the state, then await the listener; a notification in
-/// between is not lost. Clones refer to the same event.
+/// A signal without a payload. Create a [`Listener`], check the state, then await the listener. A notification between
+/// the creation and the await is not lost. Clones refer to the same event.
 #[derive(Clone, Debug, Default)]
 pub struct Event {
     inner: Rc<Inner>,

@@ -119,8 +119,8 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Waits for room in the queue and enqueues `message`. If the future is dropped earlier, the message is dropped
-    /// too. The sender that has waited longest is woken first.
+    /// Waits for room in the queue and enqueues `message`. If the future is dropped before it completes, the message is
+    /// dropped too. The sender that has waited longest is woken first.
     ///
     /// # Errors
     /// Returns the message if the receiver was dropped.
@@ -161,7 +161,8 @@ impl<T> Sender<T> {
     }
 }
 
-/// A blocked sender's entry in the wait list. When dropped, it passes its wake-up on to the next sender.
+/// A blocked sender's entry in the wait list. If the sender was woken and the queue still has room, dropping the entry
+/// wakes the next sender.
 struct Waiting<'a, T> {
     state: &'a Rc<RefCell<State<T>>>,
     key: Option<usize>,

@@ -17,7 +17,7 @@ pub enum Locking {
     Taken(FileLock),
     /// Another holder has the lock.
     Held {
-        /// The start of the content that the holder wrote to the file. Empty if it cannot be read.
+        /// The first bytes that the holder wrote to the lock file. Empty if the file cannot be read.
         content: Vec<u8>,
     },
 }
@@ -68,12 +68,13 @@ pub fn list_dir(path: &Path) -> io::Result<Vec<Entry>> {
     host::list(path)
 }
 
-/// Durably creates a directory and its missing ancestors, accessible only to their owner. Also makes the name of the
-/// nearest existing ancestor durable. Does nothing if the directory exists. Its creator may have exited before syncing
-/// the name, so a caller that depends on it must sync the parent directory.
+/// Durably creates a directory and its missing ancestors, accessible only to their owner. Also makes the directory
+/// entry of the nearest existing ancestor durable. If the directory already exists, does nothing. In that case its
+/// entry may not be durable, because its creator may have exited before syncing it. A caller that needs a durable entry
+/// must then sync the parent directory.
 ///
-/// A parent directory that this process may not read cannot be synced. The file system then decides when the name
-/// becomes durable.
+/// If this process lacks read permission for a parent directory, it cannot sync that directory. The file system then
+/// decides when the new entry becomes durable.
 ///
 /// # Errors
 /// Fails if a directory cannot be created or made durable. Its ancestors may have been created.
@@ -87,8 +88,8 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
         // Another core may have just created the parent and not synced it yet.
         sync_name(&parent(top))?;
     }
-    // Create top-down, and make each directory durable before the next. After a crash, only the deepest directory can
-    // then still be lost in a power failure.
+    // Create top-down, and make each directory durable before creating the next. If the process crashes midway, a later
+    // power failure can lose only the deepest directory created so far.
     for made in missing.into_iter().rev() {
         if let Err(error) = host::create_dir(made) {
             // Another core may have created the directory first.
@@ -102,8 +103,9 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Restricts an existing directory, and thus its contents, to its owner if all local users have access. Access for the
-/// group alone is assumed to be deliberate. Returns a message for the operator if the contents were or remain exposed.
+/// If all local users have access to an existing directory, restricts the directory, and thus its contents, to its
+/// owner. If only the owner's group has access, that is assumed to be deliberate. Returns a message for the operator if
+/// the contents were or remain exposed.
 #[must_use]
 pub fn make_private(path: &Path) -> Option<String> {
     mode_of_others(path).ok().filter(|mode| mode & 0o007 != 0)?;
@@ -241,7 +243,7 @@ pub fn lock(path: &Path, content_max: usize) -> io::Result<Locking> {
     if file.try_lock()? {
         return Ok(Locking::Taken(FileLock::new(file, path)));
     }
-    // The file is locked even if its content is unreadable. The result is only less informative.
+    // The file is locked even if its content is unreadable. The result then just lacks the details of the holder.
     let content = file.read_start(content_max).unwrap_or_default();
     Ok(Locking::Held { content })
 }

@@ -6,8 +6,8 @@
 //! ([`DirectFile::permit_descriptor_release`](super::DirectFile::permit_descriptor_release)) therefore keeps its descriptors only until other files
 //! need them, and is reopened on its next use.
 //!
-//! A file is closed only if all its writes are on stable storage and none has failed. The kernel reports a writeback
-//! error only through open descriptors, so the error would be lost otherwise.
+//! The cache closes a file only if all its writes are on stable storage and none has failed. The kernel reports a
+//! writeback error only through open descriptors, so closing the file earlier could lose such an error.
 
 use super::direct::{DirectFileState, OpenedDirectFile};
 use crate::body;
@@ -23,8 +23,8 @@ use std::time::Duration;
 /// The number of descriptors per direct file. One of them is for synchronous writes.
 const DESCRIPTORS_PER_FILE: u64 = 2;
 
-/// The minimum number of direct files that a core keeps open, however low the limit is. It equals the number of files
-/// that a core opens at a time.
+/// The minimum number of direct files that a core may keep open, however low the process's limit is. It equals the
+/// number of files that a core opens concurrently.
 const OPEN_FILES_MIN: usize = 8;
 
 /// Returns the number of direct files that each core may keep open. Half of the process's `limit` is left for
@@ -38,7 +38,7 @@ pub(crate) fn open_files_per_core(limit: Option<u64>, shards: usize) -> usize {
 #[derive(Debug)]
 pub(crate) struct Descriptors {
     open: Cell<usize>,
-    /// Once this many files are open, each further open closes an idle file, if there is one that permits it.
+    /// Once this many files are open, opening another file first closes an idle file, if any idle file permits that.
     open_max: usize,
     /// The open files that may be closed while idle, roughly in least-recently-used order.
     candidates: RefCell<VecDeque<Weak<DirectFileState>>>,
@@ -81,7 +81,7 @@ impl OpenFileGuard {
 
 impl Drop for OpenFileGuard {
     fn drop(&mut self) {
-        // `None` means that the core has shut down, and its count no longer exists.
+        // `None` means that the core has shut down, so its count of open files no longer exists.
         if let Some(world) = world::try_current() {
             let open = &world.descriptors.open;
             open.set(open.get().saturating_sub(1));
@@ -107,10 +107,11 @@ pub(super) async fn open(
     }
 }
 
-/// The maximum time that a call waits for a descriptor. Other calls hold theirs for the duration of a write.
+/// The maximum time that a call waits for a free descriptor. Other calls hold a descriptor for the duration of a write.
 const DESCRIPTOR_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The retry state of a call that got no descriptor, because the process has more files open than its cores count.
+/// The retry state of a call that failed to get a file descriptor. This happens when the process has more open files
+/// than the cores keep track of.
 pub(super) struct DescriptorRetry {
     until: Monotonic,
 }
@@ -138,7 +139,8 @@ pub(super) fn add(slot: &Rc<DirectFileState>) {
     let descriptors = &world::current().descriptors;
     let mut candidates = descriptors.candidates.borrow_mut();
     if candidates.len() > 2 * descriptors.open.get() {
-        // Most entries are for dropped files. On a core that never reaches its limit, only this code removes them.
+        // Most entries refer to files that were dropped. If the core never reaches its limit of open files, nothing
+        // else removes these entries.
         candidates.retain(|slot| slot.strong_count() > 0);
     }
     candidates.push_back(Rc::downgrade(slot));

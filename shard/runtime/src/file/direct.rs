@@ -25,8 +25,8 @@ const ALIGNMENT: u64 = ALIGNMENT_BYTES as u64;
 /// signal or a growing file can shorten one transfer, but not this many in a row.
 const TRIES_MAX: u32 = 8;
 
-/// The operation name in an [`IoError`] if a file that had released its descriptors could not be reopened. The
-/// requested operation was not started.
+/// The operation name that an [`IoError`] has if a file released its descriptors and then could not be reopened. The
+/// operation that the caller requested was not started.
 pub const REOPEN: &str = "reopen";
 
 /// The durability of the written bytes when a write completes.
@@ -41,14 +41,14 @@ pub enum Sync {
 /// A file opened for reads and writes that bypass the page cache. It belongs to one core.
 ///
 /// Operations may overlap, and the order of overlapping operations is unspecified. If the future of a write is dropped
-/// midway, an unknown part of the data was written, possibly none. Close the file with [`close`](DirectFile::close): a
-/// dropped file is closed later, and errors are not reported.
+/// midway, an unknown part of the data was written, possibly none. Close the file with [`close`](DirectFile::close). If
+/// it is only dropped, it is closed later, and errors are not reported.
 #[derive(Debug)]
 pub struct DirectFile {
     slot: Rc<DirectFileState>,
 }
 
-/// The state of a direct file that is kept whether or not its descriptors are open.
+/// The part of a direct file's state that is kept even while its descriptors are closed.
 #[derive(Debug)]
 pub(super) struct DirectFileState {
     /// The path, used in errors and to reopen the file.
@@ -92,8 +92,8 @@ impl DirectFileState {
         self.opened.borrow().is_some()
     }
 
-    /// Takes the open file out of the slot if no operation is in flight or could still fail, and the file was not used
-    /// since the last call.
+    /// Removes and returns the open file if it is idle: no operation is in flight or could still fail, and the file was
+    /// not used since the previous call of this method.
     pub(super) fn take_if_idle(&self) -> Option<Rc<OpenedDirectFile>> {
         let was_used = self.is_used.replace(false);
         let is_settled = self.is_synced.get() && self.unsettled.get() == 0;
@@ -166,10 +166,10 @@ impl DirectFile {
         Ok(Self { slot: Rc::new(slot) })
     }
 
-    /// Allows the core to close the file's descriptors for other files to use, while no operation is in flight and all
-    /// writes are on stable storage. The next use reopens the file by path, so a caller that renames the file must call
-    /// [`DirectFile::renamed`]. If reopening fails, the operation was not started, and the error's
-    /// [`operation`](IoError::operation) is [`REOPEN`].
+    /// Allows the core to close this file's descriptors when other files need descriptors. The core does so only while
+    /// no operation is in flight and all writes are on stable storage. The next use reopens the file by path, so a
+    /// caller that renames the file must call [`DirectFile::renamed`]. If reopening fails, the operation was not
+    /// started, and the error's [`operation`](IoError::operation) is [`REOPEN`].
     pub fn permit_descriptor_release(&self) {
         if !self.slot.may_rest.replace(true) {
             descriptors::add(&self.slot);
@@ -264,8 +264,8 @@ impl DirectFile {
         let (memory, total) = (buffer.memory(), buffer.len());
         let (mut done, mut tries) = (0, 0);
         while done < total {
-            // Resume after the last complete block to keep the position aligned. A write that stopped inside a block
-            // may stop there again, even earlier.
+            // Resume after the last complete block to keep the position aligned. If a write stopped inside a block, the
+            // retry may stop inside the same block, even at an earlier byte.
             let whole = done - done % ALIGNMENT_BYTES;
             let at = position + whole as u64;
             let written = body.write_once(at, memory, whole, sync).await.map_err(fail)?;

@@ -24,9 +24,9 @@ impl FileLock {
         &self.path
     }
 
-    /// Replaces the content of the locked file with `content`, such as the process id, for processes that find the file
-    /// locked. The content is not synced, because it is meaningless after a power failure. Any thread may call this:
-    /// its two system calls do not wait for a device.
+    /// Replaces the content of the locked file with `content`, such as the process id. Other processes read it when
+    /// they find the file locked. The content is not synced, because it is meaningless after a power failure. Any
+    /// thread may call this, because its two system calls do not wait for a device.
     ///
     /// # Errors
     /// Returns the operating system's error. The lock is still held, but the content may be incomplete.

@@ -25,7 +25,8 @@ pub struct Entry {
 }
 
 /// Runs `call` with `path` on the blocking pool and adds the operation and path to its error. Retries `call` if the
-/// process has too many open files. Every call is safe to repeat, because an append opens its file before it writes.
+/// process has too many open files. The retry is safe even for an append, because that error occurs when the file is
+/// opened, before anything is written.
 async fn on_path<R: Send + 'static>(
     operation: &'static str,
     path: impl AsRef<Path>,
@@ -47,7 +48,7 @@ async fn on_path<R: Send + 'static>(
 /// Reads a whole file of at most `max` bytes.
 ///
 /// # Errors
-/// Returns `TooLarge` if the file is longer, `NotFound` if it does not exist, or another I/O error.
+/// Returns `TooLarge` if the file is longer than `max` bytes, `NotFound` if it does not exist, or another I/O error.
 ///
 /// # Panics
 /// Panics if `max` exceeds [`SMALL_FILE_BYTES_MAX`], or if called outside a core.
@@ -56,7 +57,7 @@ pub async fn read_small(path: impl AsRef<Path>, max: usize) -> Result<Vec<u8>, I
     let path = path.as_ref();
     let content = on_path("read", path, move |path| blocking::read_start(path, max + 1)).await?;
     if content.len() > max {
-        let text = format!("longer than {max} bytes");
+        let text = format!("the file is longer than {max} bytes");
         return Err(IoError::with_kind(IoErrorKind::TooLarge, "read", Some(path), &text));
     }
     Ok(content)
@@ -83,7 +84,7 @@ pub async fn write_small_atomic(path: impl AsRef<Path>, bytes: Vec<u8>) -> Resul
 }
 
 /// Overwrites the range at `position` of an existing small file with `bytes`, and completes when the write is durable.
-/// Takes one call on the blocking pool, where a [`DirectFile`](super::DirectFile) would take ten.
+/// This takes one call on the blocking pool, whereas using a [`DirectFile`](super::DirectFile) would take ten.
 ///
 /// # Errors
 /// Fails if the bytes could not all be written and synced. The content of the range is then unknown.
@@ -146,7 +147,7 @@ pub async fn remove_file(path: impl AsRef<Path>) -> Result<(), IoError> {
 /// Removes a directory and all of its contents. The removal is durable after [`sync_dir`] on the parent.
 ///
 /// # Errors
-/// Fails if an entry may not be removed. Other entries may already have been removed.
+/// Fails if the process is not permitted to remove an entry. Other entries may already have been removed.
 ///
 /// # Panics
 /// Panics if called outside a core.

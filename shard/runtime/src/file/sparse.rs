@@ -18,8 +18,8 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A growing file, locked exclusively against all other handles, including handles of this process. Dropping it closes
-/// the file and releases the lock.
+/// A file that only grows. The handle holds an exclusive lock, which also excludes other handles in this process.
+/// Dropping the handle closes the file and releases the lock.
 ///
 /// Invariant: only [`SparseFile::shorten`] decreases `len`, and [`SparseFile::extend`] refuses to truncate a file that
 /// another program has extended.
@@ -45,7 +45,7 @@ impl fmt::Display for ExtendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused(error) => write!(f, "{error}; nothing has changed"),
-            Self::Unsynced(error) => write!(f, "{error}; its length may not be durable"),
+            Self::Unsynced(error) => write!(f, "{error}; the file's new length may not be durable"),
         }
     }
 }
@@ -111,8 +111,8 @@ impl SparseFile {
     /// Durably extends the file to `len` bytes with `ftruncate` and `fdatasync`. Blocks the calling thread.
     ///
     /// # Errors
-    /// See [`ExtendError`]. Returns `Refused` if the file system is full, if a quota or the file size limit of the file
-    /// system or process is exceeded, or if another program has extended the file beyond `len`.
+    /// See [`ExtendError`]. Returns `Refused` if the file system is full, a quota is exceeded, `len` exceeds the file
+    /// size limit of the file system or the process, or another program has extended the file beyond `len`.
     ///
     /// # Panics
     /// Panics if `len` is less than [`len`](Self::len), because the file must not shrink.
@@ -156,8 +156,8 @@ impl SparseFile {
         cut.map_err(|error| IoError::new("shorten", Some(&self.path), error))
     }
 
-    /// Makes the length found at open durable, because another program or an earlier run of this process may have
-    /// crashed before syncing it. Blocks the calling thread.
+    /// Syncs the length that the file had when it was opened. Another program or an earlier run of this process may
+    /// have crashed before syncing that length. Blocks the calling thread.
     ///
     /// # Errors
     /// Fails if the sync fails. The durable length is then unknown.
@@ -173,8 +173,9 @@ impl SparseFile {
         self.file.allocated().map_err(|error| IoError::new("stat", Some(&self.path), error))
     }
 
-    /// Returns the largest power of two, up to `most`, that the file system and the process limit allow as the length
-    /// of a file in `directory`. Finds it with a temporary file that is deleted afterwards.
+    /// Returns the largest file length that is a power of two, does not exceed `most`, and is allowed in `directory` by
+    /// both the file system and the process's limit. Tests the lengths on a temporary file, which is deleted
+    /// afterwards.
     ///
     /// # Errors
     /// Returns `FileTooLarge` if no length is allowed, or the error that prevents creating a file in `directory`.
@@ -192,7 +193,7 @@ impl SparseFile {
     }
 }
 
-/// Halves the length, starting at `most`, until the file system accepts it. Nearly all accept the first try.
+/// Halves the length, starting at `most`, until the file system accepts it. Nearly all file systems accept `most`.
 fn find_max_length(file: &HostFile, most: u64) -> io::Result<u64> {
     let mut len = most;
     loop {

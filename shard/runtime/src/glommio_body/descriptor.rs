@@ -4,7 +4,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd};
 
 /// The glommio types that own their descriptor for their whole lifetime.
 ///
-/// The trait is private so that no other type with a raw descriptor can be lent.
+/// The trait is private, so that `lend` cannot be called with any other type that has a raw descriptor.
 pub(super) trait OwnsDescriptor: AsRawFd {}
 
 impl OwnsDescriptor for glommio::io::DmaFile {}

@@ -1,5 +1,6 @@
-//! Direct I/O files on glommio. Each file has two handles, its size is read by descriptor, and its device is probed
-//! first. Each call performs one transfer; [`file::direct`](crate::file) completes short transfers.
+//! Direct I/O files on glommio. Each file has two handles, and its size is queried through its descriptor. A device is
+//! probed before a file on it is opened. Each call performs one transfer; [`file::direct`](crate::file) completes short
+//! transfers.
 
 use super::descriptor::lend;
 use super::memory::{Frozen, Memory, ReadBytes};
@@ -31,7 +32,7 @@ pub(crate) struct DirectFile {
     /// Handle for unsynced writes, which are in the file when they complete.
     plain: DmaFile,
     /// Handle with `O_DSYNC`, whose writes are on stable storage when they complete. A write plus `fdatasync` would be
-    /// two operations, and the second runs on a kernel worker that a spinning core starves.
+    /// two operations. In addition, `fdatasync` runs on a kernel worker, which gets no CPU time while the core spins.
     synced: DmaFile,
 }
 
@@ -63,8 +64,8 @@ impl DirectFile {
         }
     }
 
-    /// Writes the bytes of `frozen` after the first `skip` at `position`, in one transfer. All values are multiples of
-    /// 4 KiB. Returns the number of bytes written, because glommio treats a short write as a success.
+    /// Writes `frozen`, without its first `skip` bytes, at `position` in one transfer. All offsets and lengths are
+    /// multiples of 4 KiB. Returns the number of bytes written, because glommio treats a short write as a success.
     pub(crate) async fn write_once(
         &self,
         position: u64,
@@ -92,7 +93,8 @@ impl DirectFile {
         Ok(ReadBytes { result })
     }
 
-    /// Returns the length in bytes. Uses the descriptor, because glommio uses the path, which is stale after a rename.
+    /// Returns the length in bytes. Queries the descriptor directly, because glommio's own method uses the path, which
+    /// is stale after a rename.
     pub(crate) fn len(&self) -> io::Result<u64> {
         let stat = rustix::fs::fstat(lend(&self.plain))?;
         Ok(u64::try_from(stat.st_size).unwrap_or(0))
@@ -117,8 +119,8 @@ impl DirectFile {
 
     /// Flushes the writes of both handles to stable storage.
     pub(crate) async fn sync_data(&self) -> io::Result<()> {
-        // Avoid the ring: the kernel would run the sync on a worker bound to this core's CPU, which was measured to be
-        // three times slower than the write while the core spins.
+        // Do not sync through `io_uring`, because the kernel would run the sync on a worker bound to this core's CPU.
+        // While the core spins, such a sync was measured to take three times as long as the write.
         self.off_core(|file| rustix::fs::fdatasync(file)).await
     }
 
@@ -150,9 +152,9 @@ fn open_buffered(path: &Path, create: bool) -> io::Result<File> {
 
 /// Opens a direct I/O handle for the already open file `held`.
 ///
-/// After opening a path, glommio looks up the path again for its file system and its device, and panics if the first
-/// lookup fails. A concurrent removal or rename would therefore crash the core. The `/proc/self/fd` path refers to the
-/// file itself for as long as `held` is open.
+/// After opening a path, glommio looks up the path again to find its file system and its device, and panics if the file
+/// system lookup fails. A concurrent removal or rename would therefore crash the core. To avoid that, this function
+/// opens the file through `/proc/self/fd`, which refers to the file itself for as long as `held` is open.
 async fn open_held(held: &File, flags: OFlags) -> io::Result<DmaFile> {
     let name = PathBuf::from(format!("/proc/self/fd/{}", held.as_raw_fd()));
     let mut options = OpenOptions::new();
@@ -181,10 +183,10 @@ fn flag_bits(flags: OFlags) -> i32 {
 
 /// Ensures that the first direct file that this executor opens on a device contains data.
 ///
-/// glommio reads from the first file that it opens on a device to detect whether polled I/O works. A read of an empty
-/// file, a hole or a preallocated block never reaches the device and appears to work, after which every read fails with
-/// `EOPNOTSUPP`. This function therefore writes and syncs a one-block file in the same directory, opens it, and deletes
-/// it.
+/// To detect whether polled I/O works on a device, glommio reads from the first file that it opens there. A read of an
+/// empty file, a hole or a preallocated block never reaches the device, so polled I/O appears to work even if it is
+/// unsupported. Every later read then fails with `EOPNOTSUPP`. This function therefore writes and syncs a one-block
+/// file in the same directory as `path`, opens it, and deletes it.
 async fn probe_device(path: &Path, create: bool) -> Result<(), IoError> {
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
@@ -214,8 +216,9 @@ async fn probe_device(path: &Path, create: bool) -> Result<(), IoError> {
             PROBED.with_borrow_mut(|probed| probed.insert(device));
             Ok(())
         }
-        // A full or read-only device must remain readable. Our existing files start with a block of data, which also
-        // works as a probe. The device is not marked as probed, so the next open tries again.
+        // Files must remain readable on a full or read-only device, where no probe file can be written. Our existing
+        // files start with a block of data, so they also work as a probe. The device is not marked as probed, so the
+        // next open tries again.
         Err(error) if !create && is_out_of_room(&error) => {
             tracing::warn!(path = %path.display(), %error, "device could not be probed");
             Ok(())

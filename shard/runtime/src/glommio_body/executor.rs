@@ -34,7 +34,7 @@ use std::time::Duration;
 /// The task queues of one executor, one per class. The foreground class uses glommio's default queue.
 ///
 /// All queues have equal shares. Background tasks get lower priority by pausing after every run; see `task::yield_now`.
-/// Separate queues limit how much tasks that never yield to the reactor can delay other tasks.
+/// If a task never yields to the reactor, the separate queues limit the delay that it causes for other tasks.
 pub(crate) struct Core {
     replication: TaskQueueHandle,
     background: TaskQueueHandle,
@@ -101,10 +101,10 @@ impl Future for Timer {
     }
 }
 
-/// Yields to the reactor by waiting for an expired timer. Only the reactor wakes timers, and it runs only when no task
-/// is runnable or the preemption timer has fired. Requeuing the task, as glommio's yield functions do, keeps the
-/// reactor from running. A new zero-length timer would be ready at its first poll, so this registers a long timer and
-/// then resets it to zero.
+/// Yields to the reactor by waiting for an expired timer, because only the reactor wakes timers. The reactor runs only
+/// when no task is runnable or the preemption timer has fired. glommio's yield functions requeue the task, which stays
+/// runnable and keeps the reactor from running. A new zero-length timer would be ready at its first poll, so this
+/// registers a long timer and then resets it to zero.
 pub(crate) async fn yield_to_reactor() {
     let mut timer = glommio::timer::Timer::new(Duration::from_hours(1));
     let mut registered = false;
@@ -143,7 +143,7 @@ pub(crate) struct CoreLaunchConfig {
     pub(crate) verdict: Arc<StartDecision>,
 }
 
-/// The decision whether the created cores may run. They run only if all cores could be created.
+/// The decision on whether the cores may start running. They run only if all of them were created successfully.
 #[derive(Debug, Default)]
 pub(crate) struct StartDecision {
     state: AtomicU8,
@@ -172,8 +172,9 @@ impl StartDecision {
 /// The thread of a core. Joining it returns the panic of its `shard_main`, if any.
 pub(crate) type CoreThread = std::thread::JoinHandle<Option<Panicked>>;
 
-/// Starts the thread of a core. The thread creates its executor, calls `ready`, and runs the future from `main` once
-/// all cores may run. A glommio panic becomes a startup error or, after startup, stops all cores.
+/// Starts the thread of a core. The thread creates its executor, calls `ready`, and waits until all cores may run. It
+/// then runs the future that `main` returns. A glommio panic during startup becomes a startup error. A later glommio
+/// panic stops all cores.
 pub(crate) fn launch<F>(
     launch: CoreLaunchConfig,
     ready: impl FnOnce(io::Result<()>) + Send + 'static,
@@ -217,9 +218,10 @@ fn no_executor(payload: Box<dyn Any + Send>) -> io::Error {
 
 /// Waits until the executor of `thread` has started, and wakes it repeatedly until then.
 ///
-/// If a thread gets no CPU for a whole preemption interval between setting the timer and running its first task,
-/// glommio concludes that nothing is runnable and sleeps (see `pulse`). The pulse thread cannot help, because it wakes
-/// a task and no task has run yet. A signal interrupts any sleep.
+/// If a thread gets no CPU time for a whole preemption interval between setting the preemption timer and running its
+/// first task, glommio concludes that nothing is runnable and sleeps (see `pulse`). The pulse thread cannot help,
+/// because it needs a task's waker and no task has run yet. This function therefore sends a signal, which interrupts
+/// any sleep.
 pub(crate) fn wait_until_started<T>(thread: &JoinHandle<T>, has_begun: impl Fn() -> bool) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -284,7 +286,8 @@ async fn run_glommio_core<F: Future<Output = ()> + 'static>(
         body: body::Core::Glommio(Core::new()),
     });
     let _installed = world::install(Rc::clone(&world));
-    // The first timer of a process fires tens of milliseconds late, so spend it before any work waits for a timer.
+    // The first timer of a process fires tens of milliseconds late, so run a warm-up timer before any real work waits
+    // for a timer.
     Timer::after(Duration::from_micros(100)).await;
     let panicked = world::run_core(&world, main()).await;
     // The next reactor iterations close the descriptors that were dropped instead of closed.

@@ -12,8 +12,8 @@ pub(crate) enum CpuAffinity {
     Fixed(usize),
     /// The thread runs on any CPU that the process may use.
     Free,
-    /// The thread runs on all CPUs that the process may use, listed explicitly because glommio disables spinning for an
-    /// unbound executor.
+    /// The thread may run on any CPU that the process may use. The CPUs are listed explicitly, because glommio disables
+    /// spinning for an unbound executor.
     Fenced(Vec<usize>),
 }
 
@@ -31,7 +31,7 @@ impl CpuAffinity {
     }
 }
 
-/// Returns the CPUs that no core is pinned to, or an empty list unless every core is pinned.
+/// Returns the CPUs that no core is pinned to. Returns an empty list if any core is unpinned.
 pub(crate) fn find_spare_cpus(seats: &[CpuAffinity], cpus: &[usize]) -> Vec<usize> {
     if !seats.iter().all(|seat| matches!(seat, CpuAffinity::Fixed(_))) {
         return Vec::new();
@@ -60,7 +60,7 @@ pub(crate) fn assign_cpus(
         Pin::None if spin.is_zero() || cpus.is_empty() => Ok(vec![CpuAffinity::Free; shards]),
         Pin::None => Ok(vec![CpuAffinity::Fenced(cpus.to_vec()); shards]),
         Pin::List(list) if list.len() < shards => {
-            Err(invalid(format!("{} cpus listed for {shards} shards", list.len())))
+            Err(invalid(format!("only {} CPUs are listed for {shards} shards", list.len())))
         }
         Pin::List(list) => match list.iter().find(|cpu| !cpus.contains(cpu)) {
             Some(cpu) => Err(invalid(format!(

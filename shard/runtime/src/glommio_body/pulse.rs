@@ -2,8 +2,8 @@
 //! long-idle executor ten times per second.
 //!
 //! If the preemption timer fires before any task has run, glommio 0.9 concludes that nothing is runnable and sleeps
-//! despite runnable tasks (glommio/glommio#53). A timer on the same executor does not help, because its task may be one
-//! of those runnable tasks. A wake-up from another thread does help.
+//! despite runnable tasks (glommio/glommio#53). A timer on the same executor does not help, because the timer's own
+//! task may be one of the tasks that are stuck. A wake-up from another thread does help.
 
 use crate::bell::Bell;
 use crate::limits::{PULSE_PERIOD, PULSES_AT_REST};
@@ -73,7 +73,8 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
     use std::task::{Context, Wake, Waker};
 
-    /// Simulates a core's wake-up task that is woken but never run, which is the state that the pulse thread resolves.
+    /// Simulates a core's wake-up task that has been woken but never runs. The pulse thread exists to get a core out of
+    /// this state.
     struct Woken {
         count: AtomicUsize,
         waiting: std::thread::Thread,

@@ -54,7 +54,8 @@ impl Listener {
 
     pub(crate) async fn accept(&self) -> io::Result<Stream> {
         let stream = poll_fn(|context| {
-            // Take the future out while polling it, so that a second caller would create its own.
+            // Take the accept future out of the listener while polling it, so that a second caller would create its own
+            // future.
             let mut accepting = self.accepting.borrow_mut().take().unwrap_or_else(|| {
                 let listener = Rc::clone(&self.listener);
                 async move { listener.accept().await.map_err(error_of) }.boxed_local()

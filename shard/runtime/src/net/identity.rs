@@ -1,4 +1,4 @@
-//! The identity of a node towards other nodes: an Ed25519 key stored in a dedicated file.
+//! The identity that a node presents to other nodes: an Ed25519 key stored in a dedicated file.
 
 use std::ffi::OsStr;
 use std::fmt;

@@ -3,9 +3,9 @@
 //! Between nodes, each side authenticates with an Ed25519 key and specifies which peer keys it accepts. A node
 //! therefore only has to trust the cluster's member list. There is no certificate authority, expiry or revocation.
 //!
-//! In TLS 1.3, a client finishes its handshake before the server has checked the client's key. To keep a client from
-//! sending requests to a server that rejects it, the server confirms acceptance with one byte, and [`Stream::secure`]
-//! waits for that byte.
+//! In TLS 1.3, a client finishes its handshake before the server has checked the client's key, so the client could send
+//! requests to a server that then rejects the key. To prevent that, the server confirms acceptance with one byte, and
+//! [`Stream::secure`] waits for that byte.
 
 mod clients;
 mod handshake;
@@ -35,18 +35,19 @@ use crate::{body, spawn, time};
 pub use self::handshake::Peers;
 pub(super) use self::standard::RustlsSocket;
 
-/// Bytes read from the socket at once if the caller's buffer is small. This holds a few records of maximum size.
+/// Number of bytes to read from the socket at once if the caller's buffer is small. This is enough for a few TLS
+/// records of maximum size.
 const RECEIVE_BYTES: usize = 64 << 10;
 
-/// Minimum size in bytes of a caller's buffer for decrypting into it without a copy. It holds the rest of one record
-/// plus another record.
+/// Minimum size in bytes that a caller's buffer must have for data to be decrypted directly in it, without a copy. This
+/// is enough for the rest of one TLS record plus another record.
 const ROOM_BYTES_MIN: usize = 2 * RECORD_BYTES_MAX;
 
 /// Bytes that a write encrypts before it flushes them to the socket.
 const SEND_BYTES: usize = 128 << 10;
 
-/// Maximum number of bytes that a peer may send during the handshake. Nodes need a few hundred, post-quantum key shares
-/// take 2 KiB each, and a client certificate chain takes some more.
+/// Maximum number of bytes that a peer may send during the handshake. A node sends a few hundred bytes. A client may
+/// send more: 2 KiB for each post-quantum key share, plus its certificate chain.
 const HANDSHAKE_BYTES_MAX: usize = 48 << 10;
 
 /// The byte with which a server confirms that it has accepted the client.
@@ -185,7 +186,8 @@ struct Outgoing {
 }
 
 impl Socket {
-    /// Sends the acceptance byte on the server, or waits for it on the client.
+    /// On the server, sends the byte that confirms that the client's key is accepted. On the client, waits for that
+    /// byte.
     async fn confirm(&self, side: Side) -> io::Result<()> {
         let told = match side {
             Side::Client => poll_fn(|context| self.poll_read(context, &mut [0])).await?,
@@ -223,8 +225,8 @@ impl Socket {
         Poll::Ready(Ok(filled))
     }
 
-    /// Encrypts a prefix of `parts` and completes when the socket has accepted it. If the previous call returned
-    /// `Pending`, this call completes with the bytes that the previous call encrypted.
+    /// Encrypts a prefix of `parts` and completes when the socket has accepted the encrypted data. If the previous call
+    /// returned `Pending`, this call ignores `parts` and finishes sending the bytes that the previous call encrypted.
     pub(super) fn poll_write(
         &self,
         context: &mut Context<'_>,
@@ -335,7 +337,8 @@ impl ReadState {
         if count == 0 {
             return Poll::Ready(self.handle_end_of_stream().map(|()| 0));
         }
-        // Store an invalid record header first, so that all further calls also fail after an error.
+        // Store an invalid record header before decrypting. If decryption fails, that header stays in place and makes
+        // all later calls fail too.
         self.received[..HEADER_BYTES].fill(0);
         (self.start, self.end) = (0, HEADER_BYTES);
         let (mut filled, mut next, end) = (0, 0, rest + count);

@@ -177,8 +177,8 @@ struct OperationResult<T> {
     waker: RefCell<Option<Waker>>,
 }
 
-/// Runs `act` on the device of `node` after `nanos`, even if the caller no longer waits. Its trace events are
-/// attributed to the requesting core.
+/// Runs `act` on the device of `node` after `nanos` nanoseconds, even if the caller no longer waits. The trace events
+/// of `act` are attributed to the requesting core.
 async fn run_device_operation<T: 'static>(
     node: usize,
     nanos: u64,
@@ -333,8 +333,8 @@ impl DirectFile {
 impl Drop for DirectFile {
     fn drop(&mut self) {
         if let Some(universe) = universe::try_current() {
-            // This has no effect if the node has crashed since: the crash closed the file, and handles are never
-            // reused.
+            // This has no effect if the node has crashed since the file was opened: the crash closed the file, and
+            // handles are never reused.
             universe.node(self.node).disk.borrow_mut().close(self.file);
         }
     }

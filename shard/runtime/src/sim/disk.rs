@@ -95,13 +95,14 @@ pub(crate) struct WriteId(u64);
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct SyncId(u64);
 
-/// A file that a directory entry, handle or operation refers to, or whose entry a power failure may restore.
+/// A file on the simulated disk. It exists while a directory entry, handle or operation refers to it, or while a power
+/// failure may restore its directory entry.
 struct File {
     content: Content,
     extents: Extents,
     /// Number of open handles and operations in flight.
     users: u32,
-    /// The path with which the file was last opened, used to identify it once it is unlinked.
+    /// The path with which the file was last opened. It identifies the file after the file is unlinked.
     opened_as: PathBuf,
 }
 
@@ -146,7 +147,8 @@ pub(crate) struct Disk {
     has_fallocate: bool,
     /// Number of mutating calls left before a scheduled crash.
     calls_left: Option<u64>,
-    /// Selects, by path, the call that starts the countdown of `calls_left`. With `None`, any call starts it.
+    /// The countdown of `calls_left` starts at the first call whose path matches this filter. With `None`, any call
+    /// starts it.
     aim: Option<PathFilter>,
     /// The path of the last mutating call.
     changed: PathBuf,
@@ -185,8 +187,8 @@ impl Disk {
         self.dice.set_rates(faults);
     }
 
-    /// Restricts which faults may affect which files, by their path at the time of the fault. `None` allows all faults.
-    /// The filter does not apply to data loss in a crash, which is normal disk behavior.
+    /// Sets the filter that decides which faults may affect a file, based on the file's path at the time of the fault.
+    /// `None` allows all faults. The filter does not apply to data loss in a crash, which is normal disk behavior.
     pub(crate) fn set_fault_filter(&mut self, shield: Option<FaultFilter>) {
         self.dice.set_fault_filter(shield);
     }
@@ -283,8 +285,8 @@ impl Disk {
         self.capacity.map_or(FREE_UNLIMITED, |capacity| capacity.saturating_sub(self.used()))
     }
 
-    /// Makes every call fail without effect after `calls` more mutating calls, until [`Disk::crash`]. This simulates a
-    /// crash in the middle of a sequence of calls that the caller makes without yielding.
+    /// Allows `calls` more mutating calls, and then makes every call fail without effect until [`Disk::crash`] is
+    /// called. This simulates a crash in the middle of a sequence of calls that the caller makes without yielding.
     pub(crate) fn crash_after(&mut self, calls: u64) {
         (self.calls_left, self.aim) = (Some(calls), None);
     }
@@ -329,9 +331,9 @@ impl Disk {
         self.files.clear();
     }
 
-    /// Injects bit rot into a file that `may` allows. Returns the path and byte range, or `None` if nothing is stored.
-    /// The corruption covers one bit, one sector or one page. It is placed anywhere, or at the end of a file, where it
-    /// is hardest to distinguish from data that was never written.
+    /// Injects bit rot into a file that the filter `may` allows. Returns the path and byte range, or `None` if no such
+    /// file contains data. The corruption covers one bit, one sector or one page. It is placed either at a random
+    /// position or at the end of the file, where it is hardest to distinguish from data that was never written.
     pub(crate) fn corrupt(&mut self, may: &dyn Fn(&Path) -> bool) -> Option<(PathBuf, Range<u64>)> {
         let mut allowed = self.written(may);
         if allowed.is_empty() {
@@ -373,9 +375,9 @@ impl Disk {
         Some((path, range))
     }
 
-    /// Simulates a misdirected write that was then repeated at the right position, by copying pages over other pages of
-    /// a file that `may` allows. `choose` receives the file's content and returns the source pages and the first target
-    /// page. Returns the file's path.
+    /// Copies some pages of a file over other pages of the same file. This simulates a misdirected write that was then
+    /// repeated at the right position. The file is one that the filter `may` allows. `choose` receives the file's
+    /// content and returns the source pages and the first target page. Returns the file's path.
     pub(crate) fn misplace(
         &mut self,
         may: &dyn Fn(&Path) -> bool,
@@ -399,9 +401,8 @@ impl Disk {
         named.filter(|(_, path)| may(path)).collect()
     }
 
-    /// Resolves the writes in flight at a crash. A process crash applies each write fully, partially or not at all. For
-    /// a power failure, the writes are applied as unsynced, and their survival is decided with the other unsynced
-    /// writes.
+    /// Resolves the writes in flight at a crash. A process crash applies each write fully, partially or not at all. A
+    /// power failure applies each write as unsynced data, which then survives or is lost like any other unsynced write.
     fn end_writes(&mut self, crash: Crash) {
         let mut writes: Vec<Write> =
             std::mem::take(&mut self.writes).into_values().flatten().collect();
@@ -496,7 +497,7 @@ impl Disk {
         }
     }
 
-    /// Deletes the files that can never be linked again, unless they are in use.
+    /// Deletes the files that are not in use and can never have a directory entry again.
     fn delete_unreachable_files(&mut self) {
         for inode in self.names.take_gone() {
             if self.files.get(&inode).is_some_and(|file| file.users == 0) {

@@ -144,8 +144,8 @@ impl File {
 impl Drop for File {
     fn drop(&mut self) {
         if let Some(universe) = universe::try_current() {
-            // This has no effect if the node has crashed since: the crash closed the file, and handles are never
-            // reused.
+            // This has no effect if the node has crashed since the file was opened: the crash closed the file, and
+            // handles are never reused.
             universe.node(self.node).disk.borrow_mut().close(self.handle);
         }
     }

@@ -10,8 +10,8 @@
 //!
 //! The model reproduces these kernel behaviors:
 //!
-//! - [`Network::close`] on a stream with unread bytes resets the connection. Otherwise, written data is still
-//!   delivered.
+//! - [`Network::close`] resets the connection if the stream has unread bytes. If it has none, data that was already
+//!   written is still delivered.
 //! - A segment for an unknown or closed connection triggers a reset.
 //! - An error is reported once. After that, a read returns the end of the stream and a write fails with a broken pipe.
 //! - Bytes that arrived before a reset can be read before the error is reported.
@@ -177,10 +177,10 @@ impl Network {
 
     /// Crashes the process of a node or, if `power` is set, its whole host.
     ///
-    /// In a process crash, the kernel closes every connection as it does for a killed process: with a reset if there
-    /// are unread bytes, and otherwise with either a reset or a graceful close. In a power failure, peers are not
-    /// notified, some data in flight is lost, and incoming segments are held until the host is [`up`](Self::up) or
-    /// their sender times out.
+    /// In a process crash, the kernel closes every connection as it does for a killed process. A connection with unread
+    /// bytes is reset. Any other connection is either reset or closed gracefully. In a power failure, peers are not
+    /// notified and some data in flight is lost. Incoming segments are held until the host is [`up`](Self::up) or their
+    /// sender times out.
     ///
     /// The node's wakers are dropped without being woken. Closing its streams and listeners afterwards has no effect.
     pub(crate) fn crash(&mut self, now: u64, node: NodeId, power: bool) {

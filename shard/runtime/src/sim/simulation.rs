@@ -168,8 +168,8 @@ impl Simulation {
                 blocking: Gate::new(),
                 away: Turns::default(),
                 loans: Loans::default(),
-                // Depending on the seed, the limit ranges from 1, where files are constantly closed and reopened,
-                // to 32.
+                // Depending on the seed, the limit on open files is between 1 and 32. With 1, files are constantly
+                // closed and reopened.
                 descriptors: Descriptors::new(1 << (seed % 6)),
                 // The seed decides, so that both cases are tested.
                 has_spare_cpu: seed.is_multiple_of(2),
@@ -261,7 +261,8 @@ impl Simulation {
     }
 
     /// Schedules a crash of the node right after it has sent `messages` more messages, where each write to a connection
-    /// is one message. This tests that the node's messages remain true whatever data it loses.
+    /// is one message. This tests that everything the node has reported to its peers still holds, whatever data it
+    /// loses in the crash.
     pub fn crash_after_messages(&self, node: NodeId, messages: u64, crash: Crash) {
         let state = self.node(node);
         state.death.set(crash);
@@ -274,8 +275,8 @@ impl Simulation {
         self.node(node).disk.borrow().last_changed().to_owned()
     }
 
-    /// Pauses the tasks of a node for `duration`, while its devices and time keep running. Does nothing if the node is
-    /// not running.
+    /// Pauses the tasks of a node for `duration`. Its devices keep working, and time keeps advancing. Does nothing if
+    /// the node is not running.
     pub fn pause(&self, node: NodeId, duration: Duration) {
         if !self.is_running(node) {
             return;
@@ -353,8 +354,8 @@ impl Simulation {
         self.universe.trace(Some(node.0), TraceKind::Wiped);
     }
 
-    /// Corrupts one bit, sector or page of a file that `may` allows, if there is such a file. Returns the path and the
-    /// corrupted byte range.
+    /// Corrupts one bit, sector or page of a file that the filter `may` allows, if there is such a file. Returns the
+    /// path and the corrupted byte range.
     pub fn corrupt(
         &self,
         node: NodeId,
@@ -365,8 +366,9 @@ impl Simulation {
         damaged
     }
 
-    /// Copies pages over other pages of a file that `may` allows. `choose` receives the file's content and returns the
-    /// source pages and the first target page. Returns the file's path.
+    /// Copies some pages of a file over other pages of the same file. The file is one that the filter `may` allows.
+    /// `choose` receives the file's content and returns the source pages and the first target page. Returns the file's
+    /// path.
     pub fn misplace(
         &self,
         node: NodeId,

@@ -40,7 +40,7 @@ struct TaskEntry {
     awaiters: Vec<Waker>,
 }
 
-/// The waker of a task. It adds the task's number to the queue of woken tasks, unless it is already queued.
+/// The waker of a task. It adds the task's number to the queue of woken tasks, unless the task is already queued.
 struct TaskWaker {
     number: u64,
     queued: AtomicBool,
@@ -181,8 +181,8 @@ pub(crate) fn entropy() -> Option<u64> {
     try_current().map(|universe| universe.entropy.borrow_mut().next_u64())
 }
 
-/// Reports a task panic to the simulation. Returns `true` inside a simulation, where a simulated crash replaces a real
-/// abort.
+/// Reports a task panic to the simulation. Returns `true` inside a simulation, which crashes the simulated node in
+/// cases where a real process would abort.
 pub(crate) fn report_task_panic(durable: Option<&'static str>, message: &str) -> bool {
     let Some(universe) = try_current() else { return false };
     universe.panicked(durable, message);
@@ -520,8 +520,8 @@ impl SimulationState {
             let mut tasks = self.tasks.borrow_mut();
             tasks.extract_if(.., |_, entry| entry.node == index).collect::<Vec<_>>()
         };
-        // Unlike in a real crash, destructors run. The node's incarnation has already ended, so its files and sockets
-        // are closed, and tasks that the destructors spawn never run.
+        // Destructors run here, unlike in a real crash. They have no effect: the node's incarnation has already ended,
+        // so its files and sockets are closed, and tasks that the destructors spawn never run.
         for (_, mut entry) in dead.into_iter().rev() {
             let future = entry.future.take();
             let installed = world::install(Rc::clone(&entry.world));

@@ -45,7 +45,8 @@ fn file_size_limit_is_an_error_and_not_the_end_of_the_process() {
             buffer.extend_with(128 << 10, 7);
             let buffer = buffer.freeze();
             for sync in [Sync::No, Sync::Data] {
-                // The kernel writes the first half and reports success. Writing the remainder returns the error.
+                // The kernel writes the first half and reports success. The attempt to write the second half then
+                // fails.
                 let error = file.write(0, &buffer, sync).await.unwrap_err();
                 assert_eq!(error.kind(), IoErrorKind::FileTooLarge, "{error}");
             }

@@ -165,8 +165,9 @@ fn length_follows_the_file_and_not_its_name() {
 
 #[test]
 fn a_file_that_goes_while_it_is_opened_ends_nobody() {
-    // After opening a path, glommio looks up its file system and panics if the path is gone. One of the steps below
-    // hits that moment. After a rename or a removal, opening must either succeed or return `NotFound`.
+    // After opening a path, glommio looks up its file system and panics if the path is gone. This test renames or
+    // removes the file at each poll of the open in turn, so one iteration hits that window. Opening must either succeed
+    // or return `NotFound`.
     run_in(|dir| async move {
         let (path, away) = (dir.join("a"), dir.join("b"));
         for is_renamed in [false, true] {
@@ -367,8 +368,8 @@ fn asked_for() -> u64 {
 
 #[test]
 fn what_a_task_begins_to_read_is_with_the_device_once_another_has_given_way() {
-    // The read must be submitted by the yield, so that the disk works while the next task keeps the core busy. A
-    // one-microsecond sleep would not do this, because it expires before it starts to wait.
+    // Yielding must submit the read to the device, so that the disk works while the next task keeps the core busy. A
+    // one-microsecond sleep would not submit the read, because such a timer expires before the task is suspended.
     run_in(|dir| async move {
         let file = Rc::new(DirectFile::create_new(dir.join("data"), 0).await.unwrap());
         let bytes = pattern(1 << 20, 0);

@@ -62,8 +62,8 @@ fn a_long_task_gives_way_by_elapsed_time() {
 
 #[test]
 fn core_with_runnable_tasks_never_sleeps_for_long() {
-    // Many yielding tasks in several queues hang unmodified glommio if the preemption timer is short. No stall may last
-    // longer than a few pulse periods.
+    // With a short preemption timer, many yielding tasks in several queues make unmodified glommio hang. Here, no stall
+    // may last longer than a few pulse periods.
     run(|_| async {
         let mut best = Duration::MAX;
         for _ in 0..TRIES {

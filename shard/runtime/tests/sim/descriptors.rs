@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Runs `main` on a core that closes idle files beyond one open direct file, in a process that may have `limit` files
-/// open.
+/// Runs `main` on a core that closes idle files as soon as more than one direct file is open. The process may have
+/// `limit` files open.
 fn on_narrow_core<F: Future<Output = ()> + 'static>(limit: usize, main: impl Fn() -> F + 'static) {
     let world = Simulation::new(3);
     let node = world.add_node("narrow");

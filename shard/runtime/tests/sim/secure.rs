@@ -319,7 +319,7 @@ fn a_bad_network_changes_nothing_and_breaks_nothing_but_the_connection() {
                 let (there, back) = if seed % 4 < 2 { (hit, spared) } else { (spared, hit) };
                 spawn(carry(read_near, write_far, there)).detach(); // ends with the connection
                 spawn(carry(read_far, write_near, back)).detach(); // also ends with the connection
-                // If the buffer has room for whole records, they are decrypted directly in the caller's buffer.
+                // If the caller's buffer has room for whole TLS records, they are decrypted directly in that buffer.
                 let serving = spawn(exchange(server, 5000));
                 let both = async { exchange(client, 50_000).await & serving.await.unwrap() };
                 done.set(time::timeout(Duration::from_mins(1), both).await.expect("timed out"));

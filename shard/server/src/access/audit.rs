@@ -1,9 +1,10 @@
 //! The audit log: a signed log of JSON records that show who did what from which address. Only the server writes to it.
 //!
-//! A change is acknowledged once its record is in the log, or after [`AUDIT_WAIT`], because a full disk must not stop
-//! an admin from freeing space. Logins and denials do not wait for their records. Any client can cause these events, so
-//! identical ones are counted and written once a minute, and a core writes at most [`AUDIT_NOTES_MAX`] distinct ones in
-//! that time. Records that cannot be written go to the server's diagnostic log.
+//! A change is acknowledged once its audit record is in the log. It is also acknowledged if that takes longer than
+//! [`AUDIT_WAIT`], because a full disk must not stop an admin from freeing space. Logins and denials do not wait for
+//! their records. Any client can cause these two kinds of event, so identical events are counted and written once a
+//! minute, and a core writes at most [`AUDIT_NOTES_MAX`] distinct events per minute. Records that cannot be written go
+//! to the server's diagnostic log.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -47,8 +48,8 @@ pub(crate) struct Audit {
 pub(crate) struct AuditedChange(Value);
 
 impl AuditedChange {
-    /// Returns the audit record for an administrative request. Returns `None` for requests that change only records or
-    /// numbers, and if the server has no accounts and the request creates none.
+    /// Returns the audit record for an administrative request. Returns `None` for a request that changes only records
+    /// or counter values. Also returns `None` if the server has no accounts, unless the request is an account change.
     pub(super) fn of(shard: &Shard, visitor: &Principal, request: &Request) -> Option<Box<Self>> {
         let catalog = shard.catalog.borrow();
         let what = match request {
@@ -155,8 +156,8 @@ fn event(shard: &Shard, visitor: &Principal, event: &str) -> Value {
     })
 }
 
-/// Writes a record, unless an identical one was written in this interval. In that case adds `weight` to its repetition
-/// count.
+/// Writes an audit record. If an identical record was already written in this interval, adds `weight` to that record's
+/// repetition count instead.
 fn write_deduplicated(shard: &Rc<Shard>, record: &Value, weight: u64) {
     let (audit, record) = (&shard.access.audit, record.to_string());
     let mut noted = audit.noted.borrow_mut();
@@ -226,8 +227,8 @@ fn first_batch(records: &[(Timestamp, String)]) -> (usize, Vec<u8>) {
 async fn append(shard: &Rc<Shard>, batch: Vec<u8>) -> Result<(), ErrorReply> {
     let find = || shard.catalog.borrow().by_name(AUDIT_LOG).map(|entry| entry.id);
     if find().is_none() {
-        // The server replaces this configuration with its own. An error is ignored: either another core created the log
-        // first, or the caller retries.
+        // The default configuration is a placeholder, which the server replaces with the audit log's own. An error is
+        // ignored: either another core created the log first, or the caller retries.
         let create = CreateLog { name: AUDIT_LOG.to_owned(), config: LogConfig::default() };
         submit_request(shard, create.into(), Vec::new()).await.await.ok();
     }

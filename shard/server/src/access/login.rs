@@ -1,12 +1,12 @@
 //! Password verification with SCRAM or PLAIN, and throttling of failed logins.
 //!
 //! After a wrong password, logins with the same name from the same address are delayed for [`LOGIN_PAUSE`] on all
-//! connections to this core. The correct password is delayed too, because a fast response would reveal it. An unknown
-//! name follows the same code path and takes the same time.
+//! connections to this core. A login with the correct password is delayed too, because a fast response would reveal
+//! that the guess is correct. An unknown name follows the same code path and takes the same time.
 //!
-//! SCRAM costs the server a few hashes. A plain password costs milliseconds, so the blocking pool verifies these one at
-//! a time. The core caches a keyed hash of correct passwords, because HTTP clients send their password with every
-//! request.
+//! Verifying a SCRAM login costs the server a few hashes. Verifying a plain password costs milliseconds, so plain
+//! passwords are verified on the blocking pool, one at a time. The core caches a keyed hash of each correct password,
+//! because HTTP clients send their password with every request.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -31,8 +31,8 @@ use crate::shard::Shard;
 /// A core's login state: throttling and the cache of verified passwords.
 #[derive(Debug, Default)]
 pub(super) struct Logins {
-    /// The time until which each slot is throttled. Pairs of address and name share [`LOGIN_SLOTS`] slots, so that
-    /// clients cannot exhaust memory.
+    /// The time until which each throttling slot is blocked. Each pair of address and name maps to one of
+    /// [`LOGIN_SLOTS`] shared slots, so that clients cannot exhaust memory.
     paused: RefCell<BTreeMap<u16, Monotonic>>,
     /// The fingerprint of the salt and the correct password, by account.
     right: RefCell<BTreeMap<String, Fingerprint>>,
@@ -118,8 +118,8 @@ impl<'a> LoginAttempt<'a> {
         verifier.ok_or_else(|| ErrorCode::NoAccounts.into())
     }
 
-    /// Returns the temporary credentials that `pyralog user recover` has written to the data directory, if this is that
-    /// command's login.
+    /// If this login comes from `pyralog user recover`, returns the temporary credentials that the command has written
+    /// to the data directory.
     async fn recovery_login(&self) -> Option<MachineLogin> {
         let DataConfig::Dir(data) = &self.shard.config.data else { return None };
         if self.name != MACHINE_ACCOUNT || !self.visitor.is_local() {
@@ -160,7 +160,8 @@ impl<'a> LoginAttempt<'a> {
         self.wait_until_unthrottled().await?;
         match known() {
             Some(right) if right == fingerprint => return Ok(true),
-            // Throttle immediately. Otherwise many guesses could be tested against the cache while this one is hashed.
+            // The password differs from the cached one, so start throttling immediately. Otherwise a client could test
+            // many guesses against the cache while this guess is being hashed.
             Some(_) => self.pause(),
             None => {}
         }

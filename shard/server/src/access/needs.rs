@@ -1,7 +1,8 @@
 //! The permission that each request requires. A new kind of request does not compile until it is listed here.
 //!
-//! A denial does not reveal what exists. A name is authorized before it is looked up, and the id of a log on which the
-//! account has no permission gets the same error as an id that was never allocated.
+//! A denial does not reveal whether an object exists. A name is authorized before it is looked up. If an account has no
+//! permission on a log, a request with that log's id gets the same error as a request with an id that was never
+//! allocated.
 
 use pyralog_groups::{COORDINATOR_SESSIONS, producer_id};
 use pyralog_log::batch::{Decoder, Items};
@@ -99,7 +100,7 @@ impl PermissionChecker<'_> {
         let on_log = |permission| move |name: &str| rights.require(permission, Scope::Log, name);
         let on_server = |permission| rights.require(permission, Scope::Server, "");
         match request {
-            // Listings need no permission, because they show only the entries on which the account has one.
+            // Listings need no permission, because they show only the entries on which the account has some permission.
             Request::Hello(_)
             | Request::Ping(_)
             | Request::Login(_)
@@ -201,11 +202,11 @@ impl PermissionChecker<'_> {
                 CatalogSection::Counters => rights.require(Read, Scope::Counter, "*"),
                 CatalogSection::Accounts => on_server(Admin),
             },
-            // The choice of master key decides which key's destruction makes the log unreadable, so this requires admin
-            // rights.
+            // Rewrapping requires admin rights, because it selects the master key, and destroying that key makes the
+            // log unreadable.
             Request::RewrapKey(rewrap) => on_log(Admin)(&rewrap.name),
-            // The coordinator serves every consumer group and transaction, and the token allows a node to join the
-            // cluster.
+            // These requests affect the whole server: the coordinator serves every consumer group and transaction, and
+            // the join token allows a node to join the cluster.
             Request::AskCoordinator(_) | Request::RenewToken(_) => on_server(Admin),
 
             Request::Consensus(_)
@@ -249,8 +250,8 @@ impl PermissionChecker<'_> {
         let mut decoder = Decoder::new();
         for batch in Items::new(payload).batches() {
             let batch = batch.map_err(invalid)?;
-            // An open transaction would block all readers of the log, and a coordinator's producer session would fence
-            // the coordinator.
+            // Batches with flags or with a coordinator's producer session require admin rights. An open transaction
+            // would block all readers of the log, and using a coordinator's session would fence that coordinator.
             let header = batch.header();
             if header.flags != pyralog_log::batch::Flags::default()
                 || header.session.is_some_and(|it| COORDINATOR_SESSIONS.contains(&it.id))
@@ -265,9 +266,9 @@ impl PermissionChecker<'_> {
         Ok(())
     }
 
-    /// Authorizes an account change. Users manage their own password and tokens, and grant or revoke permissions on
-    /// objects that they administer. A token cannot set a password or create a token, because that would extend its
-    /// access beyond its own lifetime.
+    /// Authorizes an account change. Users may manage their own password and tokens, and may grant or revoke
+    /// permissions on objects that they administer. A client that logged in with a token cannot set a password or
+    /// create a token, because that would extend its access beyond the token's lifetime.
     fn check_account_change(&self, change: &ChangeAccount) -> Allowed {
         let rights = self.rights;
         let is_own = user_of(change.name()) == rights.account;

@@ -1,11 +1,13 @@
 //! Quotas: measures each user's usage of the node, and throttles users who exceed their limits.
 //!
-//! Rates are tracked as debt in time: each byte or request advances the time until which the user has paid. While that
-//! time is more than [`QUOTA_BURST`] ahead, the user's connections are not read. If it is far ahead, the user's
-//! requests are rejected with a retry delay. Other users are not affected.
+//! Each rate is tracked as a *paid-until* time: every byte or request moves that time forward by its cost at the
+//! allowed rate. While the paid-until time is more than [`QUOTA_BURST`] in the future, the server does not read from
+//! the user's connections. If it is far in the future, the user's requests are rejected with a retry delay. Other users
+//! are not affected.
 //!
-//! Every core has a meter for each user with a quota, and reports its usage to the other cores once a second. So a
-//! limit applies to the whole node with a delay of one second, and a request costs no message.
+//! Every core has a meter for each user with a quota, and reports the measured usage to the other cores once a second.
+//! A limit therefore applies to the whole node with a delay of one second, and a request needs no message between
+//! cores.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -33,7 +35,7 @@ pub(crate) struct Meters(RefCell<BTreeMap<String, Rc<Meter>>>);
 #[derive(Debug, Default)]
 pub(super) struct Meter {
     quota: Cell<Quota>,
-    /// The times until which the user has paid: first for bytes, then for requests.
+    /// The user's paid-until times (see the module documentation): first for the byte rate, then for the request rate.
     paid_until: Cell<[Monotonic; 2]>,
     /// The usage on this core. It includes only the bytes and requests that were not yet reported to the other cores.
     here: Cell<Usage>,
@@ -194,8 +196,9 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// Counts one request, or returns how long it must wait first. Used by protocols that translate one request into
-/// several `Service` calls. After the first call, the `Service` no longer throttles this principal.
+/// Charges one request to the quota or, if the user is over the limit, returns how long the request must wait. Used by
+/// protocols that translate one request into several `Service` calls. Once this function has been called for a
+/// principal, the `Service` no longer throttles that principal.
 pub(crate) fn throttle_request(shard: &Shard, visitor: &Principal, cost: Cost) -> Option<Duration> {
     visitor.is_paced.set(true);
     let standing = visitor.current_authorization(shard).ok()?;

@@ -1,7 +1,7 @@
 //! The principal of a connection: the authenticated account and its current rights.
 //!
-//! A principal stores its authenticated name and looks up its rights again after every catalog change. So a grant, a
-//! revocation, a password change or an expiry applies from the next request, even on open connections.
+//! A principal stores its authenticated name and looks up its rights again after every catalog change. A grant, a
+//! revocation, a password change or an expiry therefore takes effect with the next request, even on open connections.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -21,7 +21,8 @@ use crate::shard::Shard;
 pub(crate) struct Principal {
     pub(super) protocol: &'static str,
     pub(super) peer: Option<SocketAddr>,
-    /// A SCRAM exchange between its two steps, with the verifier that it is checked against.
+    /// The state of a SCRAM exchange between its first and second step, and the password verifier that the exchange
+    /// uses.
     pub(super) exchange: RefCell<Option<Box<(ServerExchange, Verifier)>>>,
     /// Whether the connection [throttles itself](super::quota::pace), so that the `Service` only counts bytes.
     pub(super) is_paced: Cell<bool>,

@@ -9,8 +9,8 @@
 //!
 //! In a cluster, the global Raft group persists and applies the command ([`crate::cluster`]).
 //!
-//! So every core applies commands in the order of the command log. A change is acknowledged once every core has applied
-//! it. From then on no core accepts an append to a deleted log.
+//! Every core applies commands in the order of the command log. A change is acknowledged once every core has applied
+//! it. Once a deletion is acknowledged, for example, no core accepts an append to the deleted log.
 
 pub(crate) mod apply;
 pub(crate) mod part;

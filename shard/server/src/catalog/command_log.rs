@@ -93,8 +93,8 @@ impl CatalogLog {
         Ok((Self { partition: Some(partition) }, replayed))
     }
 
-    /// Appends a command, and resolves when it is on stable storage. On a full disk the command may use the disk space
-    /// reserve, because commands are the way to free space. Commands that create partitions may not.
+    /// Appends a command, and resolves when it is on stable storage. On a full disk, the command may use the disk space
+    /// reserve, because freeing space requires commands. Commands that create partitions may not use the reserve.
     pub(crate) async fn persist(&self, shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
         let persisted = self.append(shard, command).await;
         let is_full = |error: &ErrorReply| error.number == ErrorCode::NoSpace.number();
@@ -155,9 +155,10 @@ fn reject_corruption(report: &RecoveryReport) -> Result<(), String> {
     ))
 }
 
-/// Fails if a log directory exists whose id the catalog has not allocated. A log gets its directory only after its
-/// creation is on stable storage. So the catalog is an older copy, or has lost its last commands, which may look like a
-/// torn write. The next new log would get the same id, and with it the records of another log.
+/// Fails if there is a directory for a log id that the catalog has not allocated. A log gets its directory only after
+/// its creation command is on stable storage. Such a directory therefore means that the catalog is an older copy or has
+/// lost its last commands, a loss that can look like a torn write. If the server started, the next new log would get
+/// the same id, and with it the records of the old log.
 async fn refuse_later_logs(data: &Path, catalog: &Catalog) -> Result<(), String> {
     let ids = logs_with_folders(data).await?.into_iter();
     let Some(log) = ids.filter(|id| !catalog.has_allocated_id(*id)).min() else { return Ok(()) };
@@ -209,9 +210,9 @@ async fn replay(partition: &Partition) -> Result<CatalogReplay, String> {
     Ok(replayed)
 }
 
-/// Removes the directories of deleted logs. They remain if a crash interrupted the deletion, or if the node was
-/// disconnected from its cluster. A directory whose id the catalog has not allocated is kept: it is an operator's
-/// mistake, or belongs to a log that the node does not know yet.
+/// Removes the directories of deleted logs. Such a directory remains if a crash interrupted the deletion, or if the
+/// node was disconnected from its cluster at the time. A directory whose id the catalog has not allocated is kept: it
+/// either results from an operator's mistake, or belongs to a log that the node has not learned of yet.
 pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
     let DataConfig::Dir(data) = &shard.config.data else { return };
     let logs = logs_with_folders(data).await;

@@ -41,8 +41,8 @@ pub(crate) async fn answer(
     };
     let answer = match request {
         Request::Consensus(consensus) => {
-            // A Raft group that waits for a stalled disk never responds, and its messages would use up the link's
-            // credit.
+            // Use a timeout. A Raft group that waits for a stalled disk never responds, and its unanswered messages
+            // would use up the link's credit.
             let receiving = Box::pin(cluster.receive(GroupId::new(consensus.group), payload));
             let received = time::timeout(CALL_WAIT, receiving).await;
             return received.unwrap_or_else(|_elapsed| Err(ErrorCode::DeadlineExceeded.into()));
@@ -213,8 +213,8 @@ impl Cluster {
         }
     }
 
-    /// Describes a partition and all its replicas. A request from another node gets only this node's replica, because
-    /// that node queries the others itself.
+    /// Describes a partition and all its replicas. If the request comes from another node, describes only this node's
+    /// replica, because the requesting node queries the other replicas itself.
     async fn describe_partition(
         &self,
         describe: DescribePartition,
@@ -369,11 +369,11 @@ impl Cluster {
         Ok(joined.with_token(members.token()))
     }
 
-    /// Returns an upper bound, in milliseconds since 1970, on the timestamps of the ids that the first node issued
-    /// while it was standalone and had all slots.
+    /// Returns an upper bound on the timestamps in the ids that the first node issued while it was standalone and owned
+    /// all id slots. The bound is in milliseconds since 1970.
     ///
-    /// Each member starts its ids after the bound that it received when it joined, so this node's own state is
-    /// sufficient.
+    /// This node's own state is enough to compute the bound, because each member issues only ids that are later than
+    /// the bound that it received when it joined.
     async fn ids_until(&self) -> Result<u64, ErrorReply> {
         let snapshots = self.shard.call_all_shards(ShardRequest::Snapshot, |answer| match answer {
             ShardResponse::Snapshot(snapshot) => Some(snapshot.ids),

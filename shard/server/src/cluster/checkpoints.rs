@@ -62,7 +62,8 @@ pub(super) async fn lead(
     let mut asked = PendingCheckpointCalls::new();
     loop {
         let made = {
-            // While waiting for the next checkpoint, keep sending the previous one to the slower replicas.
+            // While waiting for the next signed checkpoint, keep sending the previous checkpoint to the slower
+            // replicas.
             let slower = async {
                 while asked.next().await.is_some() {}
                 pending().await
@@ -82,7 +83,7 @@ impl CheckpointReplicator {
         self.shard.directory().me
     }
 
-    /// Makes the partition continue after the newest signed checkpoint that a client may have seen.
+    /// Makes the partition's signed checkpoints continue from the newest one that a client may have seen.
     async fn resume_checkpoints(&self, partition: &Partition) {
         let own = partition.kept_checkpoint(self.epoch).await;
         // If the local checkpoint file is corrupt, this replica does not count toward the majority.
@@ -113,8 +114,8 @@ impl CheckpointReplicator {
         nodes
     }
 
-    /// Sends a signed checkpoint to all other replicas or, with `None`, queries their newest one. Each call is retried
-    /// until it succeeds.
+    /// Sends a signed checkpoint to all other replicas. With `None`, requests each replica's newest checkpoint instead.
+    /// Each call is retried until it succeeds.
     fn call_other_replicas(&self, stated: Option<&Stated>) -> PendingCheckpointCalls {
         self.others().into_iter().map(|node| self.call_one_replica(node, stated)).collect()
     }
@@ -159,7 +160,8 @@ impl CheckpointReplicator {
         while !self.has_checkpoint_majority(&kept) {
             match asked.next().await {
                 Some((node, stated)) => drop(kept.insert(node, stated)),
-                // The replicas have changed with a new epoch, so this task is about to be dropped.
+                // All calls have finished without a majority. This means that a new epoch has changed the replicas, so
+                // this task is about to be dropped.
                 None => pending().await,
             }
         }
@@ -219,7 +221,7 @@ pub(crate) fn spawn_tree_copy(shard: &Rc<Shard>, replica: &Partition, key: Parti
 
 impl Cluster {
     /// Fetches the cluster's signing key from any other member. A node that has just joined needs the key before it can
-    /// take part.
+    /// take part in the cluster.
     pub(crate) async fn fetch_signing_key(&self) -> NodeKey {
         self.broadcast_member_addresses();
         let mut attempt = 0;

@@ -1,5 +1,5 @@
-//! The coordinator of a copyset, which is its Raft leader and ensures that every partition has a leader.
-//! [`pyralog_replication::failover`] makes the decisions, and this module executes them.
+//! The coordinator of a copyset. It is the leader of the copyset's Raft group, and ensures that every partition has a
+//! leader. [`pyralog_replication::failover`] makes the decisions, and this module executes them.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

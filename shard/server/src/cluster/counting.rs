@@ -26,13 +26,14 @@ use crate::request::{self, IDS_MARK};
 use crate::sequencers::counters::superseded;
 use crate::shard::message::{ShardRequest, ShardResponse};
 
-/// The maximum number of counters that one command imports into the cluster. With the longest names they use half of
-/// the command size limit.
+/// The maximum number of counters that one command imports into the cluster. Even with the longest names, such a
+/// command uses only half of the command size limit.
 const ADOPTED_AT_ONCE: usize = 8192;
 /// The interval at which the leader checks the members' id high-water marks.
 const ID_MARK_CHECK_INTERVAL: Duration = Duration::from_mins(1);
-/// The margin by which the committed marks are ahead of the members' own, in milliseconds. Checks may fail for this
-/// long. A node that inherits the slots of a node that has just died may start with ids this far ahead of its clock.
+/// The margin by which a member's committed id high-water mark is set ahead of its actual mark, in milliseconds. The
+/// committed mark thus stays valid even if the periodic checks fail for this long. The cost is that a node that
+/// inherits the id slots of a node that has just died may start with ids this far ahead of its clock.
 const IDS_AHEAD_MS: u64 = 10 * 60_000;
 
 impl Cluster {
@@ -46,8 +47,8 @@ impl Cluster {
                 told = leader;
                 drop(self.broadcast_counter_issuer(leader));
                 let shard = Rc::clone(&self.shard);
-                // This runs as a task because it waits for the previous counters to close, and the next leader change
-                // must not wait for that.
+                // Spawn a task, because `set_issuer` waits for the previously open counters to close, and that must not
+                // delay the handling of the next leader change.
                 spawn(async move { shard.set_issuer(leader).await }).detach();
             }
             changed.await;
@@ -61,7 +62,7 @@ impl Cluster {
         others.map(|to| shard.call_shard_reliably(to, ShardRequest::Issuer(node))).collect()
     }
 
-    /// Transfers the leadership of the global Raft group, if this node has it, before the node stops. The next leader
+    /// If this node leads the global Raft group, transfers the leadership before the node stops. The next leader then
     /// continues the counters without a gap, and requests do not wait for an election.
     pub(crate) async fn resign(&self) {
         let status = self.global.status();
@@ -84,8 +85,9 @@ impl Cluster {
         time::timeout(self.shard.config.cluster.silence, resigning).await.ok();
     }
 
-    /// Periodically commits the members' id high-water marks. A node that is lost permanently often loses its disk too,
-    /// and the next owner of its slots must not issue earlier ids, whatever the two clocks show.
+    /// Periodically commits the members' id high-water marks. A node that is lost permanently often loses its disk, and
+    /// with it its own mark. The next owner of its id slots needs the committed mark so that it never issues ids below
+    /// it, even if the two nodes' clocks differ.
     pub(super) async fn commit_id_marks(self: Rc<Self>) {
         loop {
             let changed = self.global.changed();
@@ -113,8 +115,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a node's id high-water mark in milliseconds since 1970: all its ids have an earlier time. Returns `None`
-    /// if the node does not report it.
+    /// Returns a node's id high-water mark in milliseconds since 1970. All ids that the node has issued have an earlier
+    /// timestamp. Returns `None` if the node does not report the mark.
     async fn ids_mark(&self, node: NodeId) -> Option<u64> {
         let response = if node == self.host.node {
             request::execute_node_request(&self.shard, message::Health {}.into(), false)
@@ -127,8 +129,8 @@ impl Cluster {
         health.gauges.into_iter().find(|gauge| gauge.name == IDS_MARK).map(|gauge| gauge.value)
     }
 
-    /// Confirms that this node is the leader that issues counter numbers. Also returns the counter names if the term
-    /// differs from `known`.
+    /// Confirms that this node is the leader that issues counter numbers. If the Raft term differs from `known`, also
+    /// returns the counter names.
     ///
     /// # Errors
     /// Fails if this node is not the leader.
@@ -160,8 +162,9 @@ impl Cluster {
     /// afterwards.
     ///
     /// # Errors
-    /// Fails if the files cannot be read or the change is not committed. The caller should then retry. That is safe,
-    /// because counters that were already imported stay unchanged, and none is used before the cluster is bootstrapped.
+    /// Fails if the files cannot be read or the change is not committed. The caller should then retry. A retry is safe,
+    /// because counters that were already imported stay unchanged, and no counter is used before the cluster is
+    /// bootstrapped.
     pub(super) async fn adopt_counters(&self) -> Result<(), ErrorReply> {
         let DataConfig::Dir(data) = &self.shard.config.data else { return Ok(()) };
         let folder = &data.join(OBELISK_FOLDER);

@@ -183,8 +183,8 @@ impl Directory {
         }
         let members = self.members.borrow();
         let node = match members.partition(key) {
-            // The partition belongs to another copyset, whose replicas know the leader. They are tried round-robin,
-            // because one may be down.
+            // The partition belongs to another copyset, whose replicas know the leader. Try the replicas round-robin,
+            // because one of them may be down.
             Some(place) if !place.order.contains(&self.me) => {
                 let turn = self.turn.get();
                 self.turn.set(turn.wrapping_add(1));
@@ -247,8 +247,8 @@ impl Directory {
         number(member.map_or(0, |member| member.slot), core)
     }
 
-    /// Returns another replica, which the client may be able to reach. By following these in turn, the client finds one
-    /// that knows the leader.
+    /// Returns the next replica for a client to try, which the client may be able to reach. By following these
+    /// redirects from replica to replica, the client finds one that knows the leader.
     fn next_replica(&self, key: PartitionKey) -> NodeId {
         let members = self.members();
         let replicas = members.partition(key).map_or(&[][..], |place| &place.order);
@@ -278,8 +278,9 @@ impl Shard {
         self.directory.as_ref().is_none_or(|directory| home(directory) == ServingNode::Here)
     }
 
-    /// Returns whether this node serves clients for one of this core's partitions now. A new leader serves only once
-    /// all previously committed records are committed again. Otherwise the high watermark could move backwards.
+    /// Returns whether this node currently serves clients for a partition of this core. A new leader starts serving
+    /// only after it has committed all records that earlier leaders committed. If it served earlier, the high watermark
+    /// could move backwards.
     pub(crate) fn serves(&self, owned: &OwnedPartition) -> bool {
         let is_ready = |directory: &Directory| {
             !directory.is_replicated(owned.log())

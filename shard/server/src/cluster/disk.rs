@@ -1,7 +1,8 @@
 //! Detects whether this node's disk is stalled, slow, full or failing.
 //!
-//! A task overwrites and syncs the small file of [disk clocks](super::rollback) twice per `cluster.silence`. The node's own writes would not do as a probe: an idle
-//! node has none, and the first write after a stall would wait for the whole detection.
+//! As a probe, a task overwrites and syncs the small file of [disk clocks](super::rollback) twice per `cluster.silence`
+//! period. The node's regular writes are unsuitable as a probe: an idle node has none, so its first write to a stalled
+//! disk would have to wait until the stall is detected.
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -1,12 +1,12 @@
 //! Assesses the health of this node and its cluster, and puts the node on standby when it is unfit to lead.
 //!
 //! A node on standby hands over its leadership without using its disk. It stops sending Raft messages, so the other
-//! nodes elect leaders as after a crash, and its lease in the global Raft group expires first. It gives up its
-//! epochs, which the coordinators learn from its heartbeats. It still votes and stores records as far as it can, and a
-//! healthy node routes the requests of its clients.
+//! nodes elect new leaders as they would after a crash. Its lease in the global Raft group expires before a new leader
+//! is elected. It also gives up the epochs that it leads, and reports this to the coordinators in its heartbeats. It
+//! still votes and stores records as far as it can, and a healthy node routes the requests of its clients.
 //!
-//! A node enters standby only while a majority of voters is healthy. So no leadership moves when all disks are slow,
-//! and the node leaves standby when the quorum depends on it.
+//! A node is on standby only while a majority of voters is healthy. As a result, no leadership moves when all disks are
+//! slow, and a node leaves standby when it is needed for the quorum.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -27,15 +27,15 @@ use crate::shard::message::ShardRequest;
 /// The number of `cluster.silence` periods for which this node may be unreachable, or the global Raft group may have no
 /// leader, before that counts as a problem. It is longer than a reconnection or an election takes.
 const GRACE_SILENCES: u32 = 3;
-/// A node with a slow disk hands over only if the other nodes' disks are this many times faster. Otherwise they
-/// probably share the cause, and are about to report it too.
+/// A node with a slow disk hands over its leadership only if the other nodes' disks are this many times faster. If they
+/// are not, they are probably slow for the same reason, and are about to report it too.
 const SLOWER_TIMES: u32 = 4;
 
 /// The state that is carried from one health assessment to the next.
 #[derive(Debug, Default)]
 pub(super) struct Assessment {
     problem: Option<NodeProblem>,
-    /// The time since which a majority of voters reports that it cannot reach this node.
+    /// The time when a majority of voters began to report that they cannot reach this node.
     unreachable_since: Option<Monotonic>,
     /// The last time at which the global Raft group had a leader.
     led: Option<Monotonic>,
@@ -117,12 +117,14 @@ impl Cluster {
         (was_confirmed || has_heard_enough || is_only_voter) && !self.is_outdated()
     }
 
-    /// Returns whether the data directory is an old copy. After `cluster recover` there is no other member to compare it with.
+    /// Returns whether the data directory is an old copy. Returns `false` if there is no other member to compare it
+    /// with, as after `cluster recover`.
     pub(super) fn is_outdated(&self) -> bool {
         self.clocks.borrow().is_outdated(self.host.node) && !self.other_nodes().is_empty()
     }
 
-    /// Returns the nodes that this one has links to. Just after a join, they are not among its [peers](Self::peers) yet.
+    /// Returns the nodes that this node has links to. Just after this node joins, they are not among its
+    /// [peers](Self::peers) yet.
     fn other_nodes(&self) -> Vec<NodeId> {
         self.addresses().iter().map(|it| it.node).filter(|node| *node != self.host.node).collect()
     }
@@ -170,8 +172,9 @@ impl Cluster {
         })
     }
 
-    /// Returns a member that can route requests for this node. A node on standby may miss account changes, and must not
-    /// forward requests that it authorized with outdated accounts.
+    /// Returns a member that can route requests for this node while it is on standby. Skips members that have newer
+    /// accounts than this node: a node on standby may miss account changes, and must not forward requests that it
+    /// authorized with outdated accounts.
     fn choose_proxy(&self, view: &HealthView) -> Option<NodeId> {
         let version = self.shard.catalog.borrow().version();
         let is_fit = |node: &NodeId| {
@@ -280,7 +283,9 @@ impl Cluster {
             }
             if let Some(relay) = self.links.relay_of(node) {
                 let relay = self.name(relay);
-                warnings.push(format!("the link to node {name} is broken; node {relay} relays it"));
+                warnings.push(format!(
+                    "the link to node {name} is broken; node {relay} relays its traffic"
+                ));
             }
         }
         let directory = self.shard.directory();

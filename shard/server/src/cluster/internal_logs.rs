@@ -1,8 +1,8 @@
 //! Keeps the number of replicas of the internal logs in step with the size of the cluster.
 //!
 //! An internal log is created when a client first needs it, often before the server is part of a cluster, and operators
-//! cannot alter it. So the leader of the global Raft group adds replicas when nodes join, and removing a node drops the
-//! surplus replicas.
+//! cannot alter it. Its replica count is therefore managed automatically: the leader of the global Raft group adds
+//! replicas when nodes join, and drops surplus replicas when a node is removed.
 
 use std::rc::Rc;
 
@@ -28,7 +28,8 @@ impl Cluster {
                 continue;
             }
             let turn = self.placing.take().await;
-            // Compute this again, because a change that held the lock before may have removed a node.
+            // Compute the missing replicas again, because another change may have removed a node while this task waited
+            // for the lock.
             let parts = self.missing_replicas();
             if !parts.is_empty() {
                 let is_agreed = self.commit_change(&parts).await.is_ok();
@@ -42,8 +43,8 @@ impl Cluster {
     /// Returns new placements for the internal logs that have fewer replicas than the available nodes allow.
     fn missing_replicas(&self) -> Vec<ChangePart> {
         let (members, unavailable) = (self.shard.directory().members(), self.unavailable());
-        // With two replicas, the loss of either node would stop all consumer groups and transactions. With three, one
-        // may be unavailable.
+        // Wait until the cluster has three nodes. With two replicas, the loss of either node would stop all consumer
+        // groups and transactions. With three replicas, one node may be unavailable.
         let (nodes, available) =
             (members.by_slot().len(), members.by_slot().len() - unavailable.len());
         if nodes < 3 || available < 2 {
@@ -80,7 +81,7 @@ impl Cluster {
         Ok(commands)
     }
 
-    /// Returns an internal log that was given more replicas, but whose records are still complete only on `node`.
+    /// Returns an internal log that was given more replicas, but of which only `node` has a complete copy so far.
     pub(super) fn uncopied_internal_log(&self, node: NodeId) -> Option<String> {
         let directory = self.shard.directory();
         let is_first = directory.members().first() == Some(node);

@@ -241,8 +241,8 @@ async fn watch(
                 shard.wake_leader_waiters(key);
                 spawn(tiering::introduce_objects(Rc::clone(&shard), key)).detach(); // Ends when the replicas know the objects, or with the epoch.
             }
-            // This node was chosen despite being on standby, because only it had all records. Other replicas have them
-            // now.
+            // This node was chosen as leader despite being on standby, because no other replica had all records. Other
+            // replicas now have them too.
             EpochState::Established
                 if shard.directory().has_handed_over(key, shard.directory().me) =>
             {
@@ -250,8 +250,8 @@ async fn watch(
             }
             EpochState::Established => {
                 shard.wake_leader_waiters(key);
-                // Delay the report, because the previous replicas may be the only ones that have the newest signed
-                // checkpoint.
+                // Delay the report until a signed checkpoint is published, because the previous replicas may be the
+                // only nodes that have the newest checkpoint.
                 match select(pin!(partition.until_checkpoint_published()), changed).await {
                     Either::Left(((), changed)) => {
                         shard.report(key, epoch, true);

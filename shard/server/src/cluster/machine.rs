@@ -46,8 +46,8 @@ impl GlobalStateMachine {
         }
     }
 
-    /// Returns whether the cluster is not bootstrapped yet, as far as this node knows. The first node bootstraps it
-    /// with its own state.
+    /// Returns whether the cluster has not been bootstrapped yet, according to this node's state. The first node
+    /// bootstraps the cluster with its own state.
     pub(super) fn is_new(&self) -> bool {
         self.shard.directory().members().is_empty()
     }
@@ -84,8 +84,8 @@ impl StateMachine for GlobalStateMachine {
                 self.accounts_version.set(self.shard.catalog.borrow().version() + 1);
             }
             if self.shard.phase() == Phase::Booting {
-                // During startup the other cores receive the whole state once all known commands are applied, and only
-                // then open their partitions.
+                // During startup, apply the change only on this core. The other cores receive the whole state once all
+                // known commands are applied, and only then open their partitions.
                 let recorded = record(&self.shard, &parts).map_err(|error| refusal(&error));
                 return recorded.map(|mut recorded| recorded.applied.pop());
             }
@@ -97,9 +97,10 @@ impl StateMachine for GlobalStateMachine {
         })
     }
 
-    /// A node authorizes requests against its own catalog, so it must never forget that an account or a log was
-    /// removed. Counter reservations are exempt: they are frequent, and only the leader reads them, which has all
-    /// committed entries.
+    /// Returns whether an applied command must survive a restart even if no other member responds. A node authorizes
+    /// requests against its own catalog, so it must never forget that an account or a log was removed. Counter
+    /// reservations are exempt: they are frequent, and they are read only by the leader, which has all committed
+    /// entries.
     fn must_outlast_restart(&self, command: &[u8]) -> bool {
         !part::decode(command).is_ok_and(|parts| matches!(parts[..], [ChangePart::Counters(_)]))
     }

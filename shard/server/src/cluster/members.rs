@@ -119,8 +119,8 @@ impl Cluster {
         false
     }
 
-    /// Stops this node after the other members have removed it. It never starts again, because it must not issue ids
-    /// from slots that another node inherits.
+    /// Stops this node after the other members have removed it. The node can never start again, because it must not
+    /// issue ids from id slots that another node inherits.
     async fn leave(&self) {
         if self.first.borrow().was_removed {
             return;
@@ -135,8 +135,9 @@ impl Cluster {
         self.changed.notify_all();
     }
 
-    /// Fetches the member list from other members whenever an unknown node connects. That node may have joined while
-    /// this node was down, and may now lead the cluster. This node would have no other way to learn of it.
+    /// Fetches the member list from other members whenever an unknown node connects. The unknown node may have joined
+    /// while this node was down, and may now lead the cluster. In that case, this node has no other way to learn of the
+    /// new member.
     pub(super) async fn discover_unknown_members(self: Rc<Self>) {
         loop {
             self.links.unknown_peer_connected().await;
@@ -244,7 +245,8 @@ impl Cluster {
             known.filter(|it| !members.removed().contains(&it.node)).collect()
         };
         let agreed = self.agreed_addresses();
-        // Until this node has heard from a leader, its committed state may be older than the file.
+        // Until this node has heard from a leader, its committed state may be older than the addresses saved on disk,
+        // so the saved addresses take precedence.
         let nodes: BTreeMap<_, _> = if self.global.status().leader.is_some() {
             remembered.into_iter().chain(agreed).map(|it| (it.node, it)).collect()
         } else {
@@ -355,12 +357,16 @@ impl Cluster {
         }
         let is_other = status.voters != voters || status.is_changing;
         let alive = voters.iter().filter(is_alive).count();
-        // A Raft group starts with one voter, which has the only copy of the partition leaders. So the leader does not
-        // wait until all new voters are alive.
+        // Add voters as soon as a majority of the new set is alive, without waiting for all of them. A Raft group
+        // starts with a single voter, which has the only copy of the partition leader assignments.
         let is_safer = voters.len() > status.voters.len() && 2 * alive > voters.len();
         if is_other && (alive == voters.len() || is_safer) {
             let changed = group.set_voters(voters.clone()).await;
-            tracing::info!(?voters, ok = changed.is_ok(), "change of the voters of a Raft group");
+            tracing::info!(
+                ?voters,
+                ok = changed.is_ok(),
+                "tried to change the voters of a Raft group"
+            );
         }
         let status = group.status();
         let known: BTreeSet<_> = status.voters.union(&status.learners).copied().collect();
@@ -382,9 +388,9 @@ impl Cluster {
         }
     }
 
-    /// Commits an operator's change like [`Cluster::commit_change`], but first confirms the quorum and fails without an effect
-    /// if there is none. A leader without a quorum would append the change, report a timeout, and possibly commit it
-    /// hours later.
+    /// Commits an operator's change like [`Cluster::commit_change`], but first confirms that there is a quorum, and
+    /// fails without an effect if there is none. Without this check, a leader that has no quorum would append the
+    /// change, report a timeout, and possibly commit the change hours later.
     pub(super) async fn commit_admin_change(
         &self,
         parts: &[ChangePart],
@@ -446,7 +452,8 @@ impl Cluster {
             let answers = self.shard.query_leaders(slice::from_ref(entry), describe.into()).await;
             let follows = |answer: &Result<Response, LinkError>| match answer {
                 Ok(answer) => matches!(answer, Response::DescribeLog(it) if it.config == config),
-                // No other replica has taken over: the partition is unavailable, and its leader applies the change when it returns.
+                // Stop waiting for an unreachable leader once a failover should have happened. No other replica has
+                // taken over, so the partition is unavailable, and its leader applies the change when it returns.
                 Err(LinkError::Unreachable(_)) => time::now() > failed_over,
                 Err(_) => false,
             };

@@ -1,5 +1,5 @@
-//! The objects of partitions in the object store. The copyset's Raft group commits each list, which is then sent to the
-//! core that owns the partition.
+//! Each partition's list of objects in the object store. The copyset's Raft group commits the list, which is then sent
+//! to the core that owns the partition.
 
 use std::rc::Rc;
 
@@ -20,9 +20,9 @@ pub(crate) fn key_of(owned: &OwnedPartition) -> PartitionKey {
     PartitionKey { log: owned.log(), partition: owned.number() }
 }
 
-/// Returns whether the replicas of a tiered log can share the same objects. Replicas compact at different times, so one
-/// replica's object could bring back records that another has removed. The Merkle tree of a log with proofs needs every
-/// record on each replica.
+/// Returns whether the replicas of a tiered log can share the same objects. A compacted log cannot: replicas compact at
+/// different times, so one replica's object could bring back records that another has removed. A log with proofs cannot
+/// either, because its Merkle tree needs every record on each replica.
 pub(super) fn can_be_shared(config: &LogConfig) -> bool {
     !config.compaction.is_on && config.integrity == Integrity::None
 }

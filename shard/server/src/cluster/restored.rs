@@ -1,7 +1,8 @@
 //! Gives restored logs their former number of replicas once the restored server has grown into a cluster.
 //!
-//! A restore writes the counts to a file in the data directory. They need no consensus, because this node has the only
-//! copy of those logs until it applies the counts. It applies them with the same request that an operator would send.
+//! A restore writes each log's replica count to a file in the data directory. The counts need no consensus, because
+//! this node has the only copy of those logs until it applies the counts. It applies them with the same request that an
+//! operator would send.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -24,8 +25,8 @@ pub(crate) const FILE: &str = "restored-replicas";
 /// The maximum length of a line of the file, in bytes.
 const LINE_BYTES_MAX: usize = 64;
 
-/// The first replica count to apply for a log that needs at least this many. With two replicas, writes would stop when
-/// either fails.
+/// A log whose target is at least this many replicas gets no additional replica until the cluster has this many nodes.
+/// With only two replicas, writes would stop when either one fails.
 const FIRST_STEP: u32 = 3;
 
 /// The target number of replicas of a restored log.
@@ -34,8 +35,8 @@ pub(crate) struct ReplicaCount {
     pub(crate) log: LogId,
     pub(crate) replicas: u32,
     pub(crate) quorum: u32,
-    /// The number of replicas applied so far. If the log has a different number, an operator chose it, and it is left
-    /// unchanged.
+    /// The replica count that has been applied so far. If the log's actual count differs, an operator has changed it,
+    /// and the log is left alone.
     pub(crate) applied: u32,
 }
 
@@ -87,7 +88,7 @@ impl Cluster {
     pub(super) async fn replicate_restored_logs(self: Rc<Self>) {
         let Some(path) = path(&self.shard) else { return };
         let mut counts = pending(&self.shard).await.unwrap_or_else(|problem| {
-            tracing::error!("restored logs keep one replica: {problem}");
+            tracing::error!("the restored logs will stay at one replica: {problem}");
             Vec::new()
         });
         while !counts.is_empty() {
@@ -103,7 +104,7 @@ impl Cluster {
                     file::write_small_atomic(&path, encode(&left)).await
                 };
                 if let Err(error) = saved {
-                    tracing::warn!(%error, "cannot save which restored logs have their replicas");
+                    tracing::warn!(%error, "cannot save the progress of adding replicas to restored logs");
                 }
             }
             counts = left;
@@ -111,7 +112,8 @@ impl Cluster {
         }
     }
 
-    /// Gives a log as many of its replicas as the cluster has nodes for. Returns the count if more remain to be added.
+    /// Raises a log's replica count toward its target, as far as the number of nodes allows. Returns the updated
+    /// `ReplicaCount` if more replicas remain to be added.
     async fn add_replicas(&self, count: ReplicaCount) -> Option<ReplicaCount> {
         let nodes = self.shard.directory().members().by_slot().len();
         let replicas = count.replicas.min(u32::try_from(nodes).unwrap_or(u32::MAX));

@@ -1,9 +1,10 @@
 //! Detects that this node was started on an old copy of its data directory.
 //!
-//! Such a node has forgotten votes and records that it acknowledged, so a quorum that includes it can lose committed data. Each node
-//! therefore keeps a *disk clock*: a counter that every [disk probe](super::disk) increments and syncs. Heartbeats carry all clocks
-//! that a node has seen, and each node stores them with its own. A directory is outdated if any member has seen its clock at a higher
-//! value than the directory has.
+//! A node that starts on an old copy has forgotten votes and records that it acknowledged, so a quorum that includes it
+//! can lose committed data. Each node therefore keeps a *disk clock*: a counter that every [disk probe](super::disk)
+//! increments and syncs. Heartbeats carry all disk clocks that the sender has seen, and each node stores them together
+//! with its own. A data directory is outdated if any member has seen a higher value of the node's clock than the
+//! directory contains.
 //!
 //! After a start, a node neither votes nor seals epochs, and does not advance its clock, until other members have confirmed the value.
 //! No protocol can detect the rollback while all members that saw the later state are down.
@@ -33,7 +34,7 @@ const ENTRY_BYTES: usize = 16;
 /// Entries that fit a slot: several times the members that a cluster can have.
 const ENTRIES_MAX: usize = 250;
 
-/// The disk clock of this node, and the highest value that any member has seen of each clock.
+/// The disk clock of this node and, for each node's clock, the highest value that any member has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DiskClocks {
     /// The value on stable storage, or `None` if the file is corrupt.
@@ -82,13 +83,15 @@ impl DiskClocks {
         self.own.is_some_and(|own| own < self.seen(me))
     }
 
-    /// Returns the state to store next. With `advances`, its clock is above every value that was seen.
+    /// Returns the state to store next. If `advances` is true, this node's clock in that state is higher than any value
+    /// of it that was seen so far.
     pub(super) fn next(&self, me: NodeId, advances: bool) -> Self {
         let advanced = self.own.unwrap_or(0).max(self.seen(me)) + 1;
         Self { own: if advances { Some(advanced) } else { self.own }, seen: self.seen.clone() }
     }
 
-    /// Takes the clock of a state that is on stable storage now. Only such a value may be reported to others.
+    /// Adopts this node's clock value from `stored`, a state that has reached stable storage. Only a durable value may
+    /// be reported to other nodes.
     pub(super) fn stored(&mut self, me: NodeId, stored: &Self) {
         self.own = stored.own;
         self.observe(me, stored.own.unwrap_or(0));

@@ -1,7 +1,8 @@
 //! Finds members at new addresses by probing the addresses in the setting `cluster.seeds`.
 //!
-//! A node that moves reports its address to the leader. If a majority moves at once there is no leader to report to, so the nodes need
-//! a hint. Seeds need no node names, because a member is recognized by its key.
+//! A node whose address changes reports the new address to the leader. If a majority of nodes changes address at once,
+//! there is no leader to report to, so the nodes need seed addresses to find each other. Seeds need no node names,
+//! because a member is recognized by its key.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

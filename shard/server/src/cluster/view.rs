@@ -8,7 +8,8 @@ use pyralog_replication::members::Members;
 /// The health of the members, as far as this node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HealthView {
-    /// Other members have confirmed that the data directory is [not an old copy](super::rollback). Until then the node does not vote.
+    /// Whether other members have confirmed that the data directory is [not an old copy](super::rollback). The node
+    /// does not vote until they have.
     pub(crate) is_confirmed: bool,
     /// Members whose heartbeats fail.
     pub(super) unreachable: BTreeSet<NodeId>,
@@ -18,9 +19,11 @@ pub(crate) struct HealthView {
     pub(super) standby: BTreeSet<NodeId>,
     /// The relay for each member to which there is no direct link.
     pub(super) relays: BTreeMap<NodeId, NodeId>,
-    /// Raft groups in which a majority of voters is unreachable. They may have committed changes without this node.
+    /// Raft groups in which this node cannot reach a majority of voters. These groups may have committed changes
+    /// without this node.
     pub(super) cut_off: BTreeSet<GroupId>,
-    /// Raft groups that this node must not lead, because it is on standby and a majority of their voters is healthy.
+    /// Raft groups that this node must not lead, because this node is on standby and a majority of the group's voters
+    /// is healthy.
     pub(super) muted: BTreeSet<GroupId>,
     /// The member that routes the requests of this node's clients while this node is on standby.
     pub(crate) proxy: Option<NodeId>,
@@ -32,8 +35,9 @@ impl HealthView {
         !self.cut_off.contains(&GroupId::GLOBAL)
     }
 
-    /// Returns whether a node has handed over a partition: the node is on standby, and the healthy replicas suffice for
-    /// a write quorum. Otherwise a slow or read-only leader is better than none.
+    /// Returns whether a node has handed over the leadership of a partition. That is the case if the node is on standby
+    /// and the healthy replicas suffice for a write quorum. If they do not, the node keeps leading, because a slow or
+    /// read-only leader is better than none.
     pub(super) fn has_handed_over(
         &self,
         members: &Members,
@@ -49,7 +53,8 @@ impl HealthView {
             return false;
         };
         let healthy = partition.order.iter().filter(|node| self.healthy.contains(node)).count();
-        // The next epoch also needs at least one replica from every possible write quorum.
+        // To start the next epoch, the healthy replicas must also include at least one replica of every possible write
+        // quorum.
         let writes = place.writes as usize;
         healthy >= writes && healthy + writes > partition.order.len()
     }

@@ -104,7 +104,8 @@ impl ServerConfig {
             value: self.ids.slots.to_string(),
             problem: error.to_string(),
         })?;
-        // A value given in seconds instead of milliseconds would precede all ids and have no effect, so it is rejected.
+        // Reject a value that was given in seconds instead of milliseconds. It would be earlier than all ids and
+        // silently have no effect.
         let (least, most) = (scarab::EPOCH_UNIX_MS, scarab::EXHAUSTED_UNIX_MS);
         match self.ids.not_before_unix_ms {
             0 => Ok(()),

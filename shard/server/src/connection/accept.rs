@@ -87,8 +87,9 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, refusing: &Rc<Ce
     .detach(); // Ends within the handshake timeout plus `LINGER`.
 }
 
-/// Returns whether the Kafka or Redis port is closed until accounts exist. The certificate needs no check, because a
-/// server that exposes such a port does not start without one.
+/// Returns whether the Kafka or Redis port rejects clients because it is exposed to the network and no accounts exist
+/// yet. There is no need to check for a certificate, because a server that exposes such a port does not start without
+/// one.
 fn is_closed(shard: &Shard, port: ListenerKind) -> bool {
     let address = match port {
         ListenerKind::Kafka => shard.config.kafka.as_ref().map(|kafka| kafka.listen),
@@ -138,8 +139,8 @@ async fn serve(shard: Rc<Shard>, stream: Stream, port: ListenerKind) {
     shard.notify_capacity_released();
 }
 
-/// Performs the TLS handshake on the inter-node port, or if the client starts one. Returns `None` if the handshake
-/// fails.
+/// Performs a TLS handshake, always on the inter-node port and on other ports only if the client starts one. Returns
+/// `None` if the handshake fails.
 async fn secure(shard: &Shard, connection: &Connection, stream: Stream) -> Option<Stream> {
     let links = shard.links.as_ref().filter(|_links| connection.port() == ListenerKind::Nodes);
     let Some(links) = links else {

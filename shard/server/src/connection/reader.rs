@@ -1,7 +1,7 @@
 //! The task that receives a connection's requests and passes them to the [service](crate::service).
 //!
-//! An append is copied directly from the receive buffer into the partition's write group buffer. If that buffer is
-//! full, the reader briefly stops reading its socket, which applies backpressure to the client.
+//! An append is copied directly from the receive buffer into the partition's write group buffer. If the write group
+//! buffer is full, the reader briefly stops reading its socket, which applies backpressure to the client.
 
 use std::rc::Rc;
 
@@ -44,7 +44,7 @@ pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket
 }
 
 /// Reads and discards further input, because closing a socket with unread bytes would destroy the responses in transit.
-/// Ends when the client closes, or [`LINGER`] after everything was sent.
+/// Ends when the client closes the connection, or once [`LINGER`] has passed since the last response was sent.
 async fn linger(connection: &Connection, socket: &mut ReadHalf) {
     let mut scratch = [0; 4096];
     let mut deadline = None;
@@ -107,8 +107,8 @@ impl Reader {
         }
     }
 
-    /// Executes every complete frame in the buffer. Returns the bytes that the buffer must hold for the next step, or
-    /// `None` if the connection accepts no more requests.
+    /// Executes every complete frame in the buffer. Returns the number of bytes that the buffer must contain before
+    /// processing can continue, or `None` if the connection accepts no more requests.
     async fn process_frames(&mut self) -> Option<usize> {
         loop {
             if self.connection.end() != CloseState::Open {
@@ -204,7 +204,8 @@ impl Reader {
             }
             ServerStep::Consumed(count) => self.buffer.consume(count),
             ServerStep::Pause => self.pause().await,
-            // Even the frame's body does not fit, so the request cannot be identified and skipped.
+            // Even the frame's header and body, without the payload, do not fit in the buffer, so the request cannot be
+            // identified and skipped.
             ServerStep::NeedMore { .. } | ServerStep::Hello { .. } | ServerStep::Close => {
                 self.connection.fail(&ErrorCode::Busy.into());
             }

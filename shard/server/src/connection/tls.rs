@@ -44,7 +44,8 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) ->
     let text = "this server requires TLS for connections from other hosts";
     complain(text);
     shard.metrics.failed(None, ErrorCode::TlsRequired.number());
-    // The Kafka protocol has no error for this. Kafka clients suggest TLS when their first request gets no response.
+    // A Kafka client gets no response, because its protocol has no error for missing TLS. Kafka clients themselves
+    // suggest enabling TLS when their first request gets no response.
     if port == ListenerKind::Clients {
         Box::pin(refuse(stream, &ErrorReply::new(ErrorCode::TlsRequired, text))).await;
     } else if port == ListenerKind::Redis {

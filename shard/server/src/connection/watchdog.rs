@@ -34,7 +34,8 @@ fn check_connections(shard: &Shard, period: Duration) {
     }
     // This covers the threads whose cancellation message did not fit in its lane.
     threads::cancel_abandoned_requests(shard);
-    // Closing a connection may wake others, but the list changes only later, in their tasks, so this borrow is safe.
+    // This borrow is safe. Closing a connection may wake other connections, but the list changes only later, when their
+    // tasks run.
     for connection in shard.connections.borrow().iter() {
         connection.shrink_if_silent(now, RECEIVE_SILENCE.max(period));
         if connection.end() == CloseState::Open

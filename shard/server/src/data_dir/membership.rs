@@ -6,8 +6,9 @@
 //! <data>/cluster/key          what the node proves to the others that it is itself
 //! ```
 //!
-//! A node with logs can found a cluster, but only an empty directory can join one. From then on `node.toml` has another
-//! format version, because an earlier release would serve replicas as if they were the only copies.
+//! A node with logs can become the first node of a new cluster, but only an empty directory can join an existing one.
+//! Once a node belongs to a cluster, its `node.toml` has a different format version. This stops an earlier release from
+//! serving the replicas as if they were the only copies.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -52,15 +53,15 @@ pub(crate) struct BootstrapInfo {
     /// The node's small index within the cluster.
     #[serde(default)]
     slot: u16,
-    /// An upper bound on the times of the ids that other nodes had issued when this node joined. Some of those ids may
-    /// use this node's slots.
+    /// An upper bound on the timestamps in the ids that other nodes had issued when this node joined. Some of those ids
+    /// may use this node's id slots.
     #[serde(default)]
     ids_after_unix_ms: u64,
-    /// Whether the node has started before. It may then have voted, so its Raft state must exist.
+    /// Whether the node has started before. If so, it may have voted, and its Raft state must exist.
     #[serde(default)]
     has_started: bool,
-    /// Whether the node was removed from the cluster. It then never starts again, because other nodes have its id
-    /// slots.
+    /// Whether the node was removed from the cluster. A removed node can never start again, because other nodes have
+    /// inherited its id slots.
     #[serde(default)]
     pub(crate) was_removed: bool,
 }
@@ -73,7 +74,8 @@ impl BootstrapInfo {
         Some(port).filter(|port| *port != 0)
     }
 
-    /// Returns the node's id settings. It uses its share of the slots, unless its settings specify slots.
+    /// Returns the node's id settings. The node uses its share of the cluster's id slots, unless `set` lists specific
+    /// slots.
     pub(crate) fn ids(&self, set: IdsConfig) -> IdsConfig {
         if set.slots != SlotSet::ALL {
             return set;
@@ -147,7 +149,8 @@ pub fn found_as(data: &Path, owner: ExpectedOwner) -> Result<FoundedCluster, Dat
     Ok(FoundedCluster { identity: directory.identity(), token })
 }
 
-/// Checks that a server with this catalog can found a cluster, whose first Raft command carries the whole catalog.
+/// Checks that a server with this catalog can become the first node of a cluster. The whole catalog must fit in the
+/// cluster's first Raft command.
 ///
 /// # Errors
 /// Returns a message for the operator if the catalog is too large.
@@ -199,8 +202,8 @@ impl JoiningNode {
     /// Completes the data directory after the cluster has accepted the node.
     ///
     /// # Errors
-    /// Fails on an I/O error, and then the directory is not usable. Remove the node from the cluster, and try again
-    /// with an empty directory.
+    /// Fails on an I/O error, which leaves the directory unusable. In that case, remove the node from the cluster and
+    /// try again with an empty directory.
     pub fn finish(self, joined: &ClusterJoined) -> Result<(), DataDirError> {
         let known = |member: &ClusterNode| KnownMember {
             node: member.node,
@@ -247,8 +250,8 @@ pub(crate) fn raft_directory(data: &Path) -> PathBuf {
 /// Prepares the node at `data` to take part in its cluster, and returns its bootstrap information.
 ///
 /// # Errors
-/// Fails if the information cannot be read, the node was removed, or it has lost its Raft votes and so could vote a
-/// second time, for another leader.
+/// Fails if the information cannot be read or the node was removed. Also fails if the node has lost its Raft votes,
+/// because it could then vote for a second leader in the same term.
 pub(crate) fn prepare_member_start(data: &Path) -> Result<BootstrapInfo, DataDirError> {
     let (mut first, agreed) = (read(data)?, raft_directory(data));
     if first.was_removed {

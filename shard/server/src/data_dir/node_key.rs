@@ -1,9 +1,9 @@
 //! The node's secret signing key. Its file in the data directory is created at the first start and never replaced. All
-//! nodes of a cluster use the key of its first node.
+//! nodes of a cluster use the key of the cluster's first node.
 //!
-//! This code runs on the thread that starts the server, so it blocks. A key that is corrupt, or that other users may
-//! have read, is rejected and not replaced automatically. A new key makes the node a different signer, and the operator
-//! must notify every client that has pinned the old key.
+//! This code runs on the thread that starts the server, so it may block. A key that is corrupt, or that other users may
+//! have read, is rejected. It is not replaced automatically, because a new key makes the node a different signer, and
+//! the operator must then notify every client that has pinned the old key.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -82,9 +82,9 @@ pub fn read(data: &Path) -> Result<Option<NodeKey>, DataDirError> {
         blocking::read_start(&path, KEY_FILE_BYTES + 1).map_err(|source| failed(&path, source))?;
     let key = NodeKey::decode(&bytes).map_err(|error| {
         refused(format!(
-            "the node's secret key is corrupt: {error}. Restore the file from a backup. Without a \
-             backup, remove it, so that the next start creates a new key, and notify everyone who \
-             pinned the old one"
+            "the node's secret key is corrupt: {error}. Restore the file from a backup. If there \
+             is no backup, remove the file so that the next start creates a new key, and notify \
+             everyone who pinned the old one"
         ))
     })?;
     Ok(Some(key))

@@ -1,7 +1,8 @@
 //! Offline operations on a data directory that no server is using: reading the catalog and repairing partitions.
 //!
 //! Each call starts a single-core runtime for its duration, because partitions can be opened only on a core. Reading
-//! the catalog needs neither a core nor the lock, because the caller supplies the batches.
+//! the catalog is the exception: it needs neither a core nor the directory's lock, because the caller supplies the
+//! batches.
 
 pub mod recover;
 pub mod restore;

@@ -153,7 +153,7 @@ fn a_directory_that_cannot_be_written_is_refused() {
 
 const DATA: &str = "/srv/pyralog/data";
 
-/// Opens [`DATA`] for the node's start number `start`, which is also the id of a new directory.
+/// Opens [`DATA`] for the node's start number `start`. If the directory is new, `start` also becomes its id.
 fn open_as(start: u64) -> Result<Identity, DataDirError> {
     let fresh = Identity { node_id: start, cluster_id: start, created_us: 0 };
     DataDir::open(Path::new(DATA), ExpectedOwner::default(), fresh).map(|held| held.identity())

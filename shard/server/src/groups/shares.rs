@@ -13,7 +13,8 @@ use crate::metrics::Counter;
 use crate::protocols::kafka::server_broker;
 use crate::shard::{Phase, Shard};
 
-/// The maximum delay before an expired record lock is persisted, if no member requests its partition.
+/// The maximum delay before the expiry of a record lock is persisted, if no member sends a request for the record's
+/// partition in the meantime.
 const LOCK_EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ActiveCoordinator {

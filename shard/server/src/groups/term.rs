@@ -1,5 +1,5 @@
-//! Fencing for the coordinator: it reads, writes and responds only while this node leads the offsets log in a single
-//! epoch.
+//! Fencing for the coordinator. A coordinator's term is one epoch in which this node leads the offsets log, and the
+//! coordinator reads, writes and responds only during its term.
 //!
 //! Without fencing, the Service would forward requests to the next leader. A deposed coordinator could then overwrite
 //! newer state with decisions based on its stale cache.
@@ -36,7 +36,7 @@ impl Term {
         }
     }
 
-    /// Confirms with a quorum that no other node had taken over at the time of the call.
+    /// Confirms with a quorum that no other node had become the coordinator when this method was called.
     pub(super) async fn confirm(self, shard: &Shard) -> Result<(), ErrorReply> {
         let leading = self.partition(shard)?.led_epoch().as_ref().map(LeaderEpoch::leading);
         match leading {

@@ -67,8 +67,8 @@ impl ActiveCoordinator {
     }
 }
 
-/// Ends transactions that have timed out, for as long as any are open. This is a separate task because slow partitions
-/// can stall it, and consumer group members must not wait for them.
+/// Ends transactions that have timed out, and keeps running while any transaction is open. This is a separate task
+/// because slow partitions can stall it, and that must not delay consumer group members.
 async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
     while shard.phase() < Phase::Quiet {
@@ -81,8 +81,9 @@ async fn watch(shard: Rc<Shard>) {
     coordinator.has_watched_transactions.set(false);
 }
 
-/// Requests the abort of a partition's long-open transactions that no coordinator will end. Records can arrive after
-/// their transaction has ended, and would otherwise block readers forever.
+/// Requests the abort of a partition's transactions that have been open for a long time and that no coordinator will
+/// end. Such a transaction arises when records arrive after their transaction has ended. Without the abort, it would
+/// block readers forever.
 pub(crate) async fn abort_abandoned_transactions(
     shard: &Rc<Shard>,
     owned: &OwnedPartition,

@@ -97,8 +97,8 @@ pub struct PartitionSnapshot {
     pub tree: Option<TreeStatus>,
     /// The reason why the partition no longer accepts appends, if it has failed.
     pub failed: Option<String>,
-    /// The cause and the remedy if the partition temporarily rejects appends because its file cannot grow or be opened.
-    /// It resumes automatically.
+    /// The cause and the remedy, if the partition temporarily rejects appends because its file cannot grow or be
+    /// opened. The partition resumes automatically.
     pub starved: Option<String>,
     /// The corrupt offset ranges, each with an inclusive start and an exclusive end.
     pub damaged: Vec<(u64, u64)>,
@@ -113,7 +113,7 @@ pub struct GroupLag {
     pub group: String,
     /// The name of the log that the group reads.
     pub log: String,
-    /// The number of records that the group has not read in the partitions that this node leads.
+    /// The number of records that the consumer group has not read yet, summed over the partitions that this node leads.
     pub records: u64,
 }
 
@@ -206,7 +206,7 @@ impl NodeSnapshot {
             }
             if let Some(fault) = partition.tree.and_then(|tree| tree.fault) {
                 problems.push(format!(
-                    "log {} partition {} has no new checkpoints: {fault}",
+                    "log {} partition {} creates no new signed checkpoints: {fault}",
                     partition.name, partition.partition
                 ));
             }

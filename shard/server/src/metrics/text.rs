@@ -140,8 +140,8 @@ fn encode_latency(metric: MetricEncoder, histogram: &Histogram<u64>) -> Encoded 
     encode_histogram(metric, histogram, &LATENCY_BOUNDS_US, 1e6)
 }
 
-/// Sorts the recorded values into buckets in one pass. `unit` is the number of recorded units per printed unit. It is a
-/// divisor because division prints 0.05 where multiplication prints 0.049999999999999999.
+/// Sorts the recorded values into buckets in one pass. `unit` is the number of recorded units per printed unit. Values
+/// are divided by `unit` because multiplying by its inverse would print 0.049999999999999999 instead of 0.05.
 fn encode_histogram(
     mut metric: MetricEncoder,
     histogram: &Histogram<u64>,

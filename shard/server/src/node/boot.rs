@@ -219,7 +219,8 @@ pub(crate) async fn boot_shard(shard: &Rc<Shard>, order: Boot) -> Result<Booted,
     let for_nodes =
         for_nodes.map(|shared| listen_on(ListenerKind::Nodes, shared, shard.config.cluster.listen));
     let address_for_nodes = for_nodes.transpose().map_err(told)?;
-    // Listens on the shared port, and returns this shard's own port if each shard has one.
+    // This closure listens on a protocol's shared port. If each shard has its own port for the protocol, it also
+    // listens there and returns that port.
     let listen_too = |port, all: Option<SocketAddr>, own: Option<SocketAddr>| {
         let all = all.filter(|_| shard.index != CATALOG_SHARD);
         all.map(|all| listen(shard, port, all, true)).transpose()?;
@@ -284,7 +285,8 @@ fn own_address(mut address: SocketAddr, index: usize) -> SocketAddr {
     address
 }
 
-/// Listens on an address, which the other shards share if `is_shared`. Returns the address with the bound port.
+/// Listens on an address. If `is_shared` is true, the other shards may listen on it too. Returns the address with the
+/// port that was actually bound.
 fn listen(
     shard: &Shard,
     port: ListenerKind,

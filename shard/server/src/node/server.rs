@@ -256,7 +256,8 @@ impl Server {
         self.identity.cluster_id
     }
 
-    /// Returns the node's id slots. A cluster member uses its share of the slots, unless its settings specify slots.
+    /// Returns the node's id slots. A cluster member uses its share of the cluster's id slots, unless its settings list
+    /// specific slots.
     #[must_use]
     pub fn slots(&self) -> SlotSet {
         self.slots
@@ -327,9 +328,9 @@ impl Drop for Server {
     }
 }
 
-/// Checks that the shared port and the shards' own ports are free, by binding them without `SO_REUSEPORT`. With that
-/// option, a second server of the same user could share a port and take half of the connections. Waits for a port that
-/// a killed server still holds.
+/// Checks that the shared port and the shards' own ports are free, by binding them without `SO_REUSEPORT`. The real
+/// listeners use that option, so without this check a second server of the same user could share a port and take half
+/// of the connections. If a port is in use, waits briefly, because a killed server may still hold it.
 fn require_free(listen: SocketAddr, shards: usize) -> Result<(), StartError> {
     let first = listen.port();
     if first == 0 {
@@ -349,7 +350,8 @@ fn require_free(listen: SocketAddr, shards: usize) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Returns whether the server can listen for another protocol on `address` and on the next `above` ports.
+/// Returns whether the server can listen for another protocol on `address`, and on the `above` ports that follow its
+/// port.
 fn can_listen_for(
     protocol: &str,
     address: SocketAddr,
@@ -366,7 +368,8 @@ fn can_listen_for(
     require_free(address, above).map(|()| true)
 }
 
-/// Fails if the Kafka or Redis port is exposed to the network. Called for a server without a certificate.
+/// Fails if the Kafka or Redis port is exposed to the network. This check is made only for a server without a TLS
+/// certificate.
 fn refuse_open_ports(config: &ServerConfig) -> Result<(), StartError> {
     let kafka = config.kafka.as_ref().map(|kafka| ("kafka.listen", kafka.listen));
     let mut ports =

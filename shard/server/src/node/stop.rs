@@ -1,13 +1,13 @@
 //! The shutdown sequence of a node, in an order that loses no data.
 //!
-//! 0. The leader of a cluster transfers its leadership, so that no request has to wait for an election.
+//! 0. If this node leads the cluster, it transfers its leadership, so that no request has to wait for an election.
 //! 1. *Quiesce*, on all shards: stop accepting connections, reject new requests with a shutdown error, and respond to
 //!    readers that wait at the tail.
 //! 2. Queued catalog changes are executed or rejected.
 //! 3. *Drain*, on all shards: close all partitions. This syncs every acknowledged and pending record regardless of its
 //!    durability level, and completes all appends.
-//! 4. *Close*: every shard has now sent its responses to the other shards. Give clients a bounded time to read theirs,
-//!    then close the sockets and exit.
+//! 4. *Close*: by now, every shard has sent its responses to the other shards. Give clients a limited time to read
+//!    their responses, then close the sockets and exit.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -28,7 +28,8 @@ pub(crate) async fn stop_node(shard: &Rc<Shard>, changes: Option<Task<()>>) {
     quiesce(shard);
     call_other_shards(shard, || ShardRequest::Quiesce).await;
     shard.changes.borrow_mut().take();
-    // A timeout means that another core is unresponsive. Commands in the command log are applied at the next start.
+    // A timeout means that another core is unresponsive. Stopping anyway is safe, because the commands in the command
+    // log are applied at the next start.
     if let Some(changes) = changes
         && time::timeout(CALL_WAIT, changes).await.is_err()
     {
@@ -73,9 +74,9 @@ async fn drain_others(shard: &Rc<Shard>) {
     join_all(draining).await;
 }
 
-/// Waits for a shard to write the records that were acknowledged from memory. These may be gigabytes on a slow disk, so
-/// the shard gets another [`STOP_WAIT`] as long as `left` decreases. Returns false if the shard makes no progress or
-/// does not respond.
+/// Waits until a shard has written the records that were acknowledged from memory. These may be gigabytes on a slow
+/// disk, so the wait is extended by another [`STOP_WAIT`] as long as the unwritten bytes, which `left` returns, keep
+/// decreasing. Returns false if the shard makes no progress or does not respond.
 async fn until_drained(drained: impl Future, left: impl AsyncFn() -> Option<u64>) -> bool {
     let (mut drained, mut before) = (pin!(drained), u64::MAX);
     while time::timeout(STOP_WAIT, drained.as_mut()).await.is_err() {

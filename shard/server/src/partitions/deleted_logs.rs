@@ -1,13 +1,14 @@
 //! Background removal of a deleted log's objects from the object store.
 //!
-//! A deleted log has no partition left to delete its objects, and the store may be unavailable. Before the log is
-//! removed, shard 0 therefore creates the empty marker file `tier/<log id>.deleted` in the data directory. A task on
-//! shard 0 processes the markers: it lists the objects under the log's prefix and deletes them. It removes a marker
-//! only after the prefix has been empty for [`OBJECTS_LATE_MAX`], because an upload that was in flight during the
-//! deletion cannot be cancelled. The cleanup can be interrupted at any point, and then starts over.
+//! Once a log is deleted, it has no partition that could delete its objects, and the object store may be unavailable at
+//! that moment. Before the log is removed, shard 0 therefore creates the empty marker file `tier/<log id>.deleted` in
+//! the data directory. A task on shard 0 processes the markers: it lists the objects under the log's prefix and deletes
+//! them. It removes a marker only after the prefix has been empty for [`OBJECTS_LATE_MAX`], because an upload that was
+//! in flight during the deletion cannot be cancelled. The cleanup can be interrupted at any point, and then starts
+//! over.
 //!
-//! The first start with an object store creates the `tier` directory. A later run without a store still writes markers
-//! there, for the next run that has one.
+//! The first start with an object store creates the `tier` directory. If the server later runs without an object store,
+//! it still writes markers there, so that the next run with a store can process them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -47,8 +48,8 @@ async fn try_mark_deleted(shard: &Shard, log: LogId) -> Result<(), IoError> {
     file::write_small_atomic(folder.join(format!("{log}{ENDING}")), Vec::new()).await
 }
 
-/// Removes the directory that an incomplete log deletion left behind, after writing a marker because its objects may
-/// remain too.
+/// Removes the directory that an incomplete log deletion left behind. Writes the log's marker file first, because
+/// objects of the log may also remain in the object store.
 pub(crate) async fn remove_folder(shard: &Shard, log: LogId, folder: &Path) -> Result<(), IoError> {
     try_mark_deleted(shard, log).await?;
     file::remove_dir_all(folder).await
@@ -101,7 +102,7 @@ impl ObjectCleanup<'_> {
             };
             if self.delete_objects(log).await {
                 tracing::info!(log, "all objects of a deleted log have been removed");
-                // If this fails, the next start checks the log again and finds no objects.
+                // If the marker cannot be removed, the next start just checks the log again and finds no objects.
                 file::remove_file(self.folder.join(&entry.name)).await.ok();
                 self.empty_since.remove(&log);
             } else {
@@ -111,8 +112,8 @@ impl ObjectCleanup<'_> {
         is_done
     }
 
-    /// Deletes the objects of a log. Returns whether it has had none for `OBJECTS_LATE_MAX`, so that no late upload can
-    /// arrive.
+    /// Deletes the objects of a log. Returns whether no objects have been found for `OBJECTS_LATE_MAX`, after which no
+    /// late upload can arrive.
     async fn delete_objects(&mut self, log: u64) -> bool {
         match self.tier.delete_log(LogId::new(log)).await {
             Ok(0) => {

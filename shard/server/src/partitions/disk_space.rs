@@ -1,8 +1,9 @@
-//! Handling of a full disk: logs the start and the end of the condition once each, and maintains a disk space reserve.
+//! Handling of a full disk. This module writes one log message when the disk becomes full and one when it recovers, and
+//! maintains a disk space reserve.
 //!
-//! A partition that runs out of disk space retries every second. Each core records its latest failure, and notifies
-//! shard 0 at the first failure and again once failures have stopped for a while. Shard 0 logs both events for the
-//! node. The same state appears in `/status`, the metrics and the readiness check.
+//! A partition that runs out of disk space retries every second. Each core records its latest failure. It notifies
+//! shard 0 at the first failure, and again once no failure has occurred for a while. Shard 0 logs both events for the
+//! whole node. The same state appears in `/status`, the metrics and the readiness check.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -28,7 +29,8 @@ use crate::shard::{Phase, Shard};
 /// The interval at which a core checks whether disk space is available again.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
-/// The time without a failure after which the shortage counts as over: three retry intervals of a partition.
+/// The disk space shortage counts as over once no failure has occurred for this long. This equals three retry intervals
+/// of a partition.
 const FAULT_CLEAR_DELAY: Duration = NO_SPACE_RETRY_AFTER.saturating_mul(3);
 
 /// Tracks whether partitions reject appends because their files cannot grow or cannot be opened.
@@ -99,7 +101,8 @@ fn report_disk_fault(shard: &Shard, fault: Option<StorageFault>) {
     }
 }
 
-/// Returns whether no partition has failed for a while and, if the disk was full, it has free space again.
+/// Returns whether the shortage is over: no partition has failed for a while and, if the disk was full, the disk has
+/// free space again.
 async fn is_over(shard: &Shard) -> bool {
     let Some((fault, last)) = shard.partitions.space.starved.get() else { return true };
     if time::now().since(last) < FAULT_CLEAR_DELAY {
@@ -111,8 +114,8 @@ async fn is_over(shard: &Shard) -> bool {
 
 /// Returns whether partitions on any core reject appends, or the disk is nearly full. Must be called on shard 0.
 pub(crate) async fn is_exhausted(shard: &Shard) -> bool {
-    // The threshold exceeds the reserve. A full node releases its reserve, and must not mistake that space for a
-    // recovery.
+    // The threshold is larger than the disk space reserve. A node releases its reserve when the disk is full, and must
+    // not mistake the released space for a recovery.
     const FREE_BYTES_MIN: u64 = 2 * RESERVE_BYTES;
     let Some(recycle) = recycle(shard) else { return false };
     let is_starved = !shard.partitions.space.cores.borrow().is_empty();
@@ -156,7 +159,8 @@ impl Shard {
 }
 
 /// Removes the per-core recycle directories of earlier releases. Call this only after the node has opened its
-/// partitions. Opening syncs their directories, so a power failure cannot bring back files that were moved out of them.
+/// partitions. Opening a partition syncs its directory, so a power failure can no longer undo the move of a file out of
+/// a recycle directory.
 pub(crate) async fn remove_legacy_recycle_dirs(shard: &Shard) {
     let Some(kept) = recycle(shard) else { return };
     let Some(parent) = kept.parent() else { return };

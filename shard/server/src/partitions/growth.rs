@@ -12,7 +12,8 @@ pub(crate) struct GrowthSample {
     pub(crate) bytes: u64,
 }
 
-/// The last two samples of a partition. Rates use the older sample, so that they never cover only an instant.
+/// The last two size samples of a partition. Rates are computed since the older sample, so that they never cover a very
+/// short interval.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Growth {
     older: GrowthSample,

@@ -1,10 +1,10 @@
 //! Housekeeping: segment rolling, retention and compaction for the partitions of a core.
 //!
-//! Each core runs two tasks, and each task processes one partition at a time. One rolls segments and removes the oldest
-//! ones, which is quick. The other compacts. They are separate because a compaction run may take hours, and retention
-//! must free disk space meanwhile. The background load is therefore that of one partition, however many there are, and
-//! all record I/O is throttled by the core's [`BackgroundRateLimiter`]. After each round the tasks sleep for `housekeeping.interval`, or
-//! until a log is altered.
+//! Each core runs two tasks. One rolls segments and removes the oldest ones, which is quick. The other compacts. They
+//! are separate because a compaction run may take hours, and retention must free disk space meanwhile. Each task
+//! processes one partition at a time, so the background load does not grow with the number of partitions. All record
+//! I/O is throttled by the core's [`BackgroundRateLimiter`]. After each round the tasks sleep for
+//! `housekeeping.interval`, or until a log is altered.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -73,7 +73,8 @@ async fn compact_all(shard: Rc<Shard>) {
     }
 }
 
-/// Returns the partitions that are open. The others report their error to the requests that use them.
+/// Returns the partitions that are open. A partition that failed to open reports its error in response to requests
+/// instead.
 fn opened_partitions(
     shard: &Shard,
 ) -> impl Iterator<Item = (Rc<OwnedPartition>, Partition)> + use<> {
@@ -88,10 +89,10 @@ async fn wait_for_next_round(shard: &Shard, due: Listener) {
     time::timeout(shard.config.housekeeping.interval, woken).await.ok();
 }
 
-/// The clock that determines the age of records. It follows the wall clock, unless that jumps forward by more than
-/// [`CLOCK_LEAP_MAX`] while the server runs. It then advances with the monotonic clock until the wall clock is
-/// corrected or the server restarts. Otherwise a clock set a year ahead would irreversibly empty every log that has
-/// time-based retention.
+/// The clock that determines the age of records. It normally follows the wall clock. If the wall clock jumps forward by
+/// more than [`CLOCK_LEAP_MAX`] while the server runs, this clock ignores the jump and advances with the monotonic
+/// clock, until the wall clock is corrected or the server restarts. Without this protection, a clock set a year ahead
+/// would irreversibly empty every log that has time-based retention.
 #[derive(Debug)]
 struct AgingClock {
     /// The last trusted wall clock reading, taken at the monotonic time `at`.

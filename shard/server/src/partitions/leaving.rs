@@ -1,6 +1,6 @@
-//! Removal of replicas that are no longer assigned to this node. The other nodes may still need such a replica to
-//! determine the commit point, until the remaining replicas have all committed records. It is therefore deleted only
-//! when the current epoch does not include this node. Until then, every start opens it.
+//! Removal of replicas that are no longer assigned to this node. Until the remaining replicas hold every committed
+//! record, the other nodes may still need such a replica to determine the commit point. The replica is therefore
+//! deleted only when the current epoch does not include this node. Until then, it is opened at every start.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -36,8 +36,8 @@ impl Shard {
         found
     }
 
-    /// Removes the files of the given replicas that have moved away and that no other replica needs. Call this after
-    /// members or leaders have changed.
+    /// Of the given replicas, removes the files of those that have moved to another node and that no other replica
+    /// still needs. Call this after members or leaders have changed.
     pub(crate) fn remove_moved_replicas(
         self: &Rc<Self>,
         replicas: impl IntoIterator<Item = Rc<OwnedPartition>>,

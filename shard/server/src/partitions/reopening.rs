@@ -1,7 +1,8 @@
 //! Automatic reopening of failed replicas. A partition can fail to open because of a full disk or an I/O error, or its
-//! file can fail later. An unreplicated partition then needs an operator. A replicated one could stay failed unnoticed,
-//! until the next node failure makes it unavailable. So a replica is reopened when another node asks it to follow or
-//! seal, and it then receives the missing records from its leader.
+//! file can fail later. An unreplicated partition then needs an operator. A failed replica of a replicated partition,
+//! however, could go unnoticed until the next node failure makes the partition unavailable. A failed replica is
+//! therefore reopened when another node requests it to follow a leader or to seal an epoch. It then receives the
+//! missing records from its leader.
 
 use std::ptr;
 use std::rc::Rc;
@@ -16,8 +17,8 @@ use super::{OwnedPartition, State};
 use crate::service::busy;
 use crate::shard::{Phase, Shard};
 
-/// The backoff between attempts to reopen a partition. Recovery may read a lot of data, and disk space must be freed
-/// manually.
+/// The backoff between attempts to reopen a partition. Retrying sooner would be wasteful: each recovery may read a lot
+/// of data, and a full disk needs manual intervention.
 const REOPEN_BACKOFF: Duration = Duration::from_secs(1);
 
 impl Shard {
@@ -53,7 +54,7 @@ impl Shard {
         let Some(entry) = entry else { return };
         let tail_bytes = self.tail_bytes(self.partitions.len());
         let (state, _) = self.open_files(&entry, owned.partition, tail_bytes).await;
-        // An error is either stored as the partition's state, or means that its log was deleted.
+        // An error can be ignored: either it is stored as the partition's state, or the partition's log was deleted.
         self.install_partition_state(&owned, state).await.ok();
     }
 
@@ -95,7 +96,7 @@ impl OwnedPartition {
         self.opening.try_take().ok_or_else(|| busy("the replica is being opened"))
     }
 
-    /// Records `cause` as the reason why the partition could not be reopened, if the partition has failed.
+    /// If the partition is in the failed state, records `cause` as the reason why it could not be reopened.
     pub(crate) fn note_failure(&self, cause: &str) {
         let mut state = self.state.borrow_mut();
         if matches!(&*state, State::Open(partition) if partition.has_failed()) {

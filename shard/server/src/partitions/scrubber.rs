@@ -2,7 +2,7 @@
 //! other nodes. Each core runs a scrub task and a repair task, which process one partition at a time.
 //!
 //! Scrubbing has its own rate limit, because a pass over a core's data takes hours or days and must not delay retention
-//! and compaction. Its progress is not stored, so it starts over after a restart.
+//! and compaction. Scrubbing progress is not stored, so the pass starts over after a restart.
 
 mod comparing;
 
@@ -20,8 +20,8 @@ use crate::partitions::OwnedPartition;
 use crate::request::replicas;
 use crate::shard::{Phase, Shard};
 
-/// The interval between checks for corruption found at startup. The checks cost almost nothing at this rate, and are
-/// not urgent.
+/// The interval at which the repair task checks for corruption that recovery found at startup. Such repairs are not
+/// urgent, and at this rate the checks cost almost nothing.
 const REPAIR_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The backoff before retrying a repair for which the other replicas had no intact copy.
 const REPAIR_BACKOFF: Duration = Duration::from_mins(1);
@@ -54,7 +54,8 @@ async fn pass(shard: &Rc<Shard>, pace: &BackgroundRateLimiter) {
         if shard.phase() >= Phase::Quiet {
             return;
         }
-        // An error means that the partition could not be opened or is closing. Its requests report that.
+        // An error means that the partition could not be opened or is closing. Requests for the partition report that
+        // error.
         if let Ok(partition) = owned.partition()
             && let Ok(scrubbed) = partition.scrub(pace).await
         {

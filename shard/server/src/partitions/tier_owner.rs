@@ -1,13 +1,14 @@
 //! Detects whether the objects in the object store belong to this data directory, or to one that it was copied from.
 //!
-//! A copy has the same node and cluster identity, so its manifests name the same objects. When either directory
-//! truncates or sweeps an object, the other loses it too. A file in the `tier` subdirectory therefore records that
-//! subdirectory's creation time. No tool can set a creation time, so in a copy the recorded and the actual time differ.
-//! A server with an object store refuses to start on a copy until the operator confirms that the original will not run
-//! again. A snapshot of the whole file system cannot be distinguished from its original.
+//! A copy of the data directory has the same node and cluster identity, so its manifests list the same objects. If
+//! either directory deletes an object through truncation or a sweep, the other loses it too. To detect a copy, a file
+//! in the `tier` subdirectory records that subdirectory's creation time. No tool can set a creation time, so in a copy
+//! the recorded and the actual time differ. A server with an object store refuses to start on a copy until the operator
+//! confirms that the original will not run again. A snapshot of the whole file system cannot be distinguished from its
+//! original.
 //!
-//! An object in the store that names its owner would not work. Without a continuously renewed lease, a copy that starts
-//! next to the original would find the same owner there as the original did.
+//! Recording the owner in the object store instead would not work without a continuously renewed lease. A copy that
+//! starts while the original runs would read the same owner there as the original did.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -51,8 +52,8 @@ pub(crate) fn claim_object_ownership(
     match known {
         Some(known) if known == made => return Ok(()),
         Some(_) if !is_vouched_for => return Err(DataDirError::Copied { path: data.into() }),
-        // `None` means that the directory is new or predates the file, or that the file is corrupt. None of these
-        // indicates a copy.
+        // `None` means that the directory is new, that it was created before ownership files existed, or that the file
+        // is corrupt. None of these indicates a copy.
         _ => {}
     }
     match blocking::write_atomic(&path, HOME_FILE_NEW, &encode(made)) {

@@ -17,8 +17,8 @@ use crate::partitions::OwnedPartition;
 use crate::shard::message::ShardRequest;
 use crate::shard::{Phase, Shard};
 
-/// The time to wait until this core learns that the replicas have agreed on an object: a few heartbeats of the Raft
-/// leader.
+/// The time to wait for this core to learn that the replicas have agreed on an object. It covers a few heartbeats of
+/// the Raft leader.
 const AGREED_WITHIN: Duration = Duration::from_millis(500);
 
 /// Starts the tiering task, if the server has an object store. The task ends when the core is quiesced.
@@ -71,8 +71,8 @@ async fn step(shard: &Shard, owned: &OwnedPartition) -> bool {
     }
 }
 
-/// Proposes a partition's new objects to its replicas, if this node leads it and there are any. Returns whether the
-/// replicas agreed.
+/// If this node leads the partition and has new objects for it, proposes them to the partition's replicas. Returns
+/// whether the replicas agreed.
 async fn propose_objects(shard: &Shard, owned: &OwnedPartition) -> bool {
     let Ok(partition) = owned.partition() else { return false };
     let Some(wanted) = partition.objects_to_agree() else { return false };
@@ -91,8 +91,8 @@ async fn propose_objects(shard: &Shard, owned: &OwnedPartition) -> bool {
     }
 }
 
-/// Announces the objects of a log that was tiered before it was replicated. Its replicas do not follow until they know
-/// them.
+/// Proposes the existing objects of a log that was tiered before it was replicated. The new replicas do not follow the
+/// leader until they have the list of these objects.
 pub(crate) async fn introduce_objects(shard: Rc<Shard>, key: PartitionKey) {
     let mut pause = AGREED_WITHIN;
     while shard.phase() < Phase::Quiet

@@ -45,12 +45,12 @@ use crate::shard::{Phase, Shard};
 const RECEIVE_BYTES: usize = 16 << 10;
 /// The idle time after which a connection frees the buffers of its large requests.
 const BUFFER_RELEASE_DELAY: Duration = Duration::from_secs(1);
-/// The longest time that a response is sent directly from log buffers. The Java client stops reading while its
-/// application is busy.
+/// The longest time for which a response is sent directly from log buffers, after which the rest is copied. The limit
+/// is needed because the Java client stops reading while its application is busy.
 const LENDING_TIME: Duration = Duration::from_millis(250);
-/// The delay between requests of a client that sends faster than it is served. Without it the connection would never
-/// wait, and other connections would be polled only every 10 ms. Yielding does not help, because the two halves of a
-/// connection wake each other.
+/// The delay between requests of a client that sends faster than it is served. Without this delay, the connection's
+/// tasks would always be runnable, and other connections would be polled only every 10 ms. Yielding does not help,
+/// because the two halves of a connection wake each other.
 const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 /// The API key with which a Produce request starts.
 const PRODUCE: [u8; 2] = [0, 0];
@@ -61,7 +61,8 @@ const LENGTH_BYTES: usize = 4;
 struct KafkaCore {
     shard: Rc<Shard>,
     visitor: Option<Rc<Principal>>,
-    /// The brokers as the client sees them. The server's own requests are always forwarded.
+    /// The brokers as the client sees them. The server's own requests need no such view, because they are always
+    /// forwarded.
     view: Option<BrokerView>,
 }
 
@@ -197,8 +198,8 @@ enum ReceiveEndReason {
     Left,
 }
 
-/// Fails when the client has not logged in within the timeout, or its login has ended. This also closes connections
-/// that neither send nor read.
+/// Resolves with an error when the client has not logged in within the timeout, or when its login has ended. This also
+/// closes connections on which the client neither sends nor reads.
 async fn until_unauthenticated(
     shard: &Shard,
     visitor: &Principal,
@@ -209,8 +210,9 @@ async fn until_unauthenticated(
     }
 }
 
-/// Delays a request while its user exceeds a rate quota. Kafka clients expect throttling, and treat most error codes as
-/// failures. Heartbeats are exempt from the byte rate, so a throttled group member keeps its partitions.
+/// Delays a request while its user exceeds a rate quota. The request is delayed rather than rejected, because Kafka
+/// clients expect throttling and treat most error codes as failures. Heartbeats are exempt from the byte rate, so a
+/// throttled group member keeps its partitions.
 async fn throttle(shard: &Shard, visitor: &Principal, request: &[u8]) -> Result<(), String> {
     // Produce, Fetch, ShareFetch
     let cost = if matches!(request, [0, 0 | 1 | 78, ..]) { Cost::Records } else { Cost::Request };
@@ -235,7 +237,7 @@ async fn receive(
     mut requests: KafkaRequestReader,
     answers: Sender<Pending>,
 ) -> Result<ReceiveEndReason, String> {
-    // The number of consecutive requests without records that had another request pipelined after them.
+    // Counts consecutive requests that carry no records and are immediately followed by another pipelined request.
     let mut in_a_row = 0;
     loop {
         let changed = shard.phase_changed();
@@ -286,8 +288,8 @@ async fn send(mut socket: WriteHalf, mut answers: Receiver<Pending>) {
     }
 }
 
-/// Sends a response. Its records are in buffers that other readers need, so the remainder is copied if the client reads
-/// slowly.
+/// Sends a response directly from the buffers that hold its records. Other readers need those buffers, so if the client
+/// reads slowly, the unsent remainder is copied and the buffers are released.
 async fn write(socket: &mut WriteHalf, mut pieces: VecDeque<Bytes>) -> Result<(), IoError> {
     let deadline = time::now() + LENDING_TIME;
     while !pieces.is_empty() {
@@ -309,8 +311,8 @@ async fn write(socket: &mut WriteHalf, mut pieces: VecDeque<Bytes>) -> Result<()
 
 /// Splits the bytes from a client into requests. `buffer[..filled]` holds the received bytes.
 ///
-/// A large request gets its own buffer, which is reused once its records are appended. Allocating and zeroing fresh
-/// pages would cost a sixth of the CPU time for large records.
+/// A large request gets its own buffer, which is reused once the request's records are appended. Without reuse,
+/// allocating and zeroing fresh pages would cost a sixth of the CPU time for large records.
 struct KafkaRequestReader {
     socket: ReadHalf,
     buffer: BytesMut,

@@ -1,5 +1,5 @@
-//! Redis client connections. Each is one task on the core that accepted it, which receives commands, passes them to the
-//! [`RedisConnection`] and sends the replies.
+//! Redis client connections. Each connection is one task on the core that accepted it. The task receives commands,
+//! passes them to the [`RedisConnection`] and sends the replies.
 
 mod topology;
 
@@ -97,8 +97,8 @@ impl Core for RedisCore {
         known.as_ref().map(|(.., space)| Rc::clone(space))
     }
 
-    /// Creates the key-value space for a Redis database. Unless clients use cluster mode, it has one partition, so that
-    /// a command can combine any keys.
+    /// Creates the key-value space for a Redis database. Unless clients use cluster mode, the space has a single
+    /// partition, so that a command can combine any keys.
     fn create(&self, name: &str, database: u16) -> ResponseFuture {
         let mut config = SpaceConfig { database: Some(database), ..SpaceConfig::default() };
         if let DataConfig::MemoryOnly { max_memory } = self.shard.config.data {
@@ -153,8 +153,8 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
         return;
     };
     crate::connection::tls::identify(&stream, &visitor);
-    // Even an idle connection must log in, and is closed when its login ends. The check has its own task, because a
-    // timer is rearmed each time its task is polled.
+    // Even an idle connection must log in, and is closed when its login ends. The check runs in its own task, because a
+    // timer in the connection's task would be rearmed each time that task is polled.
     let watching = Rc::clone(&shard);
     let late = spawn(async move {
         while {
@@ -195,8 +195,8 @@ impl Input {
     }
 }
 
-/// Serves commands until the connection ends, the node stops or `logged_out` resolves. The last two never interrupt a
-/// command, because its reply may hold the only copy of a popped value.
+/// Serves commands until the connection ends, the node stops or `logged_out` resolves. A stop or logout never
+/// interrupts a running command, because the command's reply may hold the only copy of a popped value.
 async fn serve_commands(
     shard: &Shard,
     session: &mut RedisConnection,
@@ -233,7 +233,8 @@ async fn serve_commands(
             let is_blocked = session.is_blocked();
             let ended = async {
                 if is_blocked {
-                    // A stop or logout also cancels the blocked command, so wait for its reply instead.
+                    // While a command is blocked, do not end on a stop or logout. Either event also cancels the
+                    // command, so wait for the command's reply instead.
                     std::future::pending::<()>().await;
                 }
                 select(quiet.as_mut(), logged_out.as_mut()).await;
@@ -243,8 +244,8 @@ async fn serve_commands(
                 Either::Right((Either::Left(_), _)) => needed = 0,
                 Either::Right(_) => {}
             }
-            // Close instead of sending the error. Clients reconnect after a closed connection, but pass an error on to
-            // the application.
+            // During shutdown, close the connection instead of sending an error reply. Clients reconnect after a closed
+            // connection, but pass an error on to the application.
             if shard.phase() >= Phase::Quiet && session.output().starts_with(b"-") {
                 return;
             }

@@ -1,9 +1,10 @@
 //! The append path, which synchronously copies batches from a frame into the partition's write group buffer.
 //!
-//! The cost for a frame of `n` bytes on the owning core: the kernel copies `n` bytes into the receive buffer, with one
-//! system call per full buffer. The log copies the payload once into the write group buffer while verifying it. The
-//! response takes about 90 bytes in a vector that all responses of the group commit share. There is no message, task or
-//! allocation per request or record. On any other core, an append costs one more copy of the payload and two messages.
+//! On the owning core, a frame of `n` bytes has the following costs. The kernel copies `n` bytes into the receive
+//! buffer, with one system call per full buffer. The log copies the payload once into the write group buffer while
+//! verifying it. The response takes about 90 bytes in a vector that all responses of the group commit share. No request
+//! or record needs its own message, task or allocation. On any other core, an append costs one more copy of the payload
+//! and two messages.
 
 use std::rc::Rc;
 
@@ -27,8 +28,8 @@ pub(crate) struct DeferredAppend {
     pub(crate) reason: &'static str,
 }
 
-/// A guard that aborts the process if a partition panics during an append. The partition's state is then unknown, while
-/// acknowledged records are safe on disk.
+/// A guard that aborts the process if a partition panics during an append. After such a panic the partition's state is
+/// unknown, but acknowledged records are safe on disk.
 struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {

@@ -13,8 +13,8 @@ use crate::cluster::restored::{self, ReplicaCount};
 use crate::sequencers::counters::config_of;
 use crate::shard::Shard;
 
-/// The number of entries per page. A response can hold this many of the largest accounts, or of logs with 1,024
-/// unavailable partitions.
+/// The number of entries per page. This many entries fit in one response even in the worst case: accounts of maximum
+/// size, or logs with 1,024 unavailable partitions each.
 const PAGE_ENTRIES: u32 = 16;
 
 /// Returns the page of a catalog section that starts after the given name.

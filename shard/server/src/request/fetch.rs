@@ -1,8 +1,8 @@
 //! The fetch path: waits for records, reserves memory budget for them, reads them, and returns references to their
 //! buffers.
 //!
-//! A fetch that waits at the tail holds no budget, and reserves it only when there are records to read. Records are
-//! sent to the socket directly from the log's buffers. Only small payloads are copied.
+//! A fetch that waits at the tail holds no memory budget. It reserves budget only when there are records to read.
+//! Records are sent to the socket directly from the log's buffers. Only small payloads are copied.
 
 use std::path;
 use std::time::Duration;
@@ -58,13 +58,13 @@ pub(super) async fn read(
     let mut hold = pending.reserve_response_budget(fetch.bytes_max).await?;
     let bytes_max = usize::try_from(hold.bytes()).unwrap_or(usize::MAX);
     let read = partition.fetch(from, bytes_max).await;
-    // Check leadership before the read result. A former leader may lack records that the reader has seen, and would
-    // report them as lost.
+    // Check leadership before examining the read result. A former leader may lack records that the reader has seen, and
+    // would wrongly report them as lost.
     newness::check(pending, owned, fetch.level)?;
     let read = match read {
         Ok(read) => read,
-        // The previous leader may have synced a transaction marker that this leader has not, and therefore exposed more
-        // records.
+        // The reader is ahead of this leader's high watermark. The previous leader may have exposed more records,
+        // because it had synced a transaction marker that this leader has not synced yet.
         Err(ReadError::OutOfRange { high, .. })
             if owned.led_epoch().is_some() && high < from && from <= partition.committed() =>
         {
@@ -90,8 +90,8 @@ pub(super) async fn read_encrypted(
     owned: &OwnedPartition,
     fetch: FetchEncrypted,
 ) -> Outcome {
-    // This request has no read level. A replica that cannot reach a leader serves it, so that the last surviving node
-    // can be backed up.
+    // This request has no read level of its own. A replica that cannot reach a leader serves it from local data, so
+    // that the last surviving node can be backed up.
     let is_cut_off = pending.shard().is_cut_off_from(fetch.log, fetch.partition);
     let level = if is_cut_off { ReadLevel::Eventual } else { ReadLevel::Committed };
     let mut reply = Box::pin(read(pending, owned, Fetch { level, ..fetch.into() })).await?;

@@ -12,8 +12,8 @@ use crate::request::errors::read_error;
 use crate::request::newness;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest};
 
-/// Looks up a key. Reserves budget for the largest possible batch first, and shrinks the reservation once the size is
-/// known.
+/// Looks up a key. First reserves memory budget for the largest possible batch, and then shrinks the reservation once
+/// the batch's size is known.
 pub(super) async fn look_up(
     pending: &PendingRequest,
     owned: &OwnedPartition,

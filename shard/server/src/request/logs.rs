@@ -112,8 +112,8 @@ async fn full_description(
     Err(ErrorReply::new(ErrorCode::DeadlineExceeded, text))
 }
 
-/// Describes a log with its available partitions. In a cluster, waits for a leader election before it omits a
-/// partition.
+/// Describes a log, including only its available partitions. In a cluster, waits for a leader election before it omits
+/// a partition.
 ///
 /// # Errors
 /// Returns [`ErrorCode::DeadlineExceeded`] if a core does not reply.
@@ -148,7 +148,7 @@ async fn collect_partition_infos(
     let mut partitions = partitions.await?.concat();
     if !is_from_node {
         let describe = DescribeLog { name: entry.name.clone() };
-        // An error means that a leader has just failed, and another node is taking over.
+        // Errors are skipped. An error means that a leader has just failed, and another node is taking over.
         let others = shard.query_leaders(std::slice::from_ref(entry), describe.into()).await;
         for answer in others.into_iter().flatten() {
             if let Response::DescribeLog(theirs) = answer {
@@ -159,8 +159,8 @@ async fn collect_partition_infos(
     Ok(partitions)
 }
 
-/// Sorts the reports by partition, and keeps the newest for each. Duplicates come from a leader that does not yet know
-/// that it was replaced.
+/// Sorts the reports by partition, and keeps the newest report for each partition. A duplicate comes from a former
+/// leader that has not yet learned that it was replaced.
 fn newest_of_each(mut reports: Vec<PartitionInfo>) -> Vec<PartitionInfo> {
     reports.sort_by_key(|it| (it.partition, Reverse(it.high)));
     reports.dedup_by_key(|it| it.partition);
@@ -184,7 +184,8 @@ pub(crate) fn describe_local(shard: &Shard, log: LogId) -> Vec<PartitionInfo> {
     owned.map(|owned| PartitionInfo { shard: number, ..owned.info(shard.index) }).collect()
 }
 
-/// Returns the size and growth rate of the named logs, for as many leading names as fit in one response.
+/// Returns the size and growth rate of the named logs. If they do not all fit in one response, covers only the first
+/// names in the list.
 pub(super) async fn measure(
     shard: &Rc<Shard>,
     all: &[String],
@@ -215,7 +216,8 @@ pub(super) async fn measure(
     Ok(Response::MeasureLogs(LogsMeasured { names, partitions }))
 }
 
-/// Returns how many leading names fit in one response, and the ids of the existing logs among them.
+/// Returns how many names from the start of the list fit in one response, and the ids of the logs with those names that
+/// exist.
 fn first_logs(shard: &Shard, names: &[String]) -> (u32, BTreeSet<LogId>) {
     let catalog = shard.catalog.borrow();
     let (mut logs, mut partitions) = (BTreeSet::new(), 0);

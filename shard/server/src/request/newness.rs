@@ -30,7 +30,8 @@ pub(super) async fn wait_for_read_level(
     match level {
         // A verifying consumer would interpret a stale response as a rollback of the log.
         ReadLevel::Committed if is_provable => confirm(pending, owned).await,
-        // A stale committed offset would make a consumer group process records twice, whichever protocol reads it.
+        // Confirm leadership for reads of the offsets log over any protocol, because a stale committed offset would
+        // make a consumer group process records twice.
         ReadLevel::Committed if owned.name() == POSITIONS_LOG => confirm(pending, owned).await,
         ReadLevel::Committed => Ok(()),
         ReadLevel::Linearizable => confirm(pending, owned).await,
@@ -39,8 +40,8 @@ pub(super) async fn wait_for_read_level(
     }
 }
 
-/// Checks that this node may still return the result of a slow read. It may have become a follower in the meantime, and
-/// a follower removes old records before their removal may be visible to readers.
+/// Checks that this node may still return the result of a slow read. The node may have become a follower during the
+/// read. A follower deletes old records earlier than readers are allowed to observe the deletion.
 ///
 /// # Errors
 /// Fails if another node may have newer state.
@@ -71,8 +72,9 @@ pub(crate) async fn confirm(
     }
 }
 
-/// Waits for the records below `after`, which the reader has already seen. A follower also waits for those below
-/// `position`, which the reader may have reached on a replica that was further ahead.
+/// Waits until this replica has committed the records below `after`, which the reader has already seen. A follower also
+/// waits for the records below `position`, because the reader may have reached that offset on a replica that was
+/// further ahead.
 async fn catch_up(
     pending: &PendingRequest,
     owned: &OwnedPartition,

@@ -76,7 +76,8 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
         shards: shards.await?,
         ..NodeSnapshot::default()
     };
-    // This warning is not among the snapshot's problems, because those make the node fail its readiness check.
+    // The exposure warning is kept out of the snapshot's problems, because any such problem makes the node fail its
+    // readiness check.
     let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
     let exposure =
         shard.config.exposure_warning(has_accounts, shard.certificates.current().is_some());
@@ -95,10 +96,12 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     Ok(Response::Health(NodeHealth { problems, gauges: gauges(&snapshot.shards) }))
 }
 
-/// The name of the gauge for the id high-water mark: a Unix time in milliseconds that no id of the node has reached.
+/// The name of the gauge for the id high-water mark: a Unix time in milliseconds that is later than the timestamp in
+/// every id that the node has issued.
 pub(crate) const IDS_MARK: &str = "ids_high_water_unix_ms";
 
-/// Returns node metrics for which `NodeStats` has no field. A released gauge name must keep its meaning.
+/// Returns node metrics for which `NodeStats` has no field. Once a gauge name has been released, its meaning must not
+/// change.
 fn gauges(shards: &[ShardSnapshot]) -> Vec<Gauge> {
     let sum = |name: &str, of: fn(&ShardSnapshot) -> u64| Gauge {
         name: name.to_owned(),

@@ -29,8 +29,9 @@ const OPENING_POLL: Duration = Duration::from_millis(1);
 /// The time that a request waits for the tree to open. After that, the client may retry.
 const OPENING_WAIT: Duration = Duration::from_secs(5);
 
-/// The maximum age of a returned checkpoint. An older one is replaced, so that a reader can distinguish an idle log
-/// from one whose end is withheld. This costs two syncs and a signature, at most once per interval.
+/// The maximum age of a returned signed checkpoint. An older checkpoint is replaced with a fresh one, so that a reader
+/// can distinguish an idle log from a log whose newest records are being withheld. This costs two syncs and a
+/// signature, at most once per interval.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(30);
 /// The time that a request waits for a refreshed checkpoint. After that, it returns the existing one.
 const CHECKPOINT_REFRESH_WAIT: Duration = Duration::from_secs(1);
@@ -38,8 +39,8 @@ const CHECKPOINT_REFRESH_WAIT: Duration = Duration::from_secs(1);
 /// The time that a leader's request waits for the replica to store a checkpoint. After that, the leader retries.
 const CHECKPOINT_STORE_WAIT: Duration = Duration::from_millis(250);
 
-/// Waits until the Merkle tree is open and a new leader has resumed it. Reporting "no checkpoint" earlier would be
-/// false, and would raise an alarm in a client that has already seen one.
+/// Waits until the Merkle tree is open and, on a new leader, until the leader has resumed the tree. A "no checkpoint"
+/// response before that would be false, and would raise an alarm in a client that has already seen a checkpoint.
 async fn wait_for_open_tree(owned: &OwnedPartition) -> Result<Partition, ErrorReply> {
     let deadline = time::now() + OPENING_WAIT;
     loop {
@@ -56,8 +57,8 @@ async fn wait_for_open_tree(owned: &OwnedPartition) -> Result<Partition, ErrorRe
     }
 }
 
-/// Returns the proof, or its error. Before reporting that the tree does not cover the request, confirms that this node
-/// still leads.
+/// Returns the proof, or its error. If the error is that the Merkle tree does not cover the request, first confirms
+/// that this node is still the leader.
 async fn proven<T>(
     pending: &PendingRequest,
     owned: &OwnedPartition,
@@ -77,7 +78,7 @@ pub(super) async fn checkpoint(
     let partition = wait_for_open_tree(owned).await?;
     // Clients would interpret a stale checkpoint as a rollback of the log.
     confirm(pending, owned).await?;
-    // On timeout, return the existing checkpoint. A client that needs a newer one reports that itself.
+    // On timeout, return the existing checkpoint. If it is too old for the client, the client reports that itself.
     time::timeout(CHECKPOINT_REFRESH_WAIT, partition.refresh_checkpoint(CHECKPOINT_AGE_MAX))
         .await
         .ok();

@@ -102,8 +102,8 @@ pub(super) async fn follow(
     Ok(Response::FollowLeader(position_of(position)))
 }
 
-/// Fetches from the leader the producer sessions whose records were removed before this replica's start offset. Those
-/// producers may continue, or retry their last batch.
+/// Fetches from the leader the producer sessions whose records lie before this replica's start offset and were removed.
+/// The replica needs these sessions, because their producers may continue or retry their last batch.
 async fn get_sessions(
     shard: &Shard,
     owned: &OwnedPartition,
@@ -143,15 +143,15 @@ pub(crate) const fn read_replica_request(
     ReadReplica { log, partition, part, from, until, bytes_max }
 }
 
-/// Reads committed data from another replica. Returns the offset after the data, and the data, or `None` if it is
-/// unavailable now.
+/// Reads committed data from another replica. Returns the next offset to read, together with the data. Returns `None`
+/// if the data is currently unavailable.
 pub(crate) async fn read_remote_replica(
     shard: &Shard,
     node: NodeId,
     request: ReadReplica,
 ) -> Option<(Offset, Bytes)> {
     let links = shard.links.as_ref()?;
-    // Errors are ignored, because another replica may have the data, or this one may have it later.
+    // Errors are ignored, because a different replica may have the data, or the queried replica may have it later.
     let LinkReply { response, payload } =
         links.call(node, request.into(), Vec::new()).await.ok()?;
     match response {

@@ -11,8 +11,8 @@ use crate::partitions::OwnedPartition;
 use crate::service::busy;
 use crate::shard::Shard;
 
-/// Removes the records before an offset. A replicated partition responds once enough replicas have removed them that no
-/// later leader can expose them again.
+/// Removes the records before an offset. For a replicated partition, the response is delayed until enough replicas have
+/// removed the records, so that no later leader can expose them again.
 pub(super) async fn truncate(
     shard: &Shard,
     owned: &OwnedPartition,

@@ -2,12 +2,12 @@
 //!
 //! The Ankh ring assigns each counter to a core by its name. Each counter has its own directory under `<data>/obelisk`,
 //! so a restart with a different number of cores only changes ownership. Startup reads the names but opens nothing. A
-//! counter costs an open file and a task only while it is in use, and the least recently used one is closed to make
-//! room. Closing a counter returns the rest of its reservation, as a shutdown does. Its last issued value stays in
-//! memory until the process ends, for the modes that do not store it on disk.
+//! counter costs an open file and a task only while it is open, and the least recently used counter is closed to make
+//! room for another. Closing a counter releases the unused part of its reservation, as a shutdown does. The last issued
+//! value of a closed counter stays in memory until the process ends, because some modes do not store it on disk.
 //!
-//! A request to an open counter that has reserved numbers is served synchronously ([`Shard::take_now`]). Any other
-//! request gets a task.
+//! If a counter is open and has reserved numbers left, a request to it is served synchronously ([`Shard::take_now`]).
+//! Any other request runs in its own task.
 //!
 //! In a cluster, the leader of the global Raft group issues all numbers, and reservations are committed through Raft
 //! instead of being written to files. See [`agreed`].
@@ -88,8 +88,8 @@ enum CounterOpenMode {
     Create(Mode),
     /// Opening fails unless the target already exists.
     Existing,
-    /// Opens the counter in whatever state it is, and continues above this value. The operator guarantees that the
-    /// value is safe.
+    /// Opens the counter regardless of its state, and makes it continue above this value. The operator guarantees that
+    /// the value is safe.
     Raise(u64),
 }
 
@@ -276,8 +276,8 @@ impl Shard {
         }
     }
 
-    /// Returns one page of this core's counters, sorted by name. An extra entry beyond the limit indicates that more
-    /// exist.
+    /// Returns one page of this core's counters, sorted by name. If more counters follow, the page has one entry more
+    /// than the limit.
     ///
     /// # Errors
     /// Fails if another node of the cluster issues the numbers.
@@ -427,8 +427,8 @@ impl Shard {
     }
 }
 
-/// Advances a newly opened counter to `dealt`, its value when this process last closed it, if its file has a lower
-/// value. In every mode, numbers can therefore repeat only after the process has ended.
+/// If a newly opened counter's file has a value below `dealt`, advances the counter to `dealt`, which is its value when
+/// this process last closed it. As a result, no mode repeats a number while the process runs.
 async fn resume(name: &str, counter: Counter, dealt: u64) -> Result<Counter, ErrorReply> {
     if counter.stat().next < dealt {
         counter.raise(dealt).await.map_err(|error| counter_error(name, &error))?;

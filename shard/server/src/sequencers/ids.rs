@@ -1,12 +1,12 @@
 //! The id generator of a core, which issues ids for appended records and for clients of the id service.
 //!
-//! Each core has its own `Mint` for its share of the node's slots, so issuing an id needs no message. Records get their
-//! ids synchronously during the append. If no ids are available for a moment, the append and its connection wait as
-//! they do when buffers are full.
+//! Each core has its own `Mint` (id generator) for its share of the node's id slots, so issuing an id needs no message
+//! between cores. Records get their ids synchronously during the append. If ids are briefly unavailable, the append and
+//! its connection wait as they do when buffers are full.
 //!
-//! If the mint cannot be opened, because its high-water mark cannot be trusted or the clock was never set, the node
-//! still serves reads and reports the problem to all other clients. A request for ids retries the open, at most once
-//! per second.
+//! The mint cannot be opened if its high-water mark cannot be trusted or the clock was never set. The node then still
+//! serves reads, and reports the problem to clients that need ids. A request for ids makes the core try to open the
+//! mint again, at most once per second.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -48,7 +48,8 @@ pub(crate) struct Ids {
     is_lasting: Cell<bool>,
     /// The time of the last attempt to open the mint, while it is not open.
     tried: Cell<Monotonic>,
-    /// Whether a task is waiting for the high-water mark to be synced, or for the clock to catch up with the slots.
+    /// Whether a task is waiting for the high-water mark to be synced, or for the clock to catch up with the timestamps
+    /// of the id slots.
     is_watched: Cell<bool>,
 }
 
@@ -169,7 +170,8 @@ impl Shard {
         Ok(AppendIdSource { shard: self, mint: self.mint()?, refusal: None })
     }
 
-    /// Issues ids to a client, or fails, without waiting. Returns `None` if the request must wait for the disk.
+    /// Issues ids to a client or returns an error, without waiting in either case. Returns `None` if the request must
+    /// wait for the disk.
     pub(crate) fn issue_ids_now(
         self: &Rc<Self>,
         deal: DealIds,
@@ -226,7 +228,8 @@ impl Shard {
     }
 }
 
-/// Returns the remedy for a mint that cannot be opened, if its error lacks one. No command can raise a high-water mark.
+/// Returns the remedy to append to the error of a mint that cannot be opened, if the error does not include one. The
+/// remedy is manual, because no command can raise an id high-water mark.
 fn mint_error_remedy(error: &OpenError) -> &'static str {
     match error {
         OpenError::Mark(ObeliskError::CameBackShorter { .. } | ObeliskError::Unattested { .. }) => {

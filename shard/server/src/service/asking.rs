@@ -102,8 +102,8 @@ impl Future for ResponseFuture {
 
 impl Drop for ResponseFuture {
     fn drop(&mut self) {
-        // Tasks that wait on this request wake only after the drop has completed, and then see that the receiver is
-        // closed.
+        // Notifying first is safe: the woken tasks run only after this drop has completed, so they see that the
+        // receiver is closed.
         self.asking.gave_up.notify_all();
     }
 }

@@ -43,8 +43,9 @@ impl Shard {
         }
     }
 
-    /// Routes a client request that depends on leaders, if this node cannot know them. Without a proxy the request is
-    /// rejected immediately, so that the client has time to try another node.
+    /// Routes a client request that needs a leader while this node is on standby or has no quorum, and so cannot know
+    /// the current leaders. If there is no proxy node, the request is rejected immediately, so that the client has time
+    /// to try another node.
     pub(super) fn route_when_isolated(&self, request: &Request) -> Option<RequestRoute> {
         let directory = self.directory.as_ref()?;
         let (is_standby, view) = (directory.is_standby(), directory.view());
@@ -77,8 +78,8 @@ impl Shard {
     pub(super) fn node_for(&self, request: &Request, is_from_node: bool) -> Option<RequestRoute> {
         let directory = self.directory.as_ref()?;
         let is_agreed = match request {
-            // The leader trusts a forwarded join as coming from a member, which needs no token. So a join from a
-            // non-member without the token must be rejected here.
+            // The leader assumes that a forwarded join comes from a member, and does not check its token. A join from a
+            // non-member without a valid token must therefore be rejected here instead of being forwarded.
             Request::JoinCluster(join) => is_from_node || join.knows(directory.members().token()),
             Request::ExportCatalog(_) => self.cluster()?.has_live_quorum(),
             _ => is_change(request) || self.needs_current_catalog(request),
@@ -93,8 +94,8 @@ impl Shard {
         None
     }
 
-    /// Returns whether a request concerns logs that this node may not know yet because it lags. The leader has the
-    /// current catalog.
+    /// Returns whether a request concerns logs that may be missing from this node's catalog because the node lags. Only
+    /// the cluster leader is certain to have the current catalog.
     pub(super) fn needs_current_catalog(&self, request: &Request) -> bool {
         let catalog = self.catalog.borrow();
         let is_unknown = |name: &String| catalog.by_name(name).is_none();

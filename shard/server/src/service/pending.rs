@@ -1,7 +1,7 @@
 //! A request that awaits its response, and the caller that receives the response.
 //!
-//! Every request gets exactly one response. If it is dropped without one, because its task panicked, it responds with
-//! an internal error. Responding releases the credit and the bytes that the request held.
+//! Every request gets exactly one response. If a request is dropped without a response because its task panicked, the
+//! caller receives an internal error. Responding releases the credit and the memory budget that the request held.
 
 use std::cell::Cell;
 use std::fmt;
@@ -247,9 +247,9 @@ impl PendingRequest {
         self.hold.is_some()
     }
 
-    /// Reserves capacity for a response with at most `wanted` bytes of records. It reserves at the caller first, so
-    /// that a caller that does not read its responses blocks only itself. It then reserves from the core, where one
-    /// response gets only a fraction of the free budget.
+    /// Reserves capacity for a response with at most `wanted` bytes of records. First reserves capacity at the
+    /// caller, so that a caller that does not read its responses blocks only itself. Then reserves from the core's
+    /// budget, where one response gets only a fraction of the free bytes.
     ///
     /// # Errors
     /// Fails if the core's budget stays exhausted for too long, or the caller has disconnected.
@@ -286,8 +286,8 @@ impl PendingRequest {
         }
     }
 
-    /// Reserves capacity for another core's response, whose records will be buffered here for the caller. Returns the
-    /// granted bytes.
+    /// Reserves capacity for a response that another core produces, because its records will be buffered on this core
+    /// until the caller reads them. Returns the granted bytes.
     ///
     /// # Errors
     /// Fails in the same cases as [`PendingRequest::reserve_response_budget`].

@@ -1,9 +1,9 @@
 //! The Service for threads that are not cores. Each request goes to the core that owns its target, and the response
 //! returns through a oneshot channel.
 //!
-//! A core cannot apply backpressure to a thread, and a thread cannot wake a core's task. So two shared counters limit
-//! the requests and the append bytes that all threads have in flight, and further requests fail with `Busy`. A thread
-//! that cancels a request sends a message, which ends the wait on the core.
+//! A core cannot apply backpressure to a thread, so two shared counters limit the requests and the append bytes that
+//! all threads have in flight. Requests beyond these limits fail with `Busy`. A thread cannot wake a core's task
+//! either, so to cancel a request it sends a message, which ends the wait on the core.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -147,8 +147,8 @@ impl Drop for SentThreadRequest {
     fn drop(&mut self) {
         if !self.receiver.is_terminated() {
             self.receiver.close();
-            // Posting fails if the core has ended or its queue is full. In the second case, its watchdog detects the
-            // cancellation.
+            // Posting fails if the core has ended or its queue is full. If the queue is full, the core's watchdog
+            // detects the cancellation instead.
             self.cores.post(self.owner, Message::GaveUp(self.number)).ok();
         }
     }

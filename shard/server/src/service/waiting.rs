@@ -1,7 +1,8 @@
 //! Queues for appends to partitions that currently have no leader.
 //!
 //! A node failure can leave a thousand partitions without a leader, while a client also has records for other
-//! partitions. So these appends wait here instead of blocking their connection, in arrival order for each partition.
+//! partitions. Appends to leaderless partitions therefore wait here, in arrival order for each partition, instead of
+//! blocking their connection.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -17,8 +18,8 @@ use crate::partitions::OwnedPartition;
 use crate::request::append::DeferredAppend;
 use crate::shard::{Phase, Shard};
 
-/// The number of rechecks without a notification within `LEADER_WAIT`. A node may have learned of a leader by another
-/// path.
+/// The number of times within `LEADER_WAIT` that the queue checks for a leader without having been notified. Polling is
+/// needed because a node may learn of a leader in a way that sends no notification.
 const LEADER_RECHECK_COUNT: u32 = 10;
 
 /// The queue of appends that wait for a partition's leader.
@@ -47,7 +48,8 @@ impl LeaderWaitQueue {
     }
 }
 
-/// Returns the partition on whose queue an append must wait, if it has no leader or earlier appends are still queued.
+/// If an append must wait, returns the partition in whose queue it waits. An append must wait if the partition has no
+/// leader, or if earlier appends are still queued.
 pub(super) fn queue(
     shard: &Shard,
     append: &Append,
@@ -64,7 +66,8 @@ pub(super) fn queue(
     }
 }
 
-/// Queues an append. Half of the core's in-flight budget stays reserved for partitions that have a leader.
+/// Queues an append, unless less than half of the core's in-flight budget is free. That half stays reserved for
+/// partitions that have a leader.
 pub(super) fn wait(
     mut pending: PendingRequest,
     owned: &Rc<OwnedPartition>,

@@ -1,7 +1,8 @@
 //! The operations in flight on a core that complete asynchronously: appends, and requests forwarded to another core.
 //!
-//! An append's ticket is the key of its entry, so the log returns only a number and knows nothing about connections.
-//! Slots are reused, so in steady state an append allocates nothing here.
+//! The ticket of an append is the key of its entry in this table. The log therefore reports a completion with just that
+//! number, and needs no knowledge of connections. Table slots are reused, so in steady state an append allocates
+//! nothing here.
 
 use std::rc::{Rc, Weak};
 
@@ -68,7 +69,7 @@ impl Completions for ShardCompletions {
     }
 
     fn unwritten(&self) -> Budget {
-        // If the shard is gone, the core is ending, and so is the partition.
+        // If the `Shard` was dropped, the core is shutting down, and the partition is about to close.
         self.shard.upgrade().map_or_else(|| Budget::new(0), |shard| shard.unwritten.clone())
     }
 
@@ -83,9 +84,9 @@ impl Completions for ShardCompletions {
         }
     }
 
-    /// Returns whether the core's buffers exceed its budget. Each tail gets a share of the budget, but never less than
-    /// one write group, so a thousand active partitions together need more than the budget. The limit is the memory
-    /// allocated at startup plus the bytes that wait to be written.
+    /// Returns whether the core's buffers exceed its memory budget, which is the buffer pool allocated at startup plus
+    /// the bytes that wait to be written. This can happen because each tail cache gets a share of the budget, but never
+    /// less than one write group. A thousand active partitions together therefore need more than the budget.
     fn is_short(&self) -> bool {
         let shard = self.shard.upgrade();
         shard.is_some_and(|shard| {

@@ -1,7 +1,7 @@
 //! The task that receives messages from other cores and threads.
 //!
-//! The task never waits for a handler. A handler that must wait gets its own task, so that the lanes always drain and
-//! two cores cannot deadlock.
+//! The inbox task never waits for a handler. A handler that must wait gets its own task, so that the lanes always drain
+//! and two cores cannot deadlock.
 
 use std::rc::Rc;
 
@@ -45,8 +45,8 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
                 let answer = Box::new(handle_shard_request(&shard, *question).await);
                 shard.post(from, Message::Answer { call, answer });
             });
-            // Poll the handler once here, so that updates take effect in lane order. An earlier leader must not replace
-            // a later one.
+            // Poll the handler once before spawning it, so that updates take effect in lane order. For example, an
+            // older leader update must not overwrite a newer one.
             if (&mut answering).now_or_never().is_none() {
                 spawn(answering).detach(); // Ends with the response, or with the core.
             }

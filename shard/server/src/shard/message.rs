@@ -1,9 +1,9 @@
 //! The messages between cores: a closed set of owned values that travel over the lanes of the runtime's mesh.
 //!
 //! A request that arrives on the wrong core travels as [`Message::Forward`], and its result returns as
-//! [`Message::ForwardedReply`]. All other calls are a [`ShardRequest`] from one core to another, and an [`ShardResponse`] with the same
-//! call number. A lane preserves order, so the forwarded appends of a connection arrive in the order in which they were
-//! sent.
+//! [`Message::ForwardedReply`]. Every other call consists of a [`ShardRequest`] from one core to another and a
+//! [`ShardResponse`] with the same call number. A lane preserves order, so the forwarded appends of a connection arrive
+//! in the order in which they were sent.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -129,15 +129,16 @@ pub(crate) enum ShardRequest {
     Issuer(Option<NodeId>),
     /// Asks shard 0 whether this node issues counter numbers.
     Lead {
-        /// The last term in which this node was the issuer, and whose counters the sender has loaded.
+        /// The last Raft term in which this node issued counter numbers. The sender has already loaded the counters for
+        /// that term.
         known: u64,
     },
     /// Asks shard 0 for the committed reservation of the named counter.
     Reserved(String),
     /// Asks shard 0 to commit a counter change through Raft.
     ChangeCounters(CounterChange),
-    /// Reports to shard 0 that a core's partitions have started rejecting appends, with the cause, or have stopped
-    /// (`None`).
+    /// Reports to shard 0 that a core's partitions have started rejecting appends, and why. `None` means that they
+    /// accept appends again.
     Starved(usize, Option<StorageFault>),
     /// Requests the state of the receiver's partitions of a log.
     Describe(LogId),
@@ -151,7 +152,7 @@ pub(crate) enum ShardRequest {
     Stats,
     /// Requests a full snapshot of the core's metrics and state.
     Snapshot,
-    /// Requests one page of the core's counters, with an extra entry if more exist.
+    /// Requests one page of the core's counters. If more counters follow, the page has one entry more than the limit.
     Counters(ListCounters),
     /// Tells the core to stop accepting connections and reading requests. It still executes forwarded requests.
     Quiesce,
@@ -221,8 +222,8 @@ pub(crate) enum ShardResponse {
     Snapshot(Box<ShardSnapshot>),
     /// The response to [`ShardRequest::Counters`], sorted by name.
     Counters(Result<Vec<CounterInfo>, ErrorReply>),
-    /// The response to [`ShardRequest::LeaderLease`]: the leader lease, and all counter names if the sender has not loaded them
-    /// for this term.
+    /// The response to `ShardRequest::Lead`: the leader lease, and all counter names if the requesting core has not
+    /// loaded them for this term.
     Lead(Result<(LeaderLease, Vec<String>), ErrorReply>),
     /// The response to [`ShardRequest::CounterReservation`].
     Reserved(Option<CounterReservation>),

@@ -1,9 +1,9 @@
 //! The handling of blocking commands on the core that has the client's connection.
 //!
 //! The partition's owner pops an element for a blocked command without knowing whether the client is still connected
-//! and logged in. This core knows, and cancels the wait as soon as that changes. If a pop wins the race, its reply is
-//! always delivered. A node that loses power or its network cannot cancel, so a wait on another node has a lease that
-//! this core renews.
+//! and logged in. The core with the connection does know, and cancels the wait as soon as the client disconnects or its
+//! login ends. If a pop happens before the cancellation arrives, its reply is always delivered. A node that loses power
+//! or its network cannot send a cancellation, so a wait on another node has a lease, which this core renews.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -22,10 +22,12 @@ use crate::service::asking::submit_request;
 use crate::service::{CoreReply, PendingRequest, busy};
 use crate::shard::Phase;
 
-/// The interval at which a cancellation is repeated, because it may overtake a command that waits for a leader.
+/// The interval at which a cancellation is repeated. A single one is not enough, because it may overtake a command that
+/// is still waiting for a leader.
 const CANCEL_RETRY: Duration = Duration::from_millis(100);
 
-/// The time before the first renewal, which starts the lease. Most pops on a busy queue have ended by then.
+/// The delay before a blocked command's first lease renewal, which also starts the lease. On a busy queue, most pops
+/// complete before then.
 const FIRST_RENEWAL: Duration = Duration::from_millis(50);
 
 /// Executes an authorized blocking command, for as long as its client is connected and allowed to receive the reply.

@@ -65,8 +65,8 @@ fn check(shard: &Shard, table: &Table) -> KeeperResult {
     }
 }
 
-/// Appends changes one batch at a time, so that no batch is in the log without its predecessors. Changes made in the
-/// meantime form the next batch.
+/// Appends changes one batch at a time, so that no batch is in the log without its predecessors. Changes made while a
+/// batch is being appended form the next batch.
 async fn append(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
     loop {
         let news = table.changed.listen();
@@ -80,7 +80,8 @@ async fn append(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
         };
         if let Err(error) = append_batch(shard, table, &changes).await? {
             tracing::warn!(space = table.owned.name(), %error, "changes were not appended");
-            // An in-memory table is the only copy of its data, so it is kept. A durable table is reloaded.
+            // Keep an in-memory table, because it is the only copy of its data. A durable table is reloaded from the
+            // log.
             if table.is_lasting() {
                 return Err(ErrorReply::new(ErrorCode::StorageFailed, error.message));
             }
@@ -112,16 +113,17 @@ async fn append_batch(
     }
 }
 
-/// Waits until everything that earlier tables have appended is readable or aborted. Returns the end offset of those
-/// records.
+/// Waits until all records that earlier tables of this partition have appended are readable or aborted. Returns the end
+/// offset of those records.
 async fn recover(shard: &Rc<Shard>, table: &Table) -> KeeperResult<Offset> {
     let stored = table.owned.partition()?;
     let end = stored.watermarks().end;
     while stored.watermarks().high < end {
         check(shard, table)?;
         if stored.committed() >= end {
-            // A transaction is blocking readers. The log knows whether it is open once its batches are synced. If its
-            // commit marker is already in the log, the abort marker after it has no effect.
+            // A transaction is blocking readers. Sync first, because the log can report whether the transaction is open
+            // only once its batches are synced. If its commit marker is already in the log, the abort marker appended
+            // after it has no effect.
             stored.flush(Durability::Synced).await.map_err(load_error)?;
             for session in stored.open_transactions(Timestamp::MAX) {
                 let abort = Changes::marker(session, Outcome::Aborted, shard.wall());
@@ -239,7 +241,7 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
     Ok(())
 }
 
-/// Resolves when a table that is loading can execute these commands. Returns whether it had to wait.
+/// Resolves when the table has loaded enough data to execute these commands. Returns whether the call had to wait.
 pub(super) async fn until_settled(
     shard: &Rc<Shard>,
     table: &Table,

@@ -1,5 +1,5 @@
-//! Counts the allocations of a running server. An append must cost a constant number of them, regardless of its
-//! records.
+//! Counts the allocations of a running server. An append must cost a constant number of allocations, regardless of how
+//! many records it has.
 //!
 //! This is a separate binary because the allocator is global to a process. It runs one test at a time, and its client
 //! does not allocate during a measurement, so only the server's allocations are counted.
@@ -19,9 +19,9 @@ use pyralog_shard::ServerConfig;
 use pyralog_wire::LogConfig;
 use support::{Peer, append, batch, durable_config, memory_config, start};
 
-/// The allowed allocations per append in steady state, when each append is its own write group. The executor allocates
-/// for its sources and timers, and the server's code not at all. Measured: 24 to 28 on an idle host, and 33 on a busy
-/// one, where timers fire more often per append.
+/// The allowed number of allocations per append in steady state, when each append is its own write group. Only the
+/// executor allocates, for its I/O sources and timers; the server's code does not. Measured: 24 to 28 on an idle host,
+/// and 33 on a busy host, where timers fire more often per append.
 const PER_APPEND_MAX: f64 = 64.0;
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
@@ -74,7 +74,8 @@ fn allocations_per_append(peer: &mut Peer, log: pyralog_log::ids::LogId, records
     let mut probe = vec![0; 4096];
     peer.socket.write_all(&frame).unwrap();
     let len = loop {
-        // A read with a timeout is not restarted after a signal, and the executor's threads cause signals.
+        // Retry on `Interrupted`: the executor's threads cause signals, and the kernel does not restart an interrupted
+        // read that has a timeout.
         match peer.socket.read(&mut probe) {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             outcome => break outcome.unwrap(),
@@ -96,8 +97,8 @@ fn allocations_per_append(peer: &mut Peer, log: pyralog_log::ids::LogId, records
 fn an_append_allocates_a_small_constant_whatever_its_records_are() {
     let data = tempfile::tempdir().unwrap();
     for config in [memory_config(1), durable_config(1, data.path())] {
-        // The executor allocates each time it polls for work. With spinning that happens every microsecond, which would
-        // swamp the per-append count.
+        // Disable spinning. The executor allocates each time it polls for work, and a spinning executor polls every
+        // microsecond, which would swamp the per-append count.
         let server = start(ServerConfig { spin: Duration::ZERO, ..config });
         let mut peer = Peer::connect(&server);
         let config = LogConfig { segment_bytes: 256 << 20, ..LogConfig::default() };
@@ -108,7 +109,8 @@ fn an_append_allocates_a_small_constant_whatever_its_records_are() {
         );
         println!("allocations per append: {few:.2} with 10 records, {many:.2} with 1000");
         assert!(many <= PER_APPEND_MAX, "{many} allocations per append of 1000 records");
-        // One allocation per record would add 990. A busy host adds a few, because its timers fire more often.
+        // One allocation per record would add 990 allocations. A busy host adds only a few, because its timers fire
+        // more often.
         assert!(many <= few + 50.0, "{few} with 10 records, {many} with 1000");
         server.shutdown().unwrap();
     }

@@ -16,7 +16,7 @@ fn log_in(server: &Server) -> Option<Client> {
         ClientConfig::default(),
         security,
     );
-    // A node that does not know Ann's account yet admits her as an anonymous client.
+    // Check the account name, because a node that has not received Ann's account yet admits her as an anonymous client.
     client.ok().filter(|client| client.rights().is_ok_and(|rights| rights.account == "ann"))
 }
 

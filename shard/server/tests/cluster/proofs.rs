@@ -115,7 +115,8 @@ fn a_log_from_before_the_cluster_keeps_its_tree_and_key() {
     let mut servers = three(folder.path());
     let last = client(&servers[2]);
     last.set_replicas(LOG, 3, 0).unwrap();
-    // A majority of replicas stores the checkpoint, including the tree nodes of records that they never had.
+    // Wait until a majority of replicas stores the signed checkpoint, together with the Merkle tree nodes of records
+    // that those replicas never had.
     until(|| (covered(&last, 30).epoch > before.epoch).then_some(()));
     servers.remove(0).shutdown().unwrap();
     produce(&last, 30..33);

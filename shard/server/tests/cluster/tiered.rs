@@ -115,7 +115,8 @@ fn a_node_without_the_object_store_leads_no_tiered_log_while_another_can() {
     let node = |server| client(server).describe_cluster().unwrap().node;
     let (blind_node, last) = (node(&blind), node(&servers[1]));
     until(|| (!leaders()?.contains(&blind_node)).then_some(()));
-    // The node without an object store would be next in line to lead half of the partitions.
+    // Stop the first node. The node without an object store would normally be next in line to lead half of the
+    // partitions.
     servers.remove(0).shutdown().unwrap();
     // On a busy host, the last node may be considered dead for a short time.
     until(|| leaders().filter(|leaders| *leaders == [last].into()));

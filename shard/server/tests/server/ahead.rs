@@ -1,5 +1,5 @@
-//! Tests read-ahead for sequential readers: it takes place, does not change the results, and releases its memory
-//! afterwards.
+//! Tests that read-ahead happens for sequential readers, that it does not change the results, and that it releases its
+//! memory afterwards.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,7 +13,7 @@ use pyralog_wire::{LogConfig, Response};
 use crate::admin::get;
 use crate::support::*;
 
-/// The number of records, of 200 KB each. None is in a tail cache, because the server is restarted.
+/// The number of records, of 200 KB each. The test restarts the server, so none of them is in a tail cache.
 const RECORDS: u8 = 64;
 const RECORD_BYTES: usize = 200_000;
 

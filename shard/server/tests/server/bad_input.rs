@@ -267,7 +267,7 @@ fn one_connection_too_many_is_told_so_and_the_others_go_on() {
     assert_eq!(closing_error(&mut third).code(), Some(ErrorCode::TooManyConnections));
     first.ping();
     drop(second);
-    // A connection slot is free once the server has noticed that the second connection closed.
+    // A connection slot becomes free only once the server has noticed that the second connection closed.
     let free = (0..1000).find_map(|_| {
         let mut peer = Peer::dial(server.addresses().listen);
         peer.send(hello(), &[]);

@@ -229,7 +229,8 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
         "an admin may do everything"
     );
 
-    // A request that several independent grants allow is listed in the first matching row, and is marked.
+    // If any of several independent grants allows a request, list the request only in the first matching row, and mark
+    // it with an asterisk.
     let (mut table, mut told) =
         ("| it takes | native requests | HTTP |\n|---|---|---|\n".to_owned(), BTreeMap::new());
     for (index, (takes, passed)) in rows.iter().enumerate() {
@@ -261,7 +262,8 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
 #[test]
 fn no_grants_on_other_names_tell_a_log_that_exists_from_one_that_does_not() {
     let server = start(memory_config(2));
-    // These are the broadest grants on other names, so no other combination can reveal more.
+    // These are the broadest possible grants on other names, so no other combination of grants can reveal more about a
+    // log.
     let all = ["log", "group", "counter", "transaction", "schema"]
         .map(|scope| format!("admin:{scope}:other*"));
     let ann = enable_accounts(

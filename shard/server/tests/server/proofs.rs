@@ -1,5 +1,5 @@
-//! Tests checkpoints and proofs on a complete server. The tree that a client computes from fetched batches must match
-//! the published and signed one.
+//! Tests checkpoints and proofs on a complete server. The Merkle tree that a client computes from fetched batches must
+//! match the tree that the server published and signed.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Tests that a deleted log's objects are removed from the object store, whenever they were uploaded.
+//! Tests that a deleted log's objects are removed from the object store, no matter when they were uploaded.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -38,7 +38,8 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Polls until the files in the object store satisfy `is_right`. A request to the server paces each iteration.
+/// Polls until the files in the object store satisfy `is_right`. Each iteration sends a request to the server instead
+/// of sleeping.
 fn wait_for(peer: &mut Peer, store: &Path, is_right: impl Fn(&[PathBuf]) -> bool) {
     let most = time::unix_us() + WAIT_US;
     while !is_right(&files_below(store)) {
@@ -68,7 +69,8 @@ fn an_object_that_comes_after_its_log_was_deleted_goes_as_well() {
     let late = files_below(store.path())[0].clone();
     peer.ask(DeleteLog { name: "gone".into() }, &[]).unwrap();
     wait_for(&mut peer, store.path(), <[PathBuf]>::is_empty);
-    // Let some cleanup rounds find nothing, and then complete an upload that was in flight all along.
+    // Wait for some cleanup rounds that find nothing. Then simulate the completion of an upload that was in flight the
+    // whole time.
     for _ in 0..2000 {
         peer.describe("kept").unwrap();
     }

@@ -49,7 +49,8 @@ impl CoreHost {
     }
 }
 
-// A panic ends its task and fails the run, so no broken state is observed.
+// These types are unwind safe because a panic ends its task and fails the simulation run, so no code observes broken
+// state.
 impl UnwindSafe for CoreHost {}
 impl RefUnwindSafe for CoreHost {}
 

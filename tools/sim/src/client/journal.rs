@@ -45,8 +45,8 @@ pub(super) struct Journal {
     records: RefCell<BTreeMap<RecordId, (u64, u64)>>,
     /// The appends, by number.
     appends: RefCell<BTreeMap<u64, SentAppend>>,
-    /// The partitions in which records generated during fault injection have failed. Their producers fail later records
-    /// without sending them.
+    /// The partitions in which a record that was generated during fault injection has failed. The producer then fails
+    /// later records for that partition without sending them.
     lost: RefCell<BTreeSet<LogPartition>>,
     /// For each partition, the offset at which its last fetch response was corrupt.
     damaged: RefCell<BTreeMap<LogPartition, Offset>>,
@@ -345,8 +345,8 @@ impl Journal {
         }
     }
 
-    /// Records that the application was told that this record failed. `made` is the history position at which the
-    /// record was generated.
+    /// Adds to the history that the client reported this record as failed to the application. `made` is the history
+    /// position at which the record was generated.
     pub(super) fn record_failed_delivery(
         &self,
         record: RecordId,
@@ -360,8 +360,8 @@ impl Journal {
             let mut stops = since.filter(|(_, event)| event.kind == Kind::FaultsStopped);
             stops.next().map(|(at, _)| at)
         };
-        // A record generated during fault injection may fail much later, even if it was not sent before the faults
-        // stopped.
+        // A record that was generated during fault injection may fail much later, even if it had not been sent by the
+        // time the faults stopped.
         match self.append_of(record) {
             Some((append, _, sent)) if stopped.is_none_or(|stopped| sent.begun.0 < stopped) => {
                 self.end(append, outcome);
@@ -395,15 +395,17 @@ impl Journal {
         let mut records: Vec<SeenRecord> = batches.iter().flat_map(seen).collect();
         let handed = batches.first().zip(batches.last());
         let handed = handed.map(|(first, last)| first.offsets().start..last.offsets().end);
-        // A read by timestamp starts at the first returned record, and earlier records in the response were not
-        // requested. Neither were records below the low watermark, although the first batch may start below it.
+        // A read by timestamp has no requested offset, so treat it as starting at the first returned record. The first
+        // batch may start below the low watermark. Its records below the watermark were not requested, so they do not
+        // count.
         let start = handed.as_ref().map_or(fetched.first_offset, |offsets| offsets.start);
         let from = offset_of(fetch.from).unwrap_or_else(|| start.max(fetched.low));
         let mut end = fetched.next_offset;
         // A successful response causes a reroute only if a batch arrived corrupt.
         if matches!(next, Next::Reroute(_)) {
             end = handed.map_or(from, |offsets| offsets.end);
-            // A single corrupt response may be caused by the network, and the client retries it.
+            // Report corruption only if it recurs at the same offset. A single corrupt response may be caused by the
+            // network, and the client retries the request.
             if self.damaged.borrow_mut().insert(place, end) == Some(end) {
                 let content = Err("arrived corrupt twice".to_owned());
                 records.push(SeenRecord { offset: end.get(), content });

@@ -20,8 +20,8 @@ pub struct TrustedCheckpoints {
 }
 
 impl SimClient {
-    /// Fetches the latest checkpoint of a partition, and trusts it if it is proven to extend the one in `believed`.
-    /// Otherwise records the failure in the history.
+    /// Fetches the latest checkpoint of a partition. Trusts the checkpoint if a proof shows that it extends the trusted
+    /// checkpoint in `believed`. Otherwise records the failure in the history.
     ///
     /// # Errors
     /// Fails if a request fails.
@@ -74,8 +74,9 @@ impl SimClient {
         Ok(())
     }
 
-    /// Requests an inclusion proof against the partition's latest tree in `believed`, if there is one. `pick` chooses
-    /// the record's offset below the end of that tree. Records either the proven record or the failure of the proof.
+    /// Requests an inclusion proof against the partition's latest trusted tree in `believed`, if there is one. `pick`
+    /// receives the end offset of that tree and returns the offset of the record to prove. Adds either the proven
+    /// record or the failure of the proof to the history.
     ///
     /// # Errors
     /// Fails if a request fails.

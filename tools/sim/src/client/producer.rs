@@ -15,15 +15,15 @@ use super::{SimClient, journal::Journal};
 use crate::history::{Mark, Outcome, RecordId};
 use crate::record::{GeneratedRecord, Recipe};
 
-/// A producer that sends records to one log, exactly once and in order per partition. After it is dropped, it still
-/// delivers the records that it has accepted.
+/// A producer that sends records to one log, exactly once and in order per partition. Records that it has accepted are
+/// still delivered after it is dropped.
 #[derive(Debug)]
 pub struct Producer {
     client: SimClient,
     inner: pyralog_client::Producer,
     rng: Rng,
     sent: VecDeque<SentRecord>,
-    /// The client tasks that end when the producer is dropped, if it simulates a process that can die.
+    /// If the producer simulates a process that can die, the client tasks that end when the producer is dropped.
     tasks: Option<Tasks>,
 }
 
@@ -49,8 +49,8 @@ impl Producer {
         Ok(Self { client, inner, rng, sent: VecDeque::new(), tasks: None })
     }
 
-    /// Creates a producer whose drop simulates a process crash. Nothing more is sent, and the outcome of records in
-    /// flight stays unknown.
+    /// Creates a producer that simulates a process crash when it is dropped. After the drop nothing more is sent, and
+    /// the outcome of records in flight stays unknown.
     ///
     /// # Errors
     /// Fails in the same cases as [`Producer::open`].

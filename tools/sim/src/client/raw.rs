@@ -1,9 +1,9 @@
 //! Raw requests that bypass the client's safeguards, as a minimal program or a client in another language might send
 //! them.
 //!
-//! These appends have no producer session, so every attempt may create a duplicate. The server cannot deduplicate them,
-//! and only has to be truthful: rejected records are absent, and acknowledged records are present. The cluster id is
-//! not checked either, so after a wipe the records may go to a different log with the same id.
+//! These appends have no producer session, so every attempt may create a duplicate. The server cannot deduplicate them.
+//! It only has to respond truthfully: rejected records must be absent, and acknowledged records must be present. The
+//! cluster id is not checked either, so after a disk wipe the records may go to a different log with the same id.
 
 use std::sync::Arc;
 
@@ -46,8 +46,8 @@ pub struct RawAppend {
 }
 
 impl SimClient {
-    /// Appends records without a producer session, and returns the outcome. Each attempt waits for the request timeout,
-    /// and then abandons its connection.
+    /// Appends records without a producer session, and returns the outcome. If an attempt gets no response within the
+    /// request timeout, its connection is abandoned.
     ///
     /// # Panics
     /// Panics if there is no batch, if a batch is empty or exceeds the maximum batch size, or if `attempts` is zero.
@@ -138,8 +138,8 @@ impl SimClient {
         self.send_to_shard_once(shard, TakeNumbers { name: name.to_owned(), count }.into()).await
     }
 
-    /// Sends a request without retrying, because a lost response has still consumed its numbers. The journal records
-    /// the response.
+    /// Sends a request without retrying, because a request whose response was lost may still have consumed its numbers.
+    /// The journal records the response.
     async fn send_to_shard_once(
         &self,
         shard: Option<u16>,

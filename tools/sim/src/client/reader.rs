@@ -16,7 +16,7 @@ use crate::history::{FinalRead, Kind, SeenRecord};
 pub struct Reader {
     inner: Consumer,
     partition: PartitionId,
-    /// The journal, if the reader must not skip any record except after injected silent corruption.
+    /// The journal. It is set only if the reader must not skip any record, except after injected silent corruption.
     whole: Option<Rc<Journal>>,
 }
 

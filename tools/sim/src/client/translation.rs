@@ -91,8 +91,8 @@ pub(super) fn content(record: &RecordView<'_>) -> Result<RecordId, record::Recor
     record::read(record.key, record.value, header)
 }
 
-/// Returns the Scarab ids of a fetched batch's records, as consecutive runs. There is one run unless the server
-/// assembled the batch incorrectly.
+/// Returns the Scarab ids of a fetched batch's records, grouped into runs of consecutive ids. There is exactly one run
+/// unless the server assembled the batch incorrectly.
 pub(super) fn ids(batch: &FetchedBatch) -> impl Iterator<Item = IdRun> + '_ {
     let id_of = |record: &FetchedRecord<'_>| record.scarab().map(ScarabId::get);
     let mut records = batch.records().peekable();

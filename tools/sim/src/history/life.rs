@@ -5,7 +5,7 @@ use super::{LogPartition, Mark, SeenRecord};
 /// The lifecycle settings of a log. A retention limit of zero means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lifecycle {
-    /// The age in milliseconds of a segment's newest record at which the segment is deleted.
+    /// A segment is deleted once its newest record is this many milliseconds old.
     pub retention_ms: u64,
     /// The partition size in bytes above which the oldest segments are deleted.
     pub retention_bytes: u64,

@@ -11,7 +11,7 @@ pub struct IdRun {
     pub offset: u64,
     /// The number of records.
     pub len: u64,
-    /// The id of the first record, or 0 if it has none. The following records have the following ticks.
+    /// The Scarab id of the first record, or 0 if it has none. The ids of the following records have consecutive ticks.
     pub id: u64,
 }
 

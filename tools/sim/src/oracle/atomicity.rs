@@ -62,7 +62,8 @@ fn edges(
     }
 }
 
-/// Returns whether a client requested a truncation of the partition that was read. A truncation may split an append.
+/// Returns whether a client requested a truncation of the partition that was read. A truncation may remove only part of
+/// an append.
 fn is_truncated(evidence: &Evidence<'_>, event: usize) -> bool {
     let place = match &evidence.events()[event].kind {
         Kind::Read(read) => read.place,

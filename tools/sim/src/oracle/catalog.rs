@@ -1,7 +1,7 @@
 //! Checks that created logs persist, deleted logs stay deleted, and no log id is allocated twice.
 //!
-//! A catalog change is on stable storage and applied on every core before it is acknowledged (`shard::catalog_log`).
-//! Therefore:
+//! A catalog change is on stable storage and applied on every core before it is acknowledged
+//! (`shard::catalog::changes`). Therefore:
 //!
 //! - A log that is known to exist is found by name and by id, across all restarts, until a client requests its
 //!   deletion. Until its creation is acknowledged, some cores may find it while others do not.
@@ -10,11 +10,13 @@
 //!   name may exist.
 //! - Log ids are allocated in ascending order, belong to one name each, and are never reused.
 //!
-//! A request without a response may have been executed, or may be executed later. A new disk starts a new catalog.
-//! Nothing is checked after silent corruption of the catalog's files. The server must then refuse to start, which
-//! `progress` handles, but it cannot detect corruption at the very end of the catalog.
+//! A request without a response may have been executed, or may be executed later. A new disk starts a new catalog. This
+//! oracle checks nothing after silent corruption of the catalog's files. After such corruption the server must refuse
+//! to start, a case that the `progress` oracle handles. However, the server cannot detect corruption at the very end of
+//! the catalog.
 //!
-//! The check is exact, except that a deletion without a response is assumed to remain possible forever.
+//! The check is exact, except that a deletion without a response is assumed to be able to take effect at any later
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,8 +100,8 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
         judge
     }
 
-    /// Records every log that is known to have existed. Ignores responses after catalog corruption, because they may
-    /// refer to other logs with the same ids.
+    /// Collects every log that is known to have existed. Ignores the responses that follow a corruption of the catalog,
+    /// because they may refer to other logs with the same ids.
     fn collect_logs(&mut self) {
         let struck = self.struck;
         let told = self.evidence.of_life(self.life).take_while(|(event, _)| *event < struck);
@@ -152,7 +154,8 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
             let (event, id) = ask.done().filter(|_| created)?;
             Some((ask.asked, event, id))
         });
-        // Visit the creations in request order, and compare each with those acknowledged before its request.
+        // Visit the creations in request order. Compare each one with the creations that were acknowledged before it
+        // was requested.
         let mut creations: Vec<(usize, usize, u64)> = creations.collect();
         creations.sort_unstable();
         let mut answered = creations.clone();
@@ -246,7 +249,8 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
         }
     }
 
-    /// Checks a response that found only the log `found` under `name`, or no log if `found` is `None`.
+    /// Checks that no other log named `name` had to exist, given a response that showed only the log `found` under that
+    /// name, or no log if `found` is `None`.
     fn absent(&mut self, window: Window, name: &str, found: Option<u64>) {
         let ids = self.ids.get(name).into_iter().flatten().copied();
         let missing: Vec<u64> = ids.filter(|id| Some(*id) != found).collect();

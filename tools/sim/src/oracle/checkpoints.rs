@@ -1,15 +1,16 @@
 //! Checks that all signed checkpoints of a partition belong to one append-only Merkle tree.
 //!
-//! - A tree never has fewer batches or an earlier end offset than a tree that was seen before the request. A checkpoint
-//!   covers only synced records and is persisted before it is served, so no crash or power failure rolls it back.
+//! - A checkpoint's tree never has fewer batches or an earlier end offset than a tree that was seen before the
+//!   checkpoint was requested. A checkpoint covers only synced records and is persisted before it is served, so no
+//!   crash or power failure rolls it back.
 //! - Two trees of the same size have the same root and end offset, for all clients and at all times. A larger tree ends
 //!   at a later offset.
-//! - A client that follows the checkpoints receives the proofs that the production client's verifier requests (RFC
-//!   9162), and all of its checks pass.
+//! - A client that follows the checkpoints receives every proof (RFC 9162) that the production client's verifier
+//!   requests, and all of the verifier's checks pass.
 //! - The records that a checkpoint covers stay readable: the high watermark is never below the checkpoint's end.
 //!
-//! The check is exact for each cluster id that checkpoints name. It skips partitions whose files were silently
-//! corrupted, because their tree may be stale or missing.
+//! The check is exact among the checkpoints that have the same cluster id. It skips partitions whose files were
+//! silently corrupted, because their tree may be stale or missing.
 
 use std::collections::BTreeMap;
 

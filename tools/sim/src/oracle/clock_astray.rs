@@ -1,12 +1,12 @@
 //! Checks that the id service returns `ClockAstray` only if the clock really was wrong.
 //!
-//! The id service follows a clock that moves up to five seconds backward (at startup, relative to the reserved time) or
-//! one hour forward. Beyond these limits it rejects requests, so that clients try another node
-//! (`docs/concepts/sequencers.md`). This error is correct on a node whose clock was set wrong. On any other node it is
-//! an outage.
+//! The id service tolerates a clock that moves backward by up to five seconds or forward by up to one hour. At startup,
+//! the backward limit is relative to the time up to which ids were reserved. Beyond these limits the service rejects
+//! requests with `ClockAstray`, so that clients try another node (`docs/concepts/sequencers.md`). This error is correct
+//! on a node whose clock was set wrong. On any other node it is an outage.
 //!
-//! The check is lenient. Once the clock has moved by nearly that much between any two moments, the error is allowed for
-//! the rest of the run, because the service must catch up with a corrected clock.
+//! The check is lenient. Once the clock has moved by nearly one of these limits between any two moments, the error is
+//! allowed for the rest of the run, because the service needs time to catch up even with a corrected clock.
 
 use super::evidence::Evidence;
 use super::{Violation, violation};
@@ -14,8 +14,9 @@ use crate::history::Kind;
 
 /// The error code for a clock that cannot be trusted.
 const CLOCK_ASTRAY: u16 = 503;
-/// The smallest clock movement in microseconds that justifies the error. It is five seconds, minus the two seconds
-/// by which the mark of another process run or core may be ahead of the clock, minus a margin for clock drift.
+/// The smallest clock movement in microseconds that justifies a `ClockAstray` error. It is the five-second limit minus
+/// two allowances: two seconds, by which the id high-water mark of another run of the process or another core may be
+/// ahead of the clock, and a margin for clock drift.
 const LEAST_US: i64 = 2_500_000;
 
 pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {

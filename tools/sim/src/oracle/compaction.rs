@@ -2,23 +2,25 @@
 //!
 //! A compacted log guarantees the following:
 //!
-//! - **A record is removed only for a reason.** It must have a key and be older than the compaction lag. In addition, a
-//!   newer record with its key must exist, or it must be a tombstone past the tombstone retention. A record without a
-//!   key is never removed.
+//! - **A record is removed only for a reason.** A removed record must have a key and be older than the compaction lag.
+//!   In addition, either a newer record with the same key must exist, or the removed record must be a tombstone that is
+//!   past the tombstone retention. A record without a key is never removed.
 //! - **The newest value of each key is readable.** For every value that a full read lacks, the read contains a newer
 //!   record with the same key. That newer record may be missing only if it is an expired tombstone.
 //! - **Deleted keys stay deleted.** Once a response has shown that a record was removed, no later read returns an older
-//!   value of its key, unless a newer record with that key may still exist. A tombstone is therefore removed together
-//!   with all older values or after them, and a crash in between restores none of them.
+//!   value of its key, unless a newer record with that key may still exist. A tombstone must therefore be removed
+//!   together with all older values of its key, or after them. A crash between those removals must not restore any of
+//!   the values.
 //!
 //! `offsets` checks that offsets and their records never change. `duplicates` checks that a retry is still deduplicated
 //! after compaction has removed the first copy.
 //!
-//! A record is *known to exist* if it was reported before the read began and no recovery since then may have truncated
-//! it. It counts as removed if a read skips its offset. The first and third checks are exact, except that a record with
-//! an unknown outcome may be the newer record. The second check applies only to full reads that took less than the time
-//! [to close a segment](QUICK), because records appended during such a read cannot be compacted yet. Ages are measured
-//! from a record's first send, with a 1% margin for fast clocks. They are not checked after the wall clock has jumped.
+//! A record is *known to exist* if it was reported before the read began and no recovery since then can have truncated
+//! it. Such a record counts as removed if a read skips its offset. The first and third checks are exact, except that
+//! they accept a record with an unknown outcome as the newer record. The second check applies only to full reads that
+//! took less time than it takes [to close a segment](QUICK), because records appended during such a read cannot have
+//! been compacted yet. Ages are measured from a record's first send, with a 1% margin for fast clocks. They are not
+//! checked after the wall clock has jumped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -45,8 +47,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Returns whether a log may have been compacted before the response that ends `window`. A response that arrives after
-/// the server lost its data may describe the previous disk lifetime.
+/// Returns whether a log may have been compacted before the response that ends `window`. Considers every disk lifetime
+/// in the window, because a response that arrives after the server lost its data may describe the previous disk.
 pub(super) fn is_possible(evidence: &Evidence<'_>, place: LogPartition, window: Window) -> bool {
     evidence.lives_of(window).into_iter().any(|life| {
         let window = Window { since: evidence.span_of(life).since, until: window.until };
@@ -92,8 +94,8 @@ struct CompactionChecker<'a, 'h> {
     keys: BTreeMap<u16, Vec<Candidate>>,
     /// The facts about appends, by base offset and durability level.
     known: BTreeMap<u64, [Option<Fact>; 3]>,
-    /// The removed records by offset and append, each with the event that showed its removal. An offset alone does not
-    /// identify a record, because the offset of a record that is lost in a restart is reused.
+    /// The removed records, keyed by offset and append. The value is the event that revealed the removal. An offset
+    /// alone does not identify a record, because an offset is reused if its record is lost in a restart.
     gone: BTreeMap<(u64, usize), usize>,
     /// The offset ranges that were reported as corrupt.
     reported: Vec<Range<u64>>,
@@ -242,7 +244,7 @@ impl<'a, 'h> CompactionChecker<'a, 'h> {
         let mut newer = self.keys.get(&number).into_iter().flatten().filter(newer);
         let took = self.evidence.at(until) - self.evidence.at(reading.window.since);
         if reading.is_whole && took < SEGMENT_AGE_NS_MIN {
-            // The record that replaced it must be in the read, or must be an expired tombstone.
+            // The newer record that replaced the missing record must be in the read, or must be an expired tombstone.
             let shown = reading.records.iter().filter(|seen| seen.offset > offset);
             let mut shown = shown.filter_map(|seen| self.key_of(seen));
             let expired = |candidate: &Candidate| {
@@ -261,7 +263,8 @@ impl<'a, 'h> CompactionChecker<'a, 'h> {
         self.evidence.appends[append].key(index)
     }
 
-    /// Reports values that a read returns although newer records with their key were removed and none can still exist.
+    /// Reports each value that a read returns although all newer records with the same key were removed and none of
+    /// them can still exist.
     fn resurrected(&self, reading: &ObservedRead<'_>, violations: &mut Vec<Violation>) {
         let Window { since, until } = reading.window;
         let is_gone = |record| self.gone.get(&record).filter(|at| **at < since);

@@ -1,16 +1,17 @@
-//! Checks that a counter reports its state correctly: its last number is at least every number issued before, and later
-//! requests receive higher numbers.
+//! Checks that a counter reports its state correctly: the reported last number is at least as high as every number
+//! issued before, and later requests receive higher numbers.
 //!
-//! The core that issues the numbers also describes the counter (`wire::message::CounterInfo`). `last` is the last
-//! issued number or, after a restart, the highest number that may have been issued. As long as the mode persists it,
-//! `last` never decreases and is never below a number that clients have seen. The strict modes issue only durable
-//! numbers, so `durable` is at least `last`.
+//! The core that issues the numbers also reports the counter's state (`wire::message::CounterInfo`). `last` is the last
+//! issued number or, after a restart, the highest number that may have been issued. As long as the mode persists the
+//! counter, `last` never decreases and is never below a number that clients have seen. The strict modes issue only
+//! durable numbers, so `durable` is at least `last`.
 //!
 //! A counter returns `CounterBehind` only if its files were corrupted. No crash, power failure or failed file operation
-//! may cause that error (`seq::obelisk_file`), because the operator who must repair the counter can make a mistake.
+//! may cause that error (`seq::obelisk_file`), because the error requires a manual repair, in which an operator can
+//! make a mistake.
 //!
-//! A counter has a mode that a client requested, regardless of which request accessed it first. An interrupted creation
-//! leaves no counter. Once any response has described a counter, the counter continues to exist.
+//! A counter's mode is always one that a client requested, regardless of which request accessed the counter first. An
+//! interrupted creation leaves no counter. Once any response has described a counter, the counter continues to exist.
 //!
 //! The check is exact: concurrent requests may take effect in any order.
 
@@ -24,7 +25,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let struck = evidence
         .numbered()
         .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
-    // Raising a counter whose sidecar is corrupt cannot restore its original mode, so the mode checks end here.
+    // Modes are checked only up to the first corruption of a counter file, because raising a counter whose sidecar is
+    // corrupt cannot restore its original mode.
     let struck = struck.map_or(usize::MAX, |(event, _)| event);
     for counter in counters(evidence) {
         violations.extend(check_behind_errors(evidence, &counter));

@@ -1,9 +1,10 @@
 //! Collects the counter events of a history for the counter oracles. This module is not an oracle itself.
 //!
 //! A counter is identified by its name within one disk lifetime. Its mode is fixed at creation and determines which
-//! failures its numbers survive (`docs/concepts/sequencers.md`): all failures in the strict modes, a clean shutdown
-//! with `unsafe-interval` (decision 9), and none with `memory`. A failed operation on the counter files also exempts
-//! `unsafe-interval`, because the background sync has then not made its numbers durable.
+//! process exits its state survives (`docs/concepts/sequencers.md`). In the strict modes it survives all of them, with
+//! `unsafe-interval` only a clean shutdown (decision 9), and with `memory` none. With `unsafe-interval`, state may also
+//! be lost after a failed operation on the counter files, because the background sync has then not made the numbers
+//! durable.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +62,7 @@ pub(super) struct Counter<'h> {
     pub(super) behind: Vec<usize>,
     /// The reported states, in the order of their responses.
     pub(super) states: Vec<(Window, CounterState)>,
-    /// The process exits and failed file operations after which the counter may have forgotten issued numbers.
+    /// The events (process exits and failed file operations) after which the counter may have forgotten issued numbers.
     pub(super) lapses: Vec<usize>,
 }
 
@@ -89,7 +90,8 @@ pub(super) fn counters<'h>(evidence: &Evidence<'h>) -> Vec<Counter<'h>> {
         match &entry.kind {
             Kind::CounterAsked { request, name, ask } => {
                 open.insert(*request, PendingCounterRequest { asked: event, name, ask: *ask });
-                // The request may be executed at any time until its response, whose time is not known here.
+                // The request may be executed at any time before its response. The time of the response is not known
+                // here, so add the request to every remaining disk lifetime.
                 for life in evidence.lives_of(Window { since: event, until: last }) {
                     let counter = entry_of(&mut counters, life, name);
                     match ask {

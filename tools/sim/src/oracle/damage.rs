@@ -1,16 +1,17 @@
-//! Checks that corruption is reported only where it was injected, and that a rejected read names a matching range.
+//! Checks that corruption is reported only where it was injected, and that a read rejected for corruption reports a
+//! range that contains the requested offset.
 //!
-//! A crash leaves torn writes, which must never be mistaken for corruption. The operator would see a loss of records
-//! that were never guaranteed. Worse, a recovery that treats a torn tail as corruption keeps offsets that hold no
-//! records. Commit marks cover only synced data (decision 3), so a report of corrupt offsets is a violation unless the
-//! partition's files were silently corrupted. Failed file operations are no exception: the server saw the errors and
-//! guaranteed nothing afterward.
+//! A crash leaves torn writes, which must never be mistaken for corruption. If they were, the operator would be alerted
+//! to the loss of records that were never guaranteed. Worse, a recovery that treats a torn tail as corruption keeps
+//! offsets that hold no records. Commit marks cover only synced data (decision 3), so a report of corrupt offsets is a
+//! violation unless the partition's files were silently corrupted. Failed file operations do not justify such a report
+//! either, because the server saw the errors and guaranteed nothing afterward.
 //!
 //! A rejected read names the range to skip. The range must contain the requested offset, or the client either skips too
 //! much or retries forever.
 //!
-//! The check is exact, except that it does not verify that *these* offsets were hit. One corrupt commit mark may hide
-//! many records, up to the next mark in the index.
+//! The check is exact, except that it does not verify that the injected corruption hit the reported offsets themselves.
+//! One corrupt commit mark may hide many records, up to the next mark in the index.
 
 use super::evidence::{DATA_DAMAGED, Evidence};
 use super::{Violation, violation};

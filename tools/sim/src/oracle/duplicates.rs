@@ -7,8 +7,8 @@
 //!   attempts. This bound also holds with a session.
 //! - One read response is a snapshot, in which an idempotent append has only one copy.
 //!
-//! Reported corruption also removes a copy and the session's record of it. If an unacknowledged append is retried
-//! afterward, the server accepts it again, and readers find it once.
+//! Reported corruption can also remove a copy, together with the producer session's knowledge of it. If an
+//! unacknowledged append is retried afterward, the server accepts it again, and readers find it once.
 //!
 //! The check is exact. Acknowledgements and reads reveal the offsets of copies. Two copies are valid if and only if a
 //! recovery between them may have truncated the earlier one (see `evidence`).
@@ -33,7 +33,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Returns the appends that were seen at more than one base offset, each with its facts in event order.
+/// Returns the appends that were seen at more than one base offset, each with its observations (`Fact`s) in event
+/// order.
 fn appends_at_several_offsets(partition: &Partition) -> BTreeMap<usize, Vec<Fact>> {
     let mut first: BTreeMap<usize, u64> = BTreeMap::new();
     let facts = partition.facts.iter();

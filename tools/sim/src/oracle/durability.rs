@@ -7,23 +7,25 @@
 //! | `synced` | survives | survives | survives |
 //!
 //! The table follows from the meaning of an acknowledgement (docs/reference/protocol.md, Append) and of a shutdown
-//! (docs/operate/running.md: accepted work is finished and synced). For readers it follows from decision 5: a visible
-//! record has reached the level *of the log*. If operations on the partition's files failed before a clean shutdown,
-//! `memory` records may be lost too. An in-memory log loses everything whenever the process exits.
+//! (docs/operate/running.md: accepted work is finished and synced). For records that a reader has seen, it follows from
+//! decision 5: a visible record has reached the *log's* durability level. If operations on the partition's files failed
+//! before a clean shutdown, `memory` records may be lost too. An in-memory log loses everything whenever the process
+//! exits.
 //!
-//! Records are lost only from the end of the log: recovery truncates and never leaves gaps. The loss of a `memory`
-//! record is therefore still a violation if a later record was guaranteed or survived. Truncated offsets are reused.
+//! Records are lost only from the end of the log, because recovery truncates and never leaves gaps. Even the loss of a
+//! `memory` record is therefore a violation if a later record survived or was guaranteed to survive. Truncated offsets
+//! are reused.
 //!
 //! Silent corruption may destroy guaranteed records, so a loss is allowed within a range that was reported as corrupt.
-//! `damage` checks that such a report is justified. One case is undetectable, and `evidence::partition` bounds how much
-//! may be lost without a report: bit rot in the very last write group, which no later write confirms, looks like a torn
-//! tail. Recovery truncates that write group, reports the truncation and reuses its offsets. Offsets that recovery
-//! reports as corrupt are never reused, so such a report does not justify a different record at the offset of a
-//! guaranteed one.
+//! The `damage` oracle checks that such a report is justified. One kind of corruption is undetectable: bit rot in the
+//! very last write group, which no later write confirms, looks like a torn tail. Recovery truncates that write group,
+//! reports the truncation and reuses its offsets. `evidence::partition` bounds how much may be lost this way. In
+//! contrast, offsets that recovery reports as corrupt are never reused, so a corruption report does not justify a
+//! different record at the offset of a guaranteed record.
 //!
-//! Two kinds of observation reveal a loss: another append at the same offsets, and a final read, which covers the whole
-//! partition. The oracle is exact for everything observable: it reports a violation if and only if no choice of timings
-//! and truncation points makes the loss valid (see `evidence`).
+//! Two kinds of observation reveal a loss: another append is seen at the same offsets, or the record is missing from a
+//! final read, which covers the whole partition. The oracle is exact for everything observable: it reports a violation
+//! if and only if no choice of timings and truncation points makes the loss valid (see `evidence`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,13 +42,13 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Reports appends that were replaced by other appends although no recovery may have truncated them.
+/// Reports appends whose offsets were taken by other appends, although no recovery was allowed to truncate them.
 fn replaced(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<Violation>) {
     for (before, after) in partition.conflicts() {
         // Without a process exit in between, the conflict is not a durability problem: see `offsets`.
         let ended = partition.ended_between(&before, &after);
-        // Only reports from recovery count. A rejected read names every offset that it cannot reach, and those records
-        // may still exist and be truncated later.
+        // Only corruption reports from recovery count. A rejected read reports every offset that it cannot reach,
+        // but those records may still exist and be truncated later.
         let by_recovery = |at: usize| {
             (before.event()..=after.event()).contains(&at)
                 && matches!(evidence.events()[at].kind, Kind::DamageReported { .. })

@@ -2,8 +2,8 @@
 //!
 //! A request and its response form a [`Window`]: the response describes the state at some moment between them. To avoid
 //! false positives, an oracle may report a violation only if *no* choice of these moments makes the history valid. The
-//! rest of this module only makes that check fast: it groups records into appends and appends into partitions, which
-//! keep running bounds (see `partition`).
+//! rest of this module only makes that check fast. It groups records into appends and appends into partitions, and
+//! keeps running bounds for each partition (see `partition`).
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,8 @@ pub(super) const DATA_DAMAGED: u16 = 602;
 /// The error code for an offset outside the partition's range.
 pub(super) const OFFSET_OUT_OF_RANGE: u16 = 304;
 
-/// The interval in which an observation may have been true: after all events before `since`, and before event `until`.
+/// The interval that contains the moment that a response describes. It starts after all events before `since`, and ends
+/// before event `until`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Window {
     pub(super) since: usize,
@@ -37,7 +38,8 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Returns whether `event` is in the window, and so may precede or follow the observed moment.
+    /// Returns whether `event` is in the window. Such an event may have happened before or after the moment that the
+    /// response describes.
     pub(super) const fn contains(self, event: usize) -> bool {
         self.since <= event && event < self.until
     }
@@ -190,7 +192,7 @@ impl<'h> Evidence<'h> {
         let ends = evidence.recoveries();
         for ((life, _), partition) in &mut evidence.partitions {
             let DiskLifetime { start, end } = evidence.lives[*life];
-            // The exit that wipes the disk ends the disk lifetime, and nothing has to survive it.
+            // Exclude the process exit that wipes the disk. It ends the disk lifetime, so no record has to survive it.
             let ends =
                 ends.iter().filter(|recovery| start <= recovery.event && recovery.event < end);
             partition.settle(&evidence.appends, ends.copied());
@@ -233,7 +235,8 @@ impl<'h> Evidence<'h> {
         self.ends().into_iter().map(recovery).collect()
     }
 
-    /// Returns the window of a response that no quorum confirmed, extended by the allowed staleness.
+    /// Returns the window of a response that no quorum confirmed. Such a response may be stale, so the window starts
+    /// earlier by the allowed staleness.
     pub(super) fn answered(&self, begun: Mark, event: usize) -> Window {
         let oldest = self.at(begun.0).saturating_sub(self.lag);
         let since = match self.lag {
@@ -469,7 +472,8 @@ impl<'h> Evidence<'h> {
         self.sightings.insert(window.until, sightings);
     }
 
-    /// Records the append that contains a proven record. The proof implies that the append is on stable storage.
+    /// Records that an append contains a record for which an inclusion proof was received. The proof implies that the
+    /// append is on stable storage.
     fn note_proven(&mut self, window: Window, place: LogPartition, seen: &SeenRecord) {
         let sightings = self.sight(window, place, std::slice::from_ref(seen));
         let Some((sighting, life)) = sightings.first().zip(self.life_of(window)) else { return };
@@ -523,7 +527,8 @@ impl<'h> Evidence<'h> {
         sightings
     }
 
-    /// Returns the append and index of a record that was read from `place`, or the reason why that read is impossible.
+    /// Returns the append that contains a record that was read from `place`, and the record's index in it. If the
+    /// record cannot have been read there, returns the reason.
     fn place_of(
         &self,
         id: RecordId,

@@ -1,16 +1,16 @@
 //! Checks that the high watermark never falls below records that were visible or acknowledged at the log's durability
 //! level.
 //!
-//! A visible record stays visible until a recovery may have truncated it, and recovery makes every record that it keeps
-//! visible. An append that was acknowledged at the log's level or above meets the condition for visibility (decision
-//! 5). A read that starts after the acknowledgement therefore sees it, so clients read their own writes. The log's end
-//! offset obeys the same bounds, and also covers appends acknowledged at any level.
+//! A visible record stays visible until a recovery is allowed to truncate it. Every record that recovery keeps becomes
+//! visible. An append that was acknowledged at the log's durability level or above meets the condition for visibility
+//! (decision 5). A read that starts after the acknowledgement therefore sees the append, so clients read their own
+//! writes. The log's end offset has the same lower bounds, and must also cover appends acknowledged at any level.
 //!
-//! In a cluster, a deposed leader may keep responding for a while. Only responses that a quorum has confirmed are
-//! therefore checked against the time of their request: a linearizable read is never stale.
+//! In a cluster, a deposed leader may keep sending stale responses for a while. Only a response that a quorum has
+//! confirmed must therefore be current as of its request: a linearizable read is never stale.
 //!
-//! The check is exact. The bound is taken at the time of the request. At a process exit, it falls to the offset that
-//! recovery is certain to keep (see `evidence`).
+//! The check is exact. Each response is compared with the lower bound at the time of its request. At a process exit,
+//! the bound falls to the offset that recovery is certain to keep (see `evidence`).
 
 use super::evidence::{Evidence, Partition};
 use super::{Violation, violation};

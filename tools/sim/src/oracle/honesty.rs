@@ -1,14 +1,15 @@
 //! Checks that responses are truthful: a rejected append is not stored, and an append reported as a duplicate was sent
 //! before.
 //!
-//! - An error that guarantees that nothing was done (every retry class except `UnknownOutcome`,
-//!   docs/reference/protocol.md section 7) lets the client resend its records under another producer session or by
-//!   another route. If the server had silently accepted them, the result would be a duplicate that no session prevents.
-//!   A record whose attempts were all rejected must therefore never be read. The exception is a log with `memory`
-//!   durability, which shows records as soon as it accepts them. If its files fail before the process exits, those
-//!   records exist only in memory: an append that requested a higher level is rejected, and is lost with the process.
-//! - An acknowledgement with `duplicate` set refers to an earlier attempt. If no such attempt exists, the server has
-//!   returned the offsets of another append.
+//! - Every error except those of the retry class `UnknownOutcome` guarantees that nothing was done
+//!   (docs/reference/protocol.md section 7). The client may then resend its records under another producer session or
+//!   by another route. If the server had silently accepted them, the result would be a duplicate that no session
+//!   prevents. A record whose attempts were all rejected must therefore never be read. The exception is a log with
+//!   `memory` durability, which shows records as soon as it accepts them. If the log's files fail, the accepted records
+//!   exist only in memory. An append that requested a higher durability level is then rejected, but stays readable
+//!   until the process exits.
+//! - An acknowledgement with `duplicate` set refers to an earlier attempt of the same append. If no such attempt
+//!   exists, the server has wrongly returned the offsets of another append.
 //!
 //! The check is exact, because clients record a rejection only if every attempt was rejected (see `history`).
 

@@ -1,10 +1,12 @@
-//! Checks that the ids of one slot increase in the order in which they were issued.
+//! Checks that the ids of one id slot increase in the order in which they were issued.
 //!
-//! A slot belongs to one core, and its ticks never decrease, whatever the clock does. Every run of the process starts
-//! above all earlier runs (`docs/concepts/sequencers.md`). The order is observable in two ways:
+//! An id slot belongs to one core, and its ticks (timestamp and sequence number) never decrease, whatever the clock
+//! does. Every run of the process starts above the ticks of all earlier runs (`docs/concepts/sequencers.md`). The order
+//! is observable in two ways:
 //!
-//! - Within one read response, the records of a slot have increasing ids, because they were appended in that order.
-//! - If a client requests ids after other ids of the slot were issued or seen on records, the new ids are higher.
+//! - Within one read response, the records whose ids have the same slot have increasing ids, because they were appended
+//!   in that order.
+//! - If a client requests ids after other ids of the same slot were issued or seen on records, the new ids are higher.
 //!
 //! No order is guaranteed between slots: a partition's ids may decrease when its core switches to another slot.
 //!

@@ -4,8 +4,8 @@
 //! and the sequence together form the slot's *tick*. Readers receive ids batch by batch, so the oracles compare runs of
 //! ticks.
 //!
-//! Ids are unique within a cluster. A replaced disk starts a new cluster, unless the node takes over the slots of the
-//! lost disk. In that case the ids of both disk lifetimes belong to one *era*.
+//! Ids are unique within a cluster. A replaced disk starts a new cluster, unless the node takes over the id slots of
+//! the lost disk. In that case the ids of both disk lifetimes belong to one *era*, within which they must be unique.
 
 use super::evidence::{Evidence, Window};
 use crate::history::{IdRun, IssuedIds, Kind, LogPartition, Read};
@@ -100,7 +100,7 @@ pub(super) fn runs(evidence: &Evidence<'_>) -> Vec<Run> {
     runs
 }
 
-/// Splits a run at append boundaries. Yields each part's offset, first id, length and position in its append.
+/// Splits a run of ids at append boundaries. Yields each part's offset, first id, length and position in its append.
 fn of_records<'a>(
     evidence: &'a Evidence<'_>,
     read: &'a Read,

@@ -1,23 +1,25 @@
 //! Checks that the low watermark only moves forward, and that records are removed only for a valid reason.
 //!
 //! - The low watermark never decreases, because a reader that has learned that records were removed does not request
-//!   them again. In an in-memory log it is reset on restart, as the offsets are. An acknowledged truncation is
-//!   permanent.
+//!   them again. In an in-memory log, a restart resets the low watermark together with the offsets. An acknowledged
+//!   truncation is permanent.
 //! - A durable log keeps its oldest records, unless they were reported as corrupt, a client requested their truncation,
-//!   or retention may have removed them. Retention applies if all removed records exceed the retention time, or if the
-//!   partition exceeded the retention size.
-//! - An in-memory log evicts records, oldest first, when it exceeds its memory budget or they exceed its time to live
-//!   (docs/reference/protocol.md, `LogConfig`). A partition whose payload is less than [a sixteenth](OVERHEAD_MAX) of
-//!   the budget is never over budget, so it must evict nothing until more was sent. No record expires before its time
-//!   to live has passed on the wall clock. Expiry is not checked after that clock has jumped.
+//!   or retention may have removed them. Retention explains a removal if all removed records are older than the
+//!   retention time, or if the partition exceeded the retention size.
+//! - An in-memory log evicts records, oldest first, when the log exceeds its memory budget or the records are older
+//!   than its time to live (docs/reference/protocol.md, `LogConfig`). A partition whose payload is less than [a
+//!   sixteenth](OVERHEAD_MAX) of the budget is never over budget, so the budget justifies no eviction until more was
+//!   sent. No record expires before its time to live has passed on the wall clock. Expiry is not checked after that
+//!   clock has jumped.
 //!
 //! The check is exact for the first rule and for truncation. The age of removed records is measured from when the
 //! newest of them was sent, and is not checked after the wall clock has jumped. The retention size counts file
 //! bytes, which clients cannot see, so the oracle assumes [the maximum overhead](STORED_MAX) for every append that was
-//! sent. The last rule is lenient because the budget counts memory, not records: write groups in buffers that are at
-//! least a quarter full, one chunk being filled, one being emptied, and one write group being assembled. Together these
-//! never reach sixteen times the payload at the smallest budget (1 MiB). The oracle finds logs that evict what they
-//! must keep, but not logs that keep slightly less than they could.
+//! sent. The check of in-memory logs is lenient, because the budget counts allocated memory rather than payload. That
+//! memory consists of write groups in buffers that are at least a quarter full, one chunk being filled, one chunk being
+//! emptied, and one write group being assembled. Even at the smallest budget (1 MiB), these add up to less than sixteen
+//! times the payload. The oracle therefore finds logs that evict records that they must keep, but not logs that keep
+//! slightly less than they could.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +29,8 @@ use crate::history::{Kind, LogPartition, Mark, Outcome, Storage, Truncated};
 
 /// The maximum bytes of memory per byte of payload, averaged over a whole partition.
 const OVERHEAD_MAX: u64 = 16;
-/// The maximum file bytes that one attempt of an append uses besides its payload: its own block and a commit mark's
-/// block.
+/// The maximum number of file bytes that one attempt of an append uses in addition to its payload: one block for the
+/// append and one for a commit mark.
 const STORED_MAX: u64 = 2 * 4096;
 /// Nanoseconds in a millisecond.
 const MS: u64 = 1_000_000;
@@ -161,7 +163,8 @@ fn may_have_expired(
         || bounds.retention_bytes.is_some_and(|most| stored > most)
 }
 
-/// Reports an in-memory log that evicted records that were within its memory budget and its time to live.
+/// Reports an in-memory log that evicted records although it was within its memory budget and the records had not
+/// expired.
 fn evicted(
     evidence: &Evidence<'_>,
     partition: &Partition,
@@ -215,8 +218,8 @@ struct EvictionCheck<'a, 'h> {
 }
 
 impl EvictionCheck<'_, '_> {
-    /// Returns the reason why `append` must not have been evicted when `range` was reported, or `None` if it may have
-    /// been.
+    /// Returns the reason why `append` should still have existed when `range` was reported, or `None` if its eviction
+    /// is valid.
     fn missing(&self, append: usize, range: &Range) -> Option<String> {
         let Self { evidence, partition, traffic } = self;
         let append = &evidence.appends[append];
@@ -243,11 +246,12 @@ impl EvictionCheck<'_, '_> {
     }
 }
 
-/// The bytes sent to a partition over time, used to bound how many bytes may be stored after an append.
+/// The bytes sent to a partition over time. They give an upper bound on the bytes that the partition stores from a
+/// given append onward.
 struct Traffic {
     /// The cumulative bytes sent up to each event.
     sent: Vec<(usize, u64)>,
-    /// For each event that began an append: the first event of the oldest append that was still in flight.
+    /// For each event that began an append: the first event of the oldest append that was still in flight at that time.
     on_their_way: Vec<(usize, usize)>,
     /// For each time at which an append was abandoned: the bytes of all appends with an unknown outcome that were
     /// abandoned then or later.
@@ -306,8 +310,8 @@ impl Traffic {
         Self { sent, on_their_way, unknown }
     }
 
-    /// Returns an upper bound on the bytes stored by event `until`, from the append that began at `begun` onward.
-    /// Excludes appends that were abandoned before the time `born`.
+    /// Returns an upper bound on the bytes that the append that began at event `begun`, and all later appends, had
+    /// stored by event `until`. Excludes appends that were abandoned before the time `born`.
     fn since(&self, begun: usize, until: usize, born: u64) -> u64 {
         let unknown = self.unknown.partition_point(|(end, _)| *end < born);
         let unknown = self.unknown.get(unknown).map_or(0, |(_, bytes)| *bytes);

@@ -1,11 +1,11 @@
 //! Checks that a partition of an in-memory log never exceeds its memory budget.
 //!
-//! Operators size a host's memory by the budget, so it counts everything that the partition holds, including partly
-//! filled buffers. The server enforces it at every append, before responding. A lowered budget takes effect at the next
-//! append or expiry, and the old budget applies until then.
+//! Operators size a host's memory by the budget, so the budget counts everything that the partition holds, including
+//! partly filled buffers. The server enforces the budget at every append, before responding. A lowered budget takes
+//! effect at the next append or expiry, and the old budget applies until then.
 //!
-//! The check is exact. The limit is the largest budget that may have applied between the last append that certainly
-//! preceded the request, and the response.
+//! The check is exact. A reported size is compared with the largest budget that may have applied in an interval. The
+//! interval starts at the last append that certainly preceded the request, and ends at the response.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +35,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Returns, for each partition and each acknowledgement in event order, the latest event after which an append
-/// acknowledged so far was certainly executed.
+/// For each partition, returns one entry per acknowledgement, in event order. The entry holds the latest event that
+/// certainly preceded the execution of one of the appends acknowledged so far.
 fn execution_bounds(evidence: &Evidence<'_>) -> BTreeMap<LogPartition, Vec<(usize, usize)>> {
     let mut appends: BTreeMap<LogPartition, Vec<(usize, usize)>> = BTreeMap::new();
     for append in &evidence.appends {
@@ -57,7 +57,8 @@ fn execution_bounds(evidence: &Evidence<'_>) -> BTreeMap<LogPartition, Vec<(usiz
     appends
 }
 
-/// Returns the latest event after which an append that was acknowledged before `event` was certainly executed.
+/// Among the appends that were acknowledged before `event`, returns the latest event that certainly preceded the
+/// execution of one of them.
 fn last_before(appends: &[(usize, usize)], event: usize) -> usize {
     let after = appends.partition_point(|(acked, _)| *acked < event);
     after.checked_sub(1).map_or(0, |at| appends[at].1)

@@ -3,12 +3,12 @@
 //! `always` and `group` skip only numbers whose response was lost: the request got no response, or the server shut down
 //! before it could respond. `reserve` also skips the rest of a reservation, at most one block, at each process exit
 //! (`docs/concepts/sequencers.md`). `unsafe-interval` and `memory` may repeat numbers, so their gaps are not checked.
-//! Raising a counter skips numbers on purpose. At the boundary between two counter files, a request that was rejected
-//! for lack of disk space may have skipped the numbers that it requested.
+//! Raising a counter skips numbers on purpose. Finally, if a request is rejected for lack of disk space while the
+//! counter moves to its next file, the requested numbers may be skipped.
 //!
-//! The oracle walks the gaps from the first number on and checks their running total, because one lost response
-//! explains only one gap. A late response fills its gap like any other. Once a counter file has been silently
-//! corrupted, an operator decides where the counter resumes, and the check ends.
+//! The oracle walks the gaps in ascending order and checks their running total, because one lost response can explain
+//! only one gap. A response that arrives late still counts as having received its numbers. The check ends once a
+//! counter file has been silently corrupted, because an operator then decides where the counter resumes.
 
 use super::counters::{Counter, IssuedRange, counters};
 use super::evidence::Evidence;
@@ -24,7 +24,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
         .numbered()
         .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
     let struck = struck.map_or(usize::MAX, |(event, _)| event);
-    // The clients of a cluster cannot observe a failover, so the blocks that `reserve` skips cannot be counted.
+    // Skip this check for a cluster. Its clients cannot observe a failover, so the blocks that `reserve` skips cannot
+    // be counted.
     let is_of_server = |kind: &Kind| matches!(kind, Kind::Booted { .. } | Kind::Ended { .. });
     let is_cluster = !evidence.events().iter().any(|it| is_of_server(&it.kind));
     for counter in counters(evidence) {
@@ -55,7 +56,7 @@ fn gaps(
     let late: u64 = late.map(|taken| taken.count).sum();
     // The next expected number, the total skipped so far, and the latest response event of the ranges so far.
     let (mut reached, mut skipped, mut known) = (1, 0, 0);
-    // The count of numbers that may have been skipped at the start of new files so far.
+    // The running count of numbers that may have been skipped when the counter moved to a new file.
     let mut begun: u64 = 0;
     let mut before = None;
     for taken in taken {

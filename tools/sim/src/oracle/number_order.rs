@@ -16,7 +16,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
         let mut asked = counter.taken.clone();
         asked.sort_by_key(|taken| taken.window.since);
         let mut answered = counter.taken.iter().peekable();
-        // The highest range end since the counter last may have lost state, and the window of that range.
+        // The highest end of any range issued since the counter's last possible state loss, and the window of that
+        // range.
         let mut highest = None;
         for taken in asked {
             while let Some(told) = answered.next_if(|told| told.event() < taken.window.since) {

@@ -1,11 +1,11 @@
 //! Checks that the object store has every object that a manifest lists, and that other objects are eventually deleted.
 //!
-//! - Whenever no process is running, every object that a manifest on disk lists exists with exactly the uploaded bytes,
-//!   unless bit rot was injected into it. An object is added to the manifest after its upload, and removed from the
-//!   manifest before its deletion.
+//! - Whenever no process is running, every object listed in a manifest on disk exists and has exactly the uploaded
+//!   bytes, unless bit rot was injected into it. This holds because an object is added to the manifest after its
+//!   upload, and removed from the manifest before its deletion.
 //! - After fault injection has stopped and the server has restarted and run for a while, no unlisted object older than
-//!   the grace period remains. A partition that cannot be opened does not clean up, so the check is skipped once its
-//!   files or the catalog's files were silently corrupted.
+//!   the grace period remains. A partition that cannot be opened does not delete its unlisted objects, so this check is
+//!   skipped once the partition's or the catalog's files were silently corrupted.
 //!
 //! The check is exact, because the simulator reads both the disk and the object store directly.
 
@@ -30,7 +30,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Returns whether corruption may prevent the server from opening the orphan's partition, or from finding its log.
+/// Returns whether corruption may prevent the server from opening the partition of an orphaned object, or from finding
+/// that partition's log.
 fn may_be_unopenable(evidence: &Evidence<'_>, event: usize, orphan: &Orphan) -> bool {
     let Some(life) = evidence.life_at(event) else { return true };
     evidence.of_life(life).any(|(_, entry)| match entry.kind {

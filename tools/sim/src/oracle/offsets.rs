@@ -7,9 +7,9 @@
 //!   at its acknowledged offset, and any two reads agree.
 //! - **Real-time order.** Records that were known to exist before an append was first sent have lower offsets than that
 //!   append. The log has no gaps, so this covers all offsets below an acknowledged or visible append.
-//! - **Session order.** Within a producer session, the append with the lower sequence number has the lower offset
-//!   (docs/reference/protocol.md: appends to one partition on one connection keep their order, and a session rejects
-//!   gaps).
+//! - **Session order.** Of two appends in one producer session, the one with the lower sequence number has the lower
+//!   offset. This follows from docs/reference/protocol.md: appends to one partition on one connection keep their order,
+//!   and a session rejects gaps in sequence numbers.
 //!
 //! The first two checks are exact: the server accepts an append at a single moment, at the next free offset. No
 //! violation is reported if some choice of moments explains the observations. The third check uses only

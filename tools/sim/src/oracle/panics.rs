@@ -1,8 +1,8 @@
 //! Checks that no task panics.
 //!
-//! Possible failures are returned as values, and assertions cover only impossible states. Peers, disks, clocks and
-//! users must never trigger an assertion. Whatever fault was injected, a panic is therefore a bug in the code that
-//! panicked.
+//! Failures that can occur are returned as errors, and assertions cover only impossible states. Peers, disks, clocks
+//! and users must never trigger an assertion. A panic is therefore always a bug in the code that panicked, whatever
+//! fault was injected.
 
 use super::evidence::Evidence;
 use super::{Violation, violation};

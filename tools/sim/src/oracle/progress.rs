@@ -4,14 +4,14 @@
 //! without faults ([`Kind::FaultsStopped`]), in which the following must hold:
 //!
 //! - At least one probe runs, and every probe succeeds ([`Kind::Probed`]).
-//! - The server starts. It may refuse to start if essential files were silently corrupted: the catalog or the node's
-//!   identity. In that case nothing else is checked.
-//! - If a producer session sends its first batch in this phase, each of its appends that has an outcome is
-//!   acknowledged, unless the append is invalid, its log may have been deleted, or the process exited in the meantime.
-//!   (A client may give up without an outcome; a separate probe checks that all clients finish.) An older session may
-//!   have lost a batch to an earlier fault. Its producer then abandons later batches for that partition without sending
-//!   them, so unsent appends are exempt if their client had lost one in that partition before. After a disk
-//!   replacement, a producer may also find that its log no longer exists, and give up.
+//! - The server starts. It may refuse to start only if essential files (the catalog or the node's identity) were
+//!   silently corrupted. In that case nothing else is checked.
+//! - If a producer session sends its first batch in this phase, none of its appends fails. The exceptions are that the
+//!   append is invalid, its log may have been deleted, or the process exited in the meantime. (An append may have no
+//!   outcome because its client gave up; a separate probe checks that all clients finish.) An older session may have
+//!   lost a batch to an earlier fault, after which its producer abandons later batches for that partition without
+//!   sending them. An unsent append is therefore exempt if its client had already lost an append in that partition.
+//!   After a disk replacement, a producer may also find that its log no longer exists, and give up.
 //! - Every partition of every log that is known to exist is read to its end.
 //!
 //! A history without this phase is not a complete run and is not checked.
@@ -94,7 +94,7 @@ fn unanswered(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Viol
         return; // A log may have been lost with the last entries of the catalog.
     }
     if evidence.lives() > 1 {
-        return; // A producer may belong to a log that was lost with its disk, and a new log may have the same id.
+        return; // After a disk replacement, a producer may still use the id of a lost log, and a new log may have the same id.
     }
     let ends = evidence.ends();
     let sessions = |append: &Append<'_>| -> Vec<u64> {

@@ -1,8 +1,10 @@
-//! Checks that a read response contains exactly the records from the requested offset to its reported next offset.
+//! Checks that a read response contains exactly the records between the requested offset and the next offset that the
+//! response reports.
 //!
 //! - The requested offset is within the reported range: `low <= from <= high`.
-//! - The response has every offset from `from` to `next` exactly once and in order, so `next` skips nothing. Offsets
-//!   may be missing only if compaction may have been enabled, and `compaction` checks which ones.
+//! - The response contains every offset from `from` up to `next` exactly once and in order, so a reader that continues
+//!   at `next` skips nothing. Offsets may be missing only if compaction may have been enabled, in which case the
+//!   `compaction` oracle checks them.
 //! - All records are below `high`: uncommitted records are not returned.
 //! - A read below `high` makes progress by returning at least one batch (docs/reference/protocol.md, Fetch).
 //! - An out-of-range error names a range that really excludes the requested offset.
@@ -81,8 +83,8 @@ fn check_final_read(read: &FinalRead, may_have_gaps: impl Fn() -> bool) -> Optio
     let (of, damaged) = (format!("a final read of {place}"), merged(damaged.iter().cloned()));
     let mut expected = *low;
     for seen in records {
-        // A rejected range may include intact records that the corruption only hides, so the read may contain some of
-        // them.
+        // The read may contain records from a range that was rejected as corrupt, because such a range can include
+        // intact records that the corruption only hides.
         let skipped = expected..seen.offset;
         let is_whole = || skipped.is_empty() || covers(&damaged, &skipped) || may_have_gaps();
         if seen.offset < expected || !is_whole() {

@@ -5,8 +5,8 @@
 //! once, so every reader sees the same id, across all restarts. When recovery rewrites a batch, it does not assign new
 //! ids.
 //!
-//! The check is exact, except for appends that may have been repeated. If recovery may have truncated an unacknowledged
-//! append, the append can return to the same offsets as a new batch with different ids.
+//! The check is exact, except for appends that may have been stored twice. If recovery truncates an unacknowledged
+//! append, a retry can store it at the same offsets again, as a new batch with different ids.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Checks that replicas have the same records, and that every epoch has one leader.
 //!
-//! - **An epoch has one writer.** A partition's leader assigns ids from its own slots, so all batches of an epoch have
-//!   ids of the same node.
+//! - **An epoch has one writer.** A partition's leader assigns ids from its own id slots, so all batches of an epoch
+//!   have ids from the same node.
 //! - **The records of an epoch never change.** A batch with a given epoch and offset has the same bytes on every
 //!   replica and at all times, even if it was never committed, and even after the epoch has ended.
 //! - **All replicas converge.** After faults and appends have stopped, they have the same batches, with three

@@ -15,7 +15,8 @@ use crate::history::{
 /// The time between two events, in nanoseconds.
 const STEP: u64 = 1_000;
 
-/// A test history under construction. Partition events refer to [`HistoryBuilder::place`], whose log exists from the start.
+/// A test history under construction. Partition events refer to the partition [`HistoryBuilder::place`], whose log
+/// exists from the start.
 #[derive(Clone, Debug)]
 pub(super) struct HistoryBuilder {
     history: History,
@@ -154,8 +155,8 @@ impl HistoryBuilder {
         append
     }
 
-    /// Records an acknowledged append with these keys. A negative key is a tombstone for its absolute value, and `None`
-    /// is a record without a key.
+    /// Records an acknowledged append with these keys. A negative key `-k` stands for a tombstone of key `k`, and
+    /// `None` for a record without a key.
     pub(super) fn wrote_keys(&mut self, base: u64, keys: &[Option<i32>]) -> u64 {
         let append = self.sent_keys(keys);
         self.acked(append, base);
@@ -175,7 +176,7 @@ impl HistoryBuilder {
         append
     }
 
-    /// Records a final read that returns `offsets` from `appends`, which are stored contiguously from offset 0.
+    /// Records a final read that returns the records at `offsets`. The `appends` are stored contiguously from offset 0.
     pub(super) fn final_read_of(&mut self, appends: &[u64], offsets: &[u64]) {
         let (begun, place) = (self.mark(), self.place);
         let records = self.dense(appends, offsets);
@@ -375,7 +376,8 @@ impl HistoryBuilder {
         self.push(Kind::ReadRefused(ReadRefused { begun, place, from, refusal }));
     }
 
-    /// Records a final read that returns these appends, and covers offset 0 to the end of the last one.
+    /// Records a final read that returns these appends. The read covers the range from offset 0 to the end of the last
+    /// append.
     pub(super) fn final_read(&mut self, appends: &[(u64, u64)]) {
         self.final_read_without(appends, &[]);
     }
@@ -407,7 +409,7 @@ impl HistoryBuilder {
         self.push(Kind::IdsDealt(IssuedIds { begun, slot, first, count }));
     }
 
-    /// Records a read of a whole append whose ids start at the slot and tick `first`. `(0, 0)` means no id.
+    /// Records a read of a whole append. `first` is the slot and the tick of its first id, or `(0, 0)` for no ids.
     pub(super) fn read_ids(&mut self, append: u64, base: u64, first: (u16, u64)) {
         let begun = self.mark();
         self.read_with_ids(begun, &[(append, base)], &[first]);

@@ -1,10 +1,10 @@
 //! Checks that no Scarab id is issued twice in the lifetime of a cluster, whether to clients or to records, and
 //! whichever node, core or run of a process issued it.
 //!
-//! Only a high-water mark survives a restart, and it is made durable ahead of every id (`docs/concepts/sequencers.md`,
-//! requirement 1.2). An id must therefore not repeat after a crash, a power failure, a change in the number of cores, a
-//! backward clock jump, or a takeover of the slots by another host. Even silent corruption is no exception, because the
-//! server rejects a mark that it cannot trust.
+//! Only the id high-water mark survives a restart, and it is made durable before any id below it is issued
+//! (`docs/concepts/sequencers.md`, requirement 1.2). An id must therefore not repeat after a crash, a power failure, a
+//! change in the number of cores, a backward clock jump, or a takeover of the id slots by another host. This holds even
+//! after silent corruption, because the server rejects a mark that it cannot trust.
 //!
 //! The check is exact: an id that is seen twice either belongs to the same record at the same offset, or was issued
 //! twice.
@@ -113,7 +113,7 @@ mod tests {
         story.read_ids(one, 0, (0, 100));
         story.read_ids(other, 4, (0, 103));
         story.assert_violation("unique_ids", "was dealt twice");
-        // The repeat is also a violation if the two records have the same offset at different times.
+        // A repeated id is also a violation if the two records held the same offset at different times.
         let mut story = HistoryBuilder::new();
         let lost = story.append(4);
         story.read_ids(lost, 0, (0, 100));

@@ -6,8 +6,8 @@
 //! `unsafe-interval` may repeat numbers after a crash, but not after a clean shutdown, which makes all issued numbers
 //! durable. `memory` may repeat numbers after any process exit.
 //!
-//! The check is exact for strict counters. For `unsafe-interval`, any crash between two responses allows a repeat,
-//! unless the number had been reported as durable.
+//! The check is exact for counters with a strict mode. For `unsafe-interval`, a repeat is allowed if a crash occurred
+//! between the two responses, unless the number had been reported as durable.
 
 use super::counters::{Counter, IssuedRange, counters};
 use super::evidence::Evidence;
@@ -37,7 +37,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Returns whether a number in both ranges was reported as durable between the first response and the second request.
+/// Returns whether a number that both ranges contain was reported as durable after the first range was received and
+/// before the second was requested.
 fn was_durable(counter: &Counter<'_>, one: &IssuedRange, other: &IssuedRange) -> bool {
     let (first, second) = if one.event() < other.event() { (one, other) } else { (other, one) };
     let shared = one.first.max(other.first);
@@ -55,7 +56,8 @@ mod tests {
     use crate::history::{Kind, ProcessExit, Target};
     use crate::oracle::story::HistoryBuilder;
 
-    /// Returns whether issuing the same numbers before and after the events of `between` is a violation.
+    /// Builds a history in which a number is issued twice, with the events that `between` adds in between. Returns
+    /// whether the oracle reports a violation.
     fn repeats(mode: CounterMode, between: impl Fn(&mut HistoryBuilder)) -> bool {
         let mut story = HistoryBuilder::new();
         story.counter(mode);

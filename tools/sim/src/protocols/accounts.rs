@@ -28,7 +28,7 @@ pub(super) const COLLEAGUE: &str = "colleague";
 /// The users who are removed during a run.
 const LEAVERS: [&str; 2] = ["leaver-1", "leaver-2"];
 
-/// The client number, in the native protocol's history, of the client that removes users.
+/// The number that identifies the client that removes users, in the history of the native protocol.
 const REMOVER: u32 = 3_000;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 

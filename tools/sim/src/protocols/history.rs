@@ -75,7 +75,7 @@ pub(super) struct Assignment {
     pub(super) partition: String,
     /// The request whose response assigned the partition.
     pub(super) received: Span,
-    /// The start time of the last accepted offset commit that relied on this assignment.
+    /// The start time of the last accepted offset commit that was made under this assignment.
     pub(super) last_commit: Option<Duration>,
 }
 

@@ -177,8 +177,8 @@ impl KafkaClient {
         None
     }
 
-    /// Takes the cached connection for a route, or opens one. Unless the caller puts it back, the next call looks up
-    /// the broker again.
+    /// Removes the connection for a route from the cache and returns it, or opens a new one. If the caller does not put
+    /// it back, the next call looks up the broker again.
     async fn take_connection(&mut self, route: &Route) -> Option<Connection> {
         if let Some(connection) = self.connections.remove(route) {
             return Some(connection);

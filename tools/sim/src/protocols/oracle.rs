@@ -23,7 +23,8 @@ const ALL: [(&str, Property); 5] = [
     ("logins", logins::check),
 ];
 
-/// Returns the violations of all properties, after the responses that the clients have found wrong.
+/// Returns the violations of all properties. The list starts with the responses that the clients themselves found to be
+/// invalid.
 pub(super) fn check(history: &ProtocolHistory) -> Vec<Violation> {
     let found = ALL.into_iter().flat_map(|(oracle, check)| {
         let violation =

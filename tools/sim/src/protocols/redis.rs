@@ -1,7 +1,7 @@
 //! Redis clients of a durable key-value space.
 //!
-//! Each hash tag has a string that clients overwrite, and a list and a counter that a transaction or script updates
-//! together.
+//! Each hash tag has three keys: a string that clients overwrite, and a list and a counter that a transaction or script
+//! updates together.
 
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -22,7 +22,7 @@ use crate::client::SimClient;
 /// Hash tags that map to different partitions of a key-value space with two partitions.
 const TAGS: [&str; 2] = ["{a}", "{b}"];
 const SCRIPT: &str = "return {redis.call('incr', KEYS[1]), redis.call('rpush', KEYS[2], ARGV[1])}";
-/// An error reply that contains this text means that a write's outcome is unknown. Any other error means that it was
+/// If an error reply contains this text, the write's outcome is unknown. Any other error means that the write was
 /// rejected.
 const UNCERTAIN: &str = "may have";
 

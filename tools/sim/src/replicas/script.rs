@@ -67,8 +67,8 @@ impl Cluster {
                 }
             };
             if !self.mesh.is_fault_free() && self.mesh.below(4) == 0 {
-                // Delay the result: the Raft group commits it after this coordinator has given up, and another
-                // coordinator may have chosen a leader by then.
+                // Delay the election result. This simulates a Raft group that commits it only after this coordinator
+                // has given up, when another coordinator may already have chosen a leader.
                 late = chosen;
             } else if let Some(chosen) = chosen
                 && self.agree(chosen)
@@ -183,9 +183,9 @@ impl Cluster {
     /// all replicas have all of the leader's records and have marked them as committed.
     async fn run_epoch(self: &Rc<Self>, leadership: Leadership) -> bool {
         let (epoch, leader) = (leadership.epoch, replica_index(leadership.leader));
-        // Some leaders keep serving clients while they are partitioned from the other replicas. This happens either
-        // later in the epoch, or from its start, so that no other replica learns of the epoch. The previous leader may
-        // stay partitioned.
+        // Some leaders keep serving clients while they are partitioned from the other replicas. The network partition
+        // starts either in the middle of the epoch or at its very start, in which case no other replica learns of the
+        // epoch. The previous leader may stay partitioned.
         if self.mesh.below(4) == 0 {
             self.cut_off.set(Some(leader));
         } else if self.cut_off.get() == Some(leader) || self.mesh.below(2) == 0 {

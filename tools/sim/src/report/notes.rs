@@ -11,14 +11,14 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 /// Installs a subscriber that adds every log line at INFO or above to the trace of the logging thread's simulation.
 ///
-/// Notes are part of the trace and affect its hash. To compare two runs, enable notes in both or in neither.
+/// Notes are part of the trace, but do not affect its hash.
 pub(crate) fn notes_from_tracing() {
     // An error means that the subscriber is already installed.
     set_global_default(Notes).ok();
 }
 
-/// A subscriber that turns log events into notes. It ignores spans, because a note already has its node and core, and
-/// no other spans exist.
+/// A subscriber that turns log events into notes. It ignores spans: a note already identifies its node and core, and
+/// there are no spans with other information.
 struct Notes;
 
 impl Subscriber for Notes {

@@ -17,7 +17,8 @@ use super::{format_event, history_line};
 /// The count of thread ids reserved for each process. The viewer requires thread ids to be globally unique.
 const THREADS: usize = 1_000;
 
-/// The messages in flight for each connection and direction: each message's id and its remaining bytes.
+/// The messages in flight for each connection and direction. Each entry has the message's id and the number of its
+/// bytes that have not arrived yet.
 type InFlightMessages = BTreeMap<(u64, NodeId, NodeId), VecDeque<(u64, usize)>>;
 
 /// Writes a run as a trace file.
@@ -92,7 +93,8 @@ impl<W: Write> TraceFile<'_, W> {
             _ => variant(&what).to_owned(),
         };
         if let TraceKind::Write { took, .. } | TraceKind::Sync { took, .. } = kind {
-            // The disk calls of one core overlap, but a thread's slices must not, so use async events.
+            // Use async events, because the disk calls of one core overlap, and the slices of one thread must not
+            // overlap.
             let id = self.number();
             let begin =
                 json!({"ph": "b", "cat": "disk", "name": name, "id": id, "args": {"what": what}});

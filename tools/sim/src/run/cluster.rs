@@ -1,8 +1,8 @@
 //! Runs a cluster, in which several nodes serve one database.
 //!
 //! To its clients, a cluster looks like one server that never fails. The checked history therefore contains the
-//! clients' observations, but no node exits. The single-server oracles apply unchanged, and allow no loss, duplicate or
-//! regression. Each node records its faults in a separate history.
+//! clients' observations, but no node exits. The single-server oracles apply unchanged. Because they see no exits, they
+//! allow no loss, duplicate or regression. Each node records its faults in a separate history.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -30,8 +30,9 @@ use crate::workload::Shared;
 const SETTLE_WAIT: Duration = Duration::from_secs(2);
 /// The backoff before the administrator retries a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
-/// The virtual times after which replicas count as diverged and as permanently corrupt, respectively. A node requests
-/// its corrupt ranges from another node once a minute.
+/// `EQUAL_WAIT` is the virtual time after which differing replicas count as diverged. `REPAIR_WAIT` is the virtual time
+/// after which corrupt replicas count as permanently corrupt. It is longer, because a node requests its corrupt ranges
+/// from another node only once a minute.
 const EQUAL_WAIT: Duration = Duration::from_secs(30);
 const REPAIR_WAIT: Duration = Duration::from_mins(2);
 /// The administrator's client number in the history.
@@ -45,7 +46,8 @@ const VOTERS_MIN: usize = 3;
 pub(super) struct Replacement {
     /// The new node's join state, until the cluster has accepted the node.
     joining: RefCell<Option<JoiningNode>>,
-    /// The id of the lost node and the description of the new one, until the administrator picks them up.
+    /// The id of the lost node and the description of its replacement. They are stored here until the administrator's
+    /// task takes them.
     wanted: RefCell<Option<(u64, ClusterNode)>>,
     /// The cluster's response to the new node's join request.
     joined: RefCell<Option<ClusterJoined>>,
@@ -193,8 +195,8 @@ impl Run {
         (0..self.servers.len()).for_each(|at| self.serve(at));
     }
 
-    /// Checks that the cluster's guaranteed data survives one more exit of all nodes, and then the absence of one node
-    /// after another. Finally checks that all replicas are equal.
+    /// Checks that the cluster's guaranteed data survives one more exit of all nodes, and that it stays readable while
+    /// each node in turn is down. Finally checks that all replicas are equal.
     pub(super) fn check_cluster_after_restart(&mut self) {
         self.wait_for_administrator("the logs get their replicas, and all nodes are undrained");
         let end = self.rng.below(4);
@@ -276,8 +278,8 @@ impl Run {
     }
 }
 
-/// Merges two comparisons of the object store. An object is missing if either node misses it, and orphaned if neither
-/// lists it.
+/// Merges the object store comparisons of two nodes. An object is missing if either comparison reports it as missing,
+/// and orphaned if neither node's manifests list it.
 fn merge_comparisons(one: Kind, other: Kind) -> Kind {
     let (
         Kind::StoreCompared { mut missing, mut orphans },
@@ -321,8 +323,8 @@ async fn voters(client: &SimClient) -> usize {
     members.iter().filter(|member| member.is_voter).count()
 }
 
-/// Waits until a node is lost, then joins its replacement and removes the lost node. Returns early if the run finishes
-/// first.
+/// Waits until a node is lost, then adds its replacement to the cluster and removes the lost node. Returns early if the
+/// run finishes first.
 async fn replace(
     shared: Rc<Shared>,
     client: SimClient,
@@ -341,8 +343,8 @@ async fn replace(
     change_member(&client, lost, MemberChange::Remove).await;
 }
 
-/// Retries a membership change until it succeeds or the node is no longer a member, since a response may have been
-/// lost.
+/// Retries a membership change until it succeeds or the node is no longer a member. The second condition is needed
+/// because the response to a successful removal may have been lost.
 async fn change_member(client: &SimClient, node: u64, change: MemberChange) {
     while let Err(error) = client.change_member(node, change).await {
         note(format!("cannot apply {change:?} to node {node} yet: {error}"));

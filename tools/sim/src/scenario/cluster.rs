@@ -118,8 +118,8 @@ impl Scenario {
     }
 }
 
-/// Returns random counters with strict modes only, because the clients' history does not show when another node takes
-/// over a counter.
+/// Returns random counters, all with strict modes. Other modes cannot be checked in a cluster, because the clients'
+/// history does not show when another node takes over a counter.
 fn draw_counters(seed: u64) -> Vec<CounterPlan> {
     let mut rng = Rng::with_seed(seed ^ 0x636f_756e_7465_7273);
     let mut counters: Vec<_> =

@@ -72,8 +72,9 @@ pub(super) async fn check(shared: &Shared, client: SimClient) {
     }
 }
 
-/// Requests ids from every shard and numbers from every counter. All requests must succeed, except where an operator is
-/// needed. This function repairs counters itself, and accepts `ClockAstray` for a clock that cannot be trusted.
+/// Requests ids from every shard and numbers from every counter. All requests must succeed, with two exceptions that
+/// would need an operator. If a counter was rolled back, this function repairs it first. If the clock cannot be
+/// trusted, it accepts `ClockAstray`.
 async fn check_sequences(shared: &Shared, client: &SimClient) {
     for shard in 0..4 {
         let dealt = with_retries(|| async {
@@ -92,7 +93,8 @@ async fn check_sequences(shared: &Shared, client: &SimClient) {
                 Err(error) if error.code() == Some(ErrorCode::CounterBehind) => {
                     sequences::repair_counter(shared, client, plan).await
                 }
-                // The counter was raised while its mode was unknown. `counter_states` checks whether that is allowed.
+                // The counter exists with another mode, because it was raised while its original mode was unknown. The
+                // `counter_states` oracle checks whether that is allowed.
                 Err(error) if error.code() == Some(ErrorCode::CounterExists) => Ok(()),
                 created => created.map(drop),
             };

@@ -45,7 +45,8 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, number: u32, mut 
     }
 }
 
-/// Truncates the oldest records of a partition: usually a few, sometimes all, and rarely more than exist.
+/// Truncates the oldest records of a partition. It usually removes a few records and sometimes all of them, and rarely
+/// requests more than exist.
 async fn truncate(client: &SimClient, plan: &LogPlan, rng: &mut Rng) {
     let Ok(described) = client.describe_log(&plan.name).await else { return };
     let partition = &described.partitions[below(rng, described.partitions.len())];
@@ -93,8 +94,8 @@ fn random_lifecycle(shared: &Shared, rng: &mut Rng) -> LogConfig {
     let life = if shared.store { draw_tiered_lifecycle(rng) } else { draw_lifecycle(rng) };
     let is_cluster = shared.addresses.len() > 1;
     if is_cluster && life.is_tiered {
-        // With compaction or proofs, a tiered log would have only one replica, and be unavailable whenever that replica
-        // is.
+        // Disable compaction and proofs. With either, a tiered log would have only one replica, and would be
+        // unavailable whenever that replica is.
         return LogConfig { compaction: Compaction::default(), integrity: Integrity::None, ..life };
     }
     life
@@ -104,7 +105,8 @@ fn plan_in_memory(plan: &LogPlan) -> bool {
     plan.config.storage == LogStorage::Memory
 }
 
-/// Creates a temporary log, appends to it, and usually deletes it. Otherwise the log remains until its name is reused.
+/// Creates a temporary log, appends to it, and usually deletes it. A log that is not deleted remains until its name is
+/// reused.
 async fn use_temporary_log(shared: &Shared, client: &SimClient, name: &str, rng: &mut Rng) {
     let config = LogConfig {
         partitions: u32::try_from(1 + rng.below(3)).expect("at most 3"),

@@ -16,7 +16,8 @@ use crate::scenario::below;
 /// The virtual time limit from the first record of a batch to the batch's outcome.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Appends with one producer after another until the run finishes, and then waits for all outcomes.
+/// Runs a series of producers, one at a time, until the simulation run finishes. Then waits for the outcomes of all
+/// appends.
 pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut rng: Rng) {
     while !shared.is_finishing() {
         let config = config(&mut rng, &shared, log);

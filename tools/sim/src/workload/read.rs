@@ -12,7 +12,7 @@ use super::{POLL_INTERVAL, Shared};
 use crate::client::{ReadStep, Reader, SimClient};
 use crate::scenario::below;
 
-/// Reads partitions of a log with one reader after another, until the task is dropped.
+/// Reads partitions of a log with a series of readers, one at a time, until the task is dropped.
 pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut rng: Rng) {
     let plan = &shared.logs[log];
     loop {
@@ -75,7 +75,7 @@ pub(super) async fn confirm(shared: Rc<Shared>, client: SimClient, mut rng: Rng)
         let plan = &shared.logs[below(&mut rng, shared.logs.len())];
         let partition = u32::try_from(rng.below(plan.config.partitions.into()));
         let partition = partition.expect("a partition");
-        // An error means that no leader can be confirmed by a quorum at the moment.
+        // An error means that no leader can currently confirm its leadership with a quorum.
         client.find_offset(&plan.name, partition, StartFrom::Latest).await.ok();
     }
 }

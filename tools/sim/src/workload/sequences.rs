@@ -82,8 +82,8 @@ pub(super) async fn repair_counter(
     client.raise_counter(&plan.name, highest).await.map(drop)
 }
 
-/// Raises a counter by a small amount. If counter files cannot be corrupted, the target may be a value that the counter
-/// has already passed.
+/// Raises a counter by a small amount. In runs that never corrupt counter files, the target may also be a value that
+/// the counter has already passed.
 async fn raise(
     shared: &Shared,
     client: &SimClient,

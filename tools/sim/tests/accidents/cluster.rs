@@ -124,8 +124,8 @@ impl Cluster {
         assert_eq!(self.sim.panics(), []);
     }
 
-    /// Runs a client on a node's own host, where it may create the first account. The client can reach the same nodes
-    /// as that host.
+    /// Runs a client on a node's own host, where the client is allowed to create the first account. The client can
+    /// reach the same nodes as that host.
     pub(crate) fn run_local_client<T: 'static>(
         &self,
         at: usize,

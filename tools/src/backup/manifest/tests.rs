@@ -60,7 +60,7 @@ fn a_manifest_comes_back_whole_or_not_at_all() {
     for at in 0..bytes.len() {
         let mut broken = bytes.clone();
         broken[at] ^= 1;
-        // The last newline only ends the line and is not part of the content.
+        // The last newline only ends the line and is not part of the content, so changing it is harmless.
         let harmless = at == bytes.len() - 1;
         assert!(harmless || Manifest::decode(&broken).is_err(), "byte {at}");
         assert!(harmless || Manifest::decode(&bytes[..at]).is_err(), "{at} bytes");

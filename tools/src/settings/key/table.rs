@@ -10,7 +10,7 @@ use super::{Key, Kind};
 const FRAME_BYTES: u64 = wire::FRAME_BYTES_MAX as u64;
 
 /// The minimum outbox size: one full frame, plus a small response for each request that a connection may have in flight
-/// by default. With more credit the server requires a larger outbox.
+/// by default. If connections get more request credit, the server requires a larger outbox.
 const OUTBOX_BYTES_MIN: u64 =
     FRAME_BYTES + wire::CREDIT_REQUESTS as u64 * wire::SMALL_REPLY_BYTES_MAX as u64;
 const CREDIT_REQUESTS_MAX: u64 = wire::CREDIT_REQUESTS_MAX as u64;
@@ -73,9 +73,8 @@ pub(crate) const KEYS: &[Key] = &[
         name: "server.max_memory",
         kind: Kind::Size { min: wire::MEMORY_BYTES_MIN, max: wire::MEMORY_BYTES_MAX },
         default: "4GiB",
-        doc: &[
-            "Bytes of records that a memory-only server keeps before it drops the oldest records.",
-        ],
+        doc: &["Bytes of records that a memory-only server keeps. Above this size, it drops the \
+             oldest."],
     },
     Key {
         name: "server.listen",
@@ -132,7 +131,7 @@ pub(crate) const KEYS: &[Key] = &[
         kind: Kind::Slots,
         default: "0-1023",
         doc: &[
-            "Cluster slots from which this server issues ids. Servers of one cluster must not share a",
+            "Id slots from which this server issues ids. Servers of one cluster must not share a",
             "slot: give each server its own range, such as 0-511 and 512-1023.",
         ],
     },
@@ -141,7 +140,7 @@ pub(crate) const KEYS: &[Key] = &[
         kind: Kind::Integer { min: 0, max: scarab::EXHAUSTED_UNIX_MS },
         default: "0",
         doc: &[
-            "Earliest timestamp of issued ids, in Unix milliseconds. When you take over the slots of",
+            "Earliest timestamp of issued ids, in Unix milliseconds. To take over the id slots of",
             "another server, set it above that server's high-water mark (see `pyralog obelisk \
              stat`).",
         ],
@@ -252,7 +251,8 @@ pub(crate) const KEYS: &[Key] = &[
         kind: Kind::File,
         default: "",
         doc: &[
-            "PEM file with the CAs for client certificates, whose common name is the account name.",
+            "PEM file with the CAs for client certificates. A client's common name is its account \
+             name.",
             "Empty = no client certificates. For `pyralog tls issue`, use DATA_DIR/tls/ca.pem.",
         ],
     },
@@ -423,7 +423,8 @@ pub(crate) const KEYS: &[Key] = &[
         default: "1s",
         doc: &[
             "Time without a response after which a node counts as unresponsive and others take over as",
-            "leaders. A process exit is detected immediately. At least six times cluster.beat.",
+            "roles. Must be at least six times cluster.beat. A process exit is detected \
+             immediately.",
         ],
     },
     Key {
@@ -478,7 +479,7 @@ pub(crate) const KEYS: &[Key] = &[
         kind: Kind::Flag,
         default: "false",
         doc: &[
-            "Let a copied data directory take over the objects of the original.",
+            "Let a copy of a data directory take over the original's objects in the object store.",
             "The original must never run with that object store again.",
         ],
     },
@@ -486,7 +487,10 @@ pub(crate) const KEYS: &[Key] = &[
         name: "compaction.memory_bytes",
         kind: Kind::Size { min: 1 << 20, max: wire::MEMORY_BYTES_MAX },
         default: "64MiB",
-        doc: &["Memory for keys on each core, at 32 bytes per key. More keys require more passes."],
+        doc: &[
+            "Compaction's memory for keys, per core, at 32 bytes per key. More keys require more \
+             passes.",
+        ],
     },
     Key {
         name: "compaction.dirty_percent",

@@ -145,8 +145,8 @@ fn out_of_range_follows_the_policy() {
     }
 }
 
-/// Returns a cursor that had read up to offset 4 of 7 when the log was truncated before offset `low`, and its next
-/// action.
+/// Returns a cursor and its next action after this scenario: the cursor had read up to offset 4 of 7, and the records
+/// before offset `low` were then deleted.
 fn overtaken(policy: OnOutOfRange, stop: Stop, low: u64) -> (Cursor, Next) {
     let mut cursor = Cursor::new(StartFrom::Earliest, stop, policy, BACKOFF);
     assert_eq!(cursor.fetched(&fetched(0, 4, 7)), Next::Go);

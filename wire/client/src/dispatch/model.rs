@@ -65,8 +65,8 @@ impl Partition {
         self.log.last().map_or(0, |last| last.base + u64::from(last.records))
     }
 
-    /// Appends like `pyralog_formats::sessions`, except that a forgotten session is never accepted again. A real server
-    /// forgets a session only after thousands of newer ones.
+    /// Appends like `pyralog_formats::sessions`, except that a forgotten producer session is never accepted again. A
+    /// real server forgets a session only after thousands of newer sessions have started.
     fn append(&mut self, frame: &Frame) -> Answer {
         let (session, sequence) = (frame.stamp.id.get(), frame.stamp.first_sequence);
         let of_session = |stored: &&Stored| stored.session == session;
@@ -376,8 +376,9 @@ impl DispatchSimulation {
 }
 
 impl Partition {
-    /// Returns whether this attempt would append the batch. Only then may the model reject it permanently, because a
-    /// real server makes the same decision on every attempt of a batch.
+    /// Returns whether this attempt would append the batch. The model may reject a batch permanently only in that case.
+    /// A real server makes the same decision on every attempt of a batch, so it never rejects a batch permanently after
+    /// appending it.
     fn append_is_new(&mut self, frame: &Frame) -> bool {
         let before = self.log.len();
         self.append(frame);

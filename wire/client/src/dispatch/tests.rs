@@ -282,8 +282,9 @@ fn a_final_refusal_fails_its_batch_and_those_behind_go_on() {
     let reply = ErrorReply::from(ErrorCode::InvalidBatch);
     let commands = bench.answer(0, 0, refused(Refusal::from(reply.clone())));
     assert_eq!(commands, [failed(0, Failure::Refused(reply))]);
-    // The failed batch leaves a sequence gap. The next batch is rejected twice before it gets a new session, because
-    // its first attempt was sent while the earlier batch was unresolved.
+    // The failed batch leaves a sequence gap. The first attempt of the next batch was sent while the failed batch was
+    // unresolved, so reordering could explain its rejection. The batch gets a new producer session only after a second
+    // rejection.
     let mut commands = bench.answer(1, 1, refused(Refusal::Gap { expected: 0 }));
     assert_eq!(sends(&commands), [(1, 2, None)]);
     commands = bench.answer(1, 2, refused(Refusal::Gap { expected: 0 }));

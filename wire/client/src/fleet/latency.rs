@@ -1,9 +1,9 @@
 //! Tracks a node's recent response times and their 99th percentile.
 //!
-//! This uses a window of exact samples instead of a sketch. Leases are rare (one per block), so sorting a copy of 128
-//! numbers per lease is cheap. The window forgets a slow period after 128 responses, and the result is exact: the
-//! second largest of 128. An HDR histogram weights all samples equally and would need aging. A streaming estimate (P2,
-//! frugal) needs hundreds of samples before its tail is useful.
+//! The estimate uses a window of exact samples instead of a sketch. Leases are rare (one per block), so sorting a copy
+//! of 128 numbers per lease is cheap. The window forgets a slow period after 128 responses, and the 99th percentile is
+//! exact: it is the second largest of the 128 samples. An HDR histogram weights old and new samples equally, so it
+//! would need aging. A streaming estimator (P2, frugal) needs hundreds of samples before it estimates the tail well.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tracks which node issues ids from each slot, to detect duplicates before they are returned.
+//! Tracks which node issues ids from each id slot, to detect duplicate ids before they are returned.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,8 @@ struct SlotOwner {
     end: u64,
 }
 
-/// The known owners of slots and addresses. It is bounded by the 1024 slots and the number of configured addresses.
+/// The known owners of id slots and addresses. The ledger's size is bounded by the 1024 slots and the number of
+/// configured addresses.
 #[derive(Debug)]
 pub(super) struct SlotLedger {
     /// The node at each address, while it is connected.
@@ -96,11 +97,12 @@ impl SlotLedger {
         self.members[member.0] = None;
     }
 
-    /// Records that the node at an address issued a block. The node must have completed its handshake.
+    /// Updates the ledger after the node at an address has issued a block. The node must have completed its handshake.
     ///
-    /// A successor, at any address, may take over the slots of a node that is no longer connected. It must not issue
-    /// ticks that its predecessor has reached, because then one of them has broken its guarantee. A predecessor that
-    /// was only temporarily unreachable is detected when it returns and issues ids.
+    /// A successor node, at any address, may take over the id slots of a node that is no longer connected. The
+    /// successor must issue only ticks above those of its predecessor. An overlap means that one of the two nodes has
+    /// broken its guarantee. If the predecessor was only temporarily unreachable, the conflict is detected when it
+    /// returns and issues ids.
     ///
     /// # Errors
     /// Fails if the slot belongs to another node.

@@ -58,7 +58,8 @@ impl FleetSimulation {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         let members = rng.usize(1..=4);
-        // Two addresses may lead to one node whose shards use separate slots, or two nodes may share a slot.
+        // Model one of two cases: two addresses lead to shards of one node that use separate id slots, or each address
+        // leads to its own node and the nodes may share a slot.
         let shards = rng.bool();
         let theft = !shards && rng.u32(..2) == 0;
         let server = |index: usize| {
@@ -355,8 +356,8 @@ impl FleetSimulation {
             .for_each(|server| (server.up, server.mood) = (true, NodeBehavior::Well));
         let already = self.ready();
         self.take(already + 5000);
-        // A node that rejected a request because of its role is avoided for `MISFIT_REST`. A hung request times out
-        // sooner.
+        // Wait for the longest delay: a node that rejected a request because of its role is avoided for `MISFIT_REST`.
+        // A hung request times out sooner.
         let until = self.now + MISFIT_REST + 5000 * MS;
         while self.ready() < self.wanted && self.now < until && !self.conflict {
             self.step();

@@ -13,7 +13,7 @@ use super::Host;
 pub(crate) type Attempt<F> = (Duration, F);
 
 /// Returns the index and result of the first attempt that succeeds, and drops the others. Each attempt starts when the
-/// previous one has failed or its delay has elapsed.
+/// previous attempt has failed, or when the previous attempt has run for its given delay.
 ///
 /// # Errors
 /// Returns the errors of all attempts, in order, if every attempt fails.

@@ -49,7 +49,7 @@ impl Host for Tokio {
         Box::pin(tokio::time::sleep_until(self.began + at))
     }
 
-    /// Derives the number from the random hash map keys that the standard library gets from the operating system.
+    /// Returns a random number derived from the hash map keys that the standard library gets from the operating system.
     fn entropy(&self) -> u64 {
         RandomState::new().hash_one(0_u64)
     }
@@ -103,7 +103,8 @@ impl Stream for TcpStream {
 async fn dial_any(host: &dyn Host, addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let attempts = addresses.into_iter().map(|one| (ADDRESS_ALONE, TcpStream::connect(one)));
     let (_, stream) = staggered(host, attempts).await.map_err(|mut errors| {
-        // "Connection refused" is more useful to the user than an error about missing local IPv6 support.
+        // If the attempts failed with different errors, prefer "connection refused". It is more useful to the user than
+        // an error about missing local IPv6 support.
         let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         let telling = errors.iter().position(is_refusal).unwrap_or(0);
         let none = || {

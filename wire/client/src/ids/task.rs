@@ -36,7 +36,8 @@ type Waiting = oneshot::Sender<Result<Block, ClientError>>;
 struct NodeConnection {
     connection: u64,
     link: Link,
-    /// The task polls this future itself, because a separate waiting task would keep the connection open.
+    /// Resolves when the connection closes. The lease task polls this future itself, because a separate task that
+    /// waited on it would keep the connection open.
     end: Job,
 }
 
@@ -57,7 +58,8 @@ pub(super) fn start(
     let (dialling, dialled) = mpsc::channel(ADDRESSES_MAX);
     let (answer, answers) = mpsc::unbounded_channel();
     let host = Arc::clone(&shared.host);
-    // The generator supplies jitter and breaks ties. Programs that start together should not make the same choices.
+    // The random number generator supplies jitter and breaks ties. Seed it with entropy, so that programs that start
+    // together do not make the same choices.
     let fleet = Fleet::new(config.policy(), addresses.len(), Rng::with_seed(host.entropy()));
     let keeper = IdLeaseTask {
         lines: addresses.iter().map(|_| None).collect(),
@@ -352,7 +354,7 @@ impl Drop for Inbox {
 }
 
 impl Drop for IdLeaseTask {
-    /// Wakes all waiting handles. The inbox is dropped first, so they see that the task has exited.
+    /// Wakes all waiting handles. The inbox has already been dropped, so the handles see that the task has exited.
     fn drop(&mut self) {
         self.shared.arrived.notify_waiters();
     }

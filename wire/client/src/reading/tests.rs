@@ -79,11 +79,12 @@ fn what_lies_before_the_position_is_not_handed_out() {
 fn reading_from_a_time_begins_with_the_first_batch_of_it_and_leaves_nothing_out_behind() {
     let mut reading = reading(StartFrom::Time(Timestamp::new(50)));
     let rng = &mut Rng::with_seed(1);
-    // The fetch waited at the tail, and the batch that arrived was created before the start time.
+    // The fetch waited at the tail, and the batch that arrived was created before the requested start timestamp.
     let (batches, next) = reading.answered(answer(&[created(0, 49)]), rng);
     assert_eq!((offsets(&batches), next), (vec![], Next::Go));
     assert_eq!(reading.from(), FetchFrom::Time(Timestamp::new(50)));
-    // All batches have the same append time. The producers' clocks need not agree with the server's.
+    // All batches have the same append timestamp, so only their create timestamps matter. The producers' clocks need
+    // not agree with the server's.
     let answered = answer(&[created(0, 49), created(2, 50), created(4, 20)]);
     let (batches, next) = reading.answered(answered, rng);
     assert_eq!((offsets(&batches), next), (vec![(2, 4), (4, 6)], Next::Go));

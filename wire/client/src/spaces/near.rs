@@ -1,7 +1,9 @@
-//! A client-side cache of values, which is invalidated by the changes in the log of their key-value space.
+//! A client-side cache of the values in a key-value space. Entries are invalidated by the changes that arrive through
+//! the space's log.
 //!
-//! A read inserts a placeholder before it sends its request, and caches the value only if the placeholder still exists.
-//! A change that arrives before the response therefore takes precedence.
+//! A read inserts a placeholder before it sends its request, and caches the value only if the placeholder still exists
+//! when the response arrives. A change that arrives before the response removes the placeholder, so the stale value is
+//! not cached.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -14,7 +16,7 @@ use crate::error::ClientError;
 
 /// The memory overhead of an entry in addition to its key and value, in bytes.
 const ENTRY_BYTES: usize = 160;
-/// The interval at which the task checks that its cache still exists, or retries the watch.
+/// The interval at which the watch task checks that its cache still exists, or retries a failed watch.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -34,7 +36,8 @@ struct Entries {
     young_bytes: usize,
     half_bytes: usize,
     reads: u64,
-    /// Whether the watch is down. Nothing is cached then, because changes would be missed.
+    /// Whether the watch on the space's changes has failed. While it is down, nothing is cached, because changes would
+    /// be missed.
     is_deaf: bool,
 }
 
@@ -66,8 +69,8 @@ impl Entries {
         self.young.insert(key.to_vec(), entry);
     }
 
-    /// Returns the cached value if it is valid at `now`. Otherwise inserts a placeholder and returns the number of the
-    /// read that must [fill](Self::fill) it.
+    /// Returns the cached value if it is valid at `now`. Otherwise inserts a placeholder and returns a read id as the
+    /// error. The caller needs that id to [fill](Self::fill) the placeholder.
     fn look_up(&mut self, key: &[u8], now: Duration) -> Result<Option<Vec<u8>>, u64> {
         if let Some(entry) = self.old.remove(key) {
             self.put(key, entry);
@@ -120,7 +123,8 @@ impl NearCache {
         Ok(found)
     }
 
-    /// Returns a guard that invalidates the keys that this program is writing, so that it reads its own writes.
+    /// Returns a guard that invalidates `keys` when it is dropped. Hold it while writing these keys, so that the
+    /// program reads its own writes.
     pub(super) fn invalidate_on_drop<'c>(&'c self, keys: Vec<&'c [u8]>) -> InvalidationGuard<'c> {
         InvalidationGuard(self, keys)
     }

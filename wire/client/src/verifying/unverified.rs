@@ -22,7 +22,8 @@ pub enum Unverified {
         /// The server's explanation, if it gave one.
         why: Option<String>,
     },
-    /// The newest checkpoint is too old, although the server creates one on request. Later records may be withheld.
+    /// The newest checkpoint is too old, although a server creates a new checkpoint on request. The server may be
+    /// withholding later records.
     Stale {
         /// The age of the checkpoint.
         age: Duration,
@@ -53,8 +54,8 @@ impl fmt::Display for Unverified {
             ),
             Self::Withdrawn { why: Some(why) } => write!(
                 formatter,
-                "a checkpoint covered these offsets, but the server can no longer provide it: \
-                 {why}"
+                "a checkpoint covered these offsets, but the server can no longer provide that \
+                 checkpoint: {why}"
             ),
             Self::Stale { age } => write!(
                 formatter,

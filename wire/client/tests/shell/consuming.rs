@@ -270,7 +270,7 @@ fn what_was_fetched_before_a_seek_is_not_handed_out_after_it() {
 #[test]
 fn the_next_fetch_goes_out_while_records_arrive() {
     run(async {
-        // The server completes each response only when the next fetch arrives, except for the last one.
+        // The server completes each response except the last only after the next fetch has arrived.
         let fetch_faults = &[Fault::HoldBack; 9];
         let (fake, client) = filled(FakeConfig { fetch_faults, ..FakeConfig::default() }).await;
         let small = ConsumerConfig { bytes_max: 1, ..to_the_end() };

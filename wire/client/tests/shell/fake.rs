@@ -132,8 +132,8 @@ enum StateCommand {
     Trim(u32, u64),
     /// Delete the records from this offset on in the first partition of a log, as a crash would.
     Lose(&'static str, u64),
-    /// Replace the body of the batch at this offset, in the first partition of the first log, with invalid rows that
-    /// have valid checksums.
+    /// In the first partition of the first log, replace the body of the batch at this offset. The new body has invalid
+    /// rows but valid checksums.
     Spoil(u64),
     /// Return the number of fetches received.
     Fetches(oneshot::Sender<u64>),
@@ -262,7 +262,8 @@ impl FakeServer {
         self.send_command(StateCommand::Spoil(base)).await;
     }
 
-    /// Closes all connections and restarts without data, as a different cluster that issues the same log ids to `logs`.
+    /// Closes all connections and restarts without data, as a different cluster. The new cluster creates `logs` and
+    /// reuses the old log ids for them.
     pub(crate) async fn restart_as_new_cluster(&self, logs: &[&'static str]) {
         self.send_command(StateCommand::Reborn(logs.to_vec())).await;
     }
@@ -302,7 +303,8 @@ struct Connection {
     fetches: watch::Sender<()>,
 }
 
-/// Writes the received chunks in order. An empty chunk makes it wait for a fetch that arrives after the previous chunk.
+/// Writes the chunks from the channel in order. An empty chunk pauses writing until a fetch has arrived since the
+/// previous chunk.
 async fn write(
     mut stream: OwnedWriteHalf,
     (mut out, mut fetches): (mpsc::Receiver<Option<Vec<u8>>>, watch::Receiver<()>),

@@ -137,7 +137,8 @@ fn nothing_is_lost_or_doubled_when_the_server_refuses_for_now() {
 
 #[test]
 fn a_forgotten_session_is_replaced() {
-    // The first batch starts the producer session, and the second finds that the server has forgotten it.
+    // First check that `Busy` responses lose no records. In the second scenario, the first batch starts the producer
+    // session, and the second batch finds that the server has forgotten the session.
     let (values, _) = run(through(&[Fault::Busy(0), Fault::Busy(0)]));
     assert_eq!(values, numbers(0..100));
     run(async {

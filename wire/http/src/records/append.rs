@@ -1,9 +1,9 @@
 //! `POST /logs/{log}/records`: every line of the body becomes a record.
 //!
-//! Lines are buffered until they fill a batch or the body stalls, and are appended before more is read. A body of any
-//! length therefore needs memory for only a few batches, and the records of a partition stay in order. An invalid line
-//! stops the upload, and the lines buffered with it are not appended. So a body smaller than a batch is appended either
-//! completely or not at all.
+//! Lines are buffered until they fill a batch or the body stalls. The buffered lines are appended before more of the
+//! body is read. A body of any length therefore needs memory for only a few batches, and the records of a partition
+//! stay in order. An invalid line stops the upload, and the lines buffered with it are not appended. If a body is
+//! smaller than a batch and does not stall, an invalid line therefore causes none of its lines to be appended.
 //!
 //! With `if_end`, the whole body is buffered and becomes one conditional append.
 
@@ -35,7 +35,8 @@ use crate::limits::{APPEND_LINES_MAX, APPEND_LINGER, BUSY_MAX, REFUSED_BODY_MAX}
 use crate::lines::Lines;
 use crate::refusal::{Refusal, answer, json_line};
 
-/// Handles an append request. The response summarizes the appended records, or explains why not all were appended.
+/// Handles an append request. The response summarizes the appended records, or explains why some records were not
+/// appended.
 pub(super) async fn append(
     Extension(records): Extension<Arc<RecordsContext>>,
     Path(log): Path<String>,
@@ -55,7 +56,8 @@ pub(super) async fn append(
             }
         },
         Err(refusal) => {
-            // A client that waits for `100 Continue` has not sent its body, and now never will.
+            // Drain the body, unless the client is waiting for `100 Continue`. Such a client has not sent its body, and
+            // will not send it after this error.
             if !head.headers.contains_key(header::EXPECT) {
                 discard(&mut body).await;
             }
@@ -335,7 +337,7 @@ impl<'r> Upload<'r> {
         summary
     }
 
-    /// Adds to an error the lines that were appended and advice on how to retry.
+    /// Extends an error with the lines that were already appended, and with advice on how to retry.
     fn add_progress_to_error(&self, refusal: Refusal) -> Refusal {
         let next = match (&*self.in_log, &*self.uncertain) {
             ([], []) => "nothing was appended".to_owned(),

@@ -8,8 +8,8 @@
 //! | `partition` | the only partition to read | all |
 //!
 //! A response ends at the end of the log or after [`ANSWER_BYTES`]. Its [`NEXT`] header is a cursor to pass as `from`
-//! in the next request. The cursor holds the log, the partition if one was requested, and an offset per partition, so
-//! no record is skipped or repeated.
+//! in the next request. The cursor identifies the log, and the partition if the request selected one. It holds the next
+//! offset for each partition, so no record is skipped or repeated.
 
 pub(super) mod group;
 
@@ -102,7 +102,7 @@ impl ReadParameters {
         if let ReadStart::Next(ReadCursor { partition, .. }) = question.from {
             if question.partition.is_some() && question.partition != partition {
                 return Err(Refusal::invalid(
-                    "from: the value is from a response that covered different partitions than \
+                    "from: the cursor is from a response that covered different partitions than \
                      this request",
                 ));
             }
@@ -188,7 +188,7 @@ impl<'s> Reader<'s> {
         match &question.from {
             ReadStart::Next(ended) => reader.resume_from_cursor(ended).await?,
             ReadStart::Member(_) => {
-                let text = "from: the value belongs to a consumer group member: POST it to \
+                let text = "from: the cursor belongs to a consumer group member: POST it to \
                      /logs/{log}/groups/{group}";
                 return Err(Refusal::invalid(text));
             }
@@ -214,8 +214,8 @@ impl<'s> Reader<'s> {
         Ok(reader)
     }
 
-    /// Builds a response with at most `left` records and the cursor after them. Waits up to `wait` for the first
-    /// record.
+    /// Builds a response with at most `left` records and a cursor that points after them. Waits up to `wait` for the
+    /// first record.
     async fn read_response(mut self, wait: Duration, mut left: u64) -> Result<Response, Refusal> {
         let deadline = Instant::now() + wait;
         let mut text = Vec::new();
@@ -240,7 +240,7 @@ impl<'s> Reader<'s> {
         }
         if offsets.len() > self.partitions.len() {
             return Err(Refusal::invalid(
-                "from: the value has more offsets than there are partitions",
+                "from: the cursor has more offsets than there are partitions",
             ));
         }
         self.places = offsets.iter().copied().map(Offset::new).collect();
@@ -312,8 +312,8 @@ impl<'s> Reader<'s> {
         self.scan_partition(index, from, 1, visit).await
     }
 
-    /// Returns the offset in each partition at which the newest `count` records of all partitions combined start. See
-    /// `tools/src/consume/last.rs`.
+    /// Finds the newest `count` records across all partitions, and returns the offset in each partition at which these
+    /// records start. See `tools/src/consume/last.rs`.
     async fn newest(&mut self, count: u64) -> Result<Vec<Offset>, Refusal> {
         let (mut places, mut newest) = (Vec::new(), BinaryHeap::new());
         for index in 0..self.partitions.len() {
@@ -350,13 +350,15 @@ impl<'s> Reader<'s> {
         Ok(places)
     }
 
-    /// Appends records to `text` until it is full, `left` is zero, or all partitions are at their end. The partitions
-    /// share the space, so that a partition with many records cannot starve the others.
+    /// Appends records to `text` until it is full, `left` is zero, or all partitions are read to their end. Each
+    /// partition gets an equal share of the remaining bytes, so that a partition with many records cannot starve the
+    /// others.
     async fn fill(&mut self, left: &mut u64, text: &mut Vec<u8>) -> Result<(), Refusal> {
         let mut unread: Vec<usize> = (0..self.partitions.len()).collect();
-        // The first partition varies between responses, because a few large records can fill a response and only the
-        // first partition can report an error. The offset sum is hashed with the golden ratio, because at some write
-        // rates the plain sum would skip a partition forever.
+        // Start with a different partition in each response, for two reasons: a few large records can fill a response,
+        // and only the first partition read can report an error. The start is derived from the sum of the offsets. The
+        // sum is hashed (with the golden ratio), because at some write rates the plain sum would never select certain
+        // partitions.
         let read = self.places.iter().fold(0_u64, |sum, place| sum.wrapping_add(place.get()));
         let mixed = read.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let turn = usize::try_from((mixed * unread.len() as u64) >> 32)
@@ -384,7 +386,8 @@ impl<'s> Reader<'s> {
                 let read = self.scan_partition(index, self.places[index], share, visit).await;
                 self.places[index] = match read {
                     Ok(next) => next,
-                    // An error would discard `text`. A later request resumes at this offset and reports it.
+                    // Returning the error would discard the records in `text`. Stop at this offset instead; a later
+                    // request resumes here and reports the error.
                     Err(_) if !text.is_empty() => place,
                     Err(refusal) => return Err(refusal),
                 };
@@ -409,7 +412,8 @@ impl<'s> Reader<'s> {
             sleep_until(deadline).await;
             return Ok(false);
         }
-        // A consumer group member may have more partitions than the limit. Its next request reads the rest.
+        // A consumer group member may have more than `WAIT_PARTITIONS_MAX` partitions. Wait only on that many; the
+        // member's next request reads the others.
         let fetches = (0..self.partitions.len().min(WAIT_PARTITIONS_MAX)).map(|index| {
             let from = FetchFrom::Offset(self.places[index]);
             let (log, partition) = (self.log.id, self.partition(index));

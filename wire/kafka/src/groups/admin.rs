@@ -1,5 +1,5 @@
-//! Administrative requests about groups. The coordinator knows the groups that have members, and the offsets log
-//! provides the empty groups.
+//! Administrative requests about groups. Groups with members are reported by the coordinator, and empty groups are
+//! found in the offsets log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,8 @@ impl Broker {
         answer.map_err(|bad| ErrorReply::new(ErrorCode::Internal, bad.to_string()))
     }
 
-    /// Returns the groups that have committed offsets and that `wanted` selects, each with its most recent type.
+    /// Returns the groups that have committed offsets and that `wanted` selects, each with its type. A group counts as
+    /// a share group if any of its committed offsets stores a queue.
     async fn kinds(
         &self,
         wanted: impl Fn(&str) -> bool,

@@ -62,8 +62,8 @@ impl<A: 'static> FilteredRequest<A> {
         Self { has_rest: false, amend: Box::new(|answer, _| *answer = refusal) }
     }
 
-    /// Removes the parts for which `refuse` returns an error entry. The entries are later added to the response list
-    /// that `answers` selects.
+    /// Removes each part for which `refuse` returns an error entry. These entries are later added to the list in the
+    /// response that `answers` selects.
     fn of<P, R: 'static>(
         parts: &mut Vec<P>,
         answers: fn(&mut A) -> &mut Vec<R>,
@@ -140,8 +140,8 @@ pub(super) fn commit_in_transaction(
     })
 }
 
-/// Authorizes the groups of an `OffsetFetch`. The core authorizes the topics, because they are looked up with the
-/// client's rights.
+/// Authorizes the groups of an `OffsetFetch`. The topics need no check here: they are looked up with the client's
+/// rights, so the core authorizes them.
 pub(super) fn positions(
     judge: &RequestAuthorizer<'_>,
     request: &mut OffsetFetchRequest,
@@ -190,7 +190,8 @@ pub(super) fn list_groups(
     })
 }
 
-/// Authorizes `DescribeGroups`. A member that reads a topic hidden from the account is shown without any of its topics.
+/// Authorizes `DescribeGroups`. If a member reads any topic that is hidden from the account, the response shows none of
+/// that member's topics.
 pub(super) fn describe_groups(
     judge: &RequestAuthorizer<'_>,
     request: &mut DescribeGroupsRequest,

@@ -10,7 +10,8 @@ use super::*;
 use crate::api::{self, Api};
 use crate::codec::{Field, Reader, Writer};
 
-/// Checks that this crate decodes a `kafka-protocol` request with no bytes left over, and the reverse for the response.
+/// Checks that this crate decodes a request encoded by `kafka-protocol`, and that `kafka-protocol` decodes a response
+/// encoded by this crate. In both cases no bytes may be left over.
 fn exchange<OurQ: Field, OurA: Field + Default, TheirQ: Encodable + Default, TheirA: Decodable>(
     api: &Api,
     fill: impl Fn(&mut TheirQ, i16),

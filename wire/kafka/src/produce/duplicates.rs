@@ -1,9 +1,10 @@
 //! Verifies that a batch with already used sequence numbers is really a retry.
 //!
-//! `KafkaJS` reuses the sequence numbers of a failed `send` for the next one. If the failed batch was stored and the
-//! next batch has the same record count, the partition treats it as a duplicate, and its records would be acknowledged
-//! but lost. The broker therefore reads the original back and compares the records. This works for every codec and
-//! storage format, and after a failover. Timestamps are not compared, because `KafkaJS` sets new ones in a retry.
+//! `KafkaJS` reuses the sequence numbers of a failed `send` for the next `send`. If the failed batch was in fact
+//! stored, and the next batch has the same record count, the partition treats the next batch as a duplicate. Its
+//! records would then be acknowledged but lost. The broker therefore reads the original batch back and compares the
+//! records. This works for every codec and storage format, and after a failover. Timestamps are not compared, because
+//! `KafkaJS` sets new ones in a retry.
 
 use pyralog_formats::batch::Record;
 use pyralog_formats::batch::kafka::{BadRecords, KafkaBatch, PREFIX_BYTES};
@@ -65,7 +66,7 @@ impl RecordChecksums {
         Ok(())
     }
 
-    /// Returns whether the first of the fetched batches has the records that were sent for its offsets.
+    /// Returns whether the first fetched batch holds the same records that the producer sent for those offsets.
     fn matches(&self, base: Offset, fetched: &[u8]) -> bool {
         let Some(batch) = first_batch(fetched).filter(|it| !it.is_control()) else { return true };
         let mut is_equal = true;

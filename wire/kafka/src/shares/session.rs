@@ -1,11 +1,12 @@
 //! The connection's side of `ShareFetch` and `ShareAcknowledge`.
 //!
-//! The connection looks up the partitions' watermarks, has the coordinator lock offsets, and reads those offsets. It
-//! returns the records that do not fit in the response to the coordinator, and reports offsets that have no records.
+//! The connection looks up the partitions' watermarks, requests offset locks from the coordinator, and reads the
+//! records at those offsets. If some records do not fit in the response, the connection releases them back to the
+//! coordinator. It also reports the offsets that have no records.
 //!
-//! A *share session* is the set of partitions that a member reads over this connection. Session epochs are not
-//! compared, because franz-go acknowledges over a second connection that also increments them. The locks already decide
-//! whose acknowledgement is valid.
+//! A *share session* is the set of partitions that a member reads over this connection. Session epochs are not checked,
+//! because franz-go sends acknowledgements over a second connection, which also increments the epoch. The record locks
+//! already determine whose acknowledgement is valid.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -37,11 +38,12 @@ const CLOSE_SESSION_EPOCH: i32 = -1;
 
 /// Interval at which the coordinator is polled while other members hold the records.
 const POLL_INTERVAL_MS: i64 = 50;
-/// Maximum number of coordinator polls per request. The member then gets a response, because it may itself hold the
-/// records that fill the window, and it cannot acknowledge them while it waits.
+/// Maximum number of times that one request polls the coordinator. After that, the member gets a response even if it is
+/// empty. The member may itself hold the records that fill the in-flight window, and it cannot acknowledge them while
+/// it waits.
 const ROUNDS: usize = 4;
-/// Size of the first read from a partition. Each further read doubles it, because record sizes are not known in
-/// advance.
+/// Size of the first read from a partition. Each further read is twice as large as the previous one, because record
+/// sizes are not known in advance.
 const READ_BYTES: u32 = 64 << 10;
 
 /// A partition as clients identify it: topic id and partition index.
@@ -89,7 +91,8 @@ pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFe
     let wait_ms = i64::from(request.max_wait_ms).clamp(0, wait_max_ms);
     let deadline_ms = broker.host.now_ms() + wait_ms;
     let acknowledged = broker.readable(request.topics, &mut delivery);
-    // Opening a session also releases the records of the previous one, which the new session does not know about.
+    // Opening a session also releases the records that were locked in the previous session, because the new session
+    // does not know about them.
     let mut exchange =
         Exchange { acknowledged, ends_session: epoch <= OPEN_SESSION_EPOCH, ..member.clone() };
     for _ in 0..ROUNDS {
@@ -284,7 +287,8 @@ impl Broker {
             while let Some(&(next, _)) = left.front().filter(|_| delivery.bytes_left > 0)
                 && let Some(batch) = Batch::take(&mut rest)
             {
-                // The whole gap is reported, so that the queue skips a long gap in one step.
+                // Report the whole gap and not only the acquired offsets in it, so that the queue skips a long gap in
+                // one step.
                 let gap_end =
                     if batch.has_records { batch.offsets.start } else { batch.offsets.end };
                 if next < gap_end {
@@ -302,8 +306,8 @@ impl Broker {
                 }
             }
             if left.len() == count {
-                // An out-of-range offset means that retention deleted the records. The coordinator learns this from the
-                // next request.
+                // `OFFSET_OUT_OF_RANGE` is not reported to the member: it means that retention has deleted the records.
+                // The coordinator learns of the deletion from the next request.
                 if sent.is_empty()
                     && !matches!(data.error_code, error::NONE | error::OFFSET_OUT_OF_RANGE)
                 {

@@ -123,8 +123,8 @@ impl RedisConnection {
         Ok(())
     }
 
-    /// Sends a command to every partition of the selected space, and returns the replies. Returns no replies if the
-    /// space does not exist or the client may not read it.
+    /// Sends a command to every partition of the selected key-value space, and returns the replies. Returns no replies
+    /// if the space does not exist or the client may not read it.
     async fn query_all_partitions(&mut self, words: Words<'_>) -> Result<Vec<Reply>, CommandError> {
         self.open(&*self.core.rights()?);
         let mut replies = Vec::new();

@@ -1,4 +1,5 @@
-//! The `CLUSTER` command, which lets Redis Cluster clients go straight to the leader of a key and find other nodes when one fails.
+//! The `CLUSTER` command. It lets Redis Cluster clients send commands directly to the leader of a key's partition, and
+//! find other nodes when a node fails.
 //!
 //! Every node accepts every command and forwards it if necessary. So there are no redirections, and an outdated slot
 //! map only costs an extra hop.
@@ -58,8 +59,9 @@ impl Topology {
         self.ranges().filter(move |(_, nodes)| nodes[0] == node)
     }
 
-    /// Returns the master to report for a node that leads no partition. Redis gives each node one role, whereas a
-    /// Pyralog node may lead one partition and follow another.
+    /// Returns the master to report for a node, or `None` if the node is itself reported as a master. Redis gives each
+    /// node one role, whereas a Pyralog node may lead one partition and follow another. Only a node that leads no
+    /// partition is therefore reported as a replica.
     fn master_of(&self, node: usize) -> Option<usize> {
         let followed = self.partitions.iter().find(|nodes| nodes.contains(&node));
         followed.filter(|_| self.led_by(node).next().is_none()).map(|nodes| nodes[0])

@@ -1,7 +1,8 @@
 //! `DBSIZE`, `SCAN` and `KEYS`, which cover several partitions.
 //!
-//! A Redis Cluster client sends these commands to every master and combines the replies. On the port of one core they therefore cover
-//! only the slots of that core. On the shared port they cover the whole space.
+//! A Redis Cluster client sends these commands to every master and combines the replies. If they arrive on the port of
+//! a specific core, they therefore cover only the hash slots of that core. If they arrive on the shared port, they
+//! cover the whole key-value space.
 
 use pyralog_formats::ids::LogId;
 use pyralog_kv::HASH_BITS;

@@ -31,7 +31,8 @@ struct PartitionQueue {
     /// The encoded commands that have not been executed yet. `unsent` is their number.
     commands: Rc<Vec<u8>>,
     unsent: usize,
-    /// The received replies. `ready` replies, starting at offset `taken`, have not been passed on yet.
+    /// The received replies. The field `ready` counts those that have not been passed on yet, and `taken` is the byte
+    /// offset of the first of them.
     replies: Vec<u8>,
     taken: usize,
     ready: usize,
@@ -152,7 +153,8 @@ impl PipelineBatch {
             }
         }
         if self.turns.is_empty() {
-            // Most connections use the same partition repeatedly, so its buffers are kept if they are small.
+            // Most connections use the same partition repeatedly, so keep that partition's buffers for reuse if they
+            // are small.
             let is_small =
                 |it: &PartitionQueue| it.commands.capacity() + it.replies.capacity() <= KEPT_BYTES;
             if self.groups.len() > 1 || !self.groups.values().all(is_small) {

@@ -62,7 +62,7 @@ impl ArrowRows {
         RecordBatch::try_new(Self::schema(), columns).map_err(|_| BatchError::Arrow)
     }
 
-    /// Computes the offset of each row. A batch stores offsets only if some of its offsets have no record.
+    /// Computes the offset of each row. A batch stores per-row offsets only if its offset range has gaps.
     #[must_use]
     pub fn offsets(&self) -> UInt64Array {
         self.rows().iter().map(|row| row.offset.get()).collect::<Vec<_>>().into()

@@ -4,8 +4,8 @@
 //! Invariant: the records of a Kafka body fit in exactly one columnar batch, at consecutive offsets from the base
 //! offset. The body can therefore be converted on every read without changing offsets, sequence numbers or ids.
 //!
-//! Storing a batch takes one checksum pass, one step per record and one copy. The Pyralog checksum is derived from
-//! Kafka's.
+//! Storing a batch costs one checksum pass, one validation step per record and one copy. The Pyralog checksum is
+//! derived from the Kafka batch's checksum.
 
 use std::mem;
 
@@ -169,8 +169,8 @@ fn too_large(error: PushError) -> BadRecords {
 }
 
 /// Returns the CRC32C of two concatenated byte strings, given the CRC of each and the length of the second. The result
-/// is `first * x^(8 * second_len) + second`. The `crc32c` crate's function for this squares matrices, which takes
-/// longer than checksumming most batches.
+/// is `first * x^(8 * second_len) + second`. The equivalent function in the `crc32c` crate is not used, because its
+/// matrix squaring takes longer than checksumming most batches.
 fn combine_crc32c(first: u32, second: u32, second_len: usize) -> u32 {
     /// `x^(8 * n)` for lengths of n = 1, 2, 4, … bytes.
     const POWERS: [u32; 32] = {

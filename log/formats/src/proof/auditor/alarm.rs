@@ -54,7 +54,8 @@ impl Alarm {
         Self { kind, offsets, what: what.into(), evidence: None }
     }
 
-    /// Attaches two checkpoints as evidence. They are kept only if they do contradict each other.
+    /// Attaches two checkpoints as evidence. The evidence is dropped unless the checkpoints really contradict each
+    /// other.
     #[must_use]
     pub fn with_evidence(mut self, evidence: Equivocation) -> Self {
         self.evidence = evidence.verify().is_ok().then(|| Box::new(evidence));

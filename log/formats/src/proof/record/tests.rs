@@ -117,7 +117,8 @@ fn a_proof_of_one_record_is_not_a_proof_of_another() {
     let proof = log.prove(20);
     for offset in 0..65 {
         let proven = proof.verify(&log.checkpoint, Offset::new(offset));
-        // A neighboring record in the same chunks is disclosed too. If it verifies, the result must be that neighbor.
+        // The proof also discloses neighboring records in the same chunks. If it verifies for a neighbor's offset, it
+        // must return that neighbor.
         match proven {
             Ok(proven) => assert_eq!(proven.value, (offset % 7 > 0).then(|| value(offset, 50))),
             Err(_) => assert_ne!(offset, 20),

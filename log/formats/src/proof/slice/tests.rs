@@ -96,8 +96,8 @@ fn none_of_ten_thousand_mutations_of_a_slice_leads_to_the_hash() {
 
 #[test]
 fn a_false_length_moves_no_chunk() {
-    // The content has four chunks and only the first is disclosed. The slice claims three chunks, and the right half is
-    // one chaining value in both cases.
+    // The content has four chunks, and only the first is disclosed. The forged slice claims three chunks. For both
+    // lengths, the right half of the tree is a single chaining value, so the hash is the same.
     let content = content(4096);
     let bytes = disclose(&content, std::slice::from_ref(&(0..10)));
     let mut other = bytes.clone();

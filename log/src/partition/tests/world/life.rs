@@ -6,10 +6,10 @@ use crate::recovery::adoption::{Adoption, BlockRewrite};
 use crate::recovery::scan::{Scan, ScanEnd, ScanEvent, ScanInput};
 
 impl PartitionSimulation {
-    /// Simulates a kill or a power failure, followed by recovery. The recovered log must contain every record
-    /// acknowledged at a durability level that survives the failure, and every record that readers of a log at such a
-    /// level saw. It must contain only records that were appended. All recovered records count as durable from then on,
-    /// whether or not they were acknowledged.
+    /// Simulates a kill or a power failure, followed by recovery. The recovered log must contain every record that was
+    /// acknowledged at a durability level that survives the failure. If the log's own level survives the failure, the
+    /// log must also contain every record that readers saw. It must contain only records that were appended. All
+    /// recovered records count as durable from then on, whether or not they were acknowledged.
     pub(in super::super) fn crash(&mut self, seed: u8, argument: u16) {
         let mut random = Random(u64::from(seed) << 16 | u64::from(argument) | 1 << 40);
         let power = seed % 2 == 1;
@@ -112,7 +112,8 @@ impl PartitionSimulation {
         self.resume(end, index, (sessions, closed), incarnation);
     }
 
-    /// Writes the commit mark that opens the new incarnation, as the shell does, and starts the state machine.
+    /// Writes the commit mark that opens the new incarnation, as the partition's I/O layer does, and starts the state
+    /// machine.
     fn resume(
         &mut self,
         end: ScanEnd,

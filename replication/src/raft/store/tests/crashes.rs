@@ -1,6 +1,6 @@
-//! Crash tests. Several Raft groups write while the process or the power fails at an arbitrary disk call, over several
-//! restarts on one disk. The recovered state must match a prefix of all changes that includes every acknowledged
-//! change.
+//! Crash tests. Several Raft groups write while a process crash or a power failure hits an arbitrary disk call. This
+//! repeats over several restarts on one disk. The recovered state must match a prefix of all changes, and that prefix
+//! must include every acknowledged change.
 
 use std::cell::RefCell;
 

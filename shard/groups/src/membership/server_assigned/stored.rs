@@ -72,7 +72,8 @@ impl ServerAssignedGroup {
         }
     }
 
-    /// Returns a value that differs after a heartbeat of member `id` if the group has to be stored again.
+    /// Returns a snapshot of the stored state that a heartbeat of member `id` can change. If the snapshots before and
+    /// after the heartbeat differ, the group must be stored again.
     pub(super) fn stored_part(&self, id: &str) -> Option<StoredPart> {
         (self.kind == GroupKind::Consumer).then(|| {
             let member = self.members.get(id).map(|member| member.stored(id));

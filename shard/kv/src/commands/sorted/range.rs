@@ -15,7 +15,8 @@ pub(super) enum RangeKind {
     Name,
 }
 
-/// One bound of a range. The flag is `true` if the bound comes after the members that equal it, and `false` if before.
+/// One bound of a range. The flag is `true` if the bound lies after the members that are equal to it, and `false` if it
+/// lies before them.
 enum RangeBound<'w> {
     Score(f64, bool),
     Name(&'w [u8], bool),
@@ -81,8 +82,8 @@ impl<'w> Bounds<'w> {
 /// The selected members with their scores, and whether the reply includes the scores.
 type SelectedMembers<'t> = (Vec<(&'t [u8], f64)>, bool);
 
-/// Selects the members of a range. `words` starts at the key. `fixed` is set if the command name implies the kind of
-/// range and whether the order is reversed.
+/// Selects the members of a range. `words` starts at the key. If the command name determines the kind of range and
+/// whether the order is reversed, `fixed` holds these two values.
 fn select_range<'t>(
     table: &'t mut Table,
     words: Words<'_>,

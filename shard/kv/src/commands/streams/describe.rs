@@ -109,8 +109,8 @@ fn progress(out: &mut ReplyWriter, stream: &Stream, group: &Group) {
     out.field("lag").optional_integer(lag(stream, group));
 }
 
-/// Writes the reply to `XINFO STREAM`. With a `count`, writes the `FULL` form, limited to `count` entries and as many
-/// pending entries per list.
+/// Writes the reply to `XINFO STREAM`. With a `count`, writes the `FULL` form, which shows at most `count` entries and
+/// at most `count` items of each pending entries list.
 fn describe(out: &mut ReplyWriter, stream: &Stream, count: Option<usize>) {
     let (counts, all) = (stream.counts(), || entries(stream, Some(Id(0)..=Id::MAX)));
     out.map(if count.is_some() { 9 } else { 10 });

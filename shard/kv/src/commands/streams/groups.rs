@@ -73,7 +73,8 @@ pub(super) fn lag(stream: &Stream, group: &Group) -> Option<u64> {
     read.map(|read| stream.counts().added.saturating_sub(read))
 }
 
-/// Records a request from a consumer, and creates the consumer if necessary. Returns whether it was created.
+/// Updates a consumer's state after it has made a request, and creates the consumer if necessary. Returns whether it
+/// was created.
 fn register_consumer(
     call: &mut CommandContext<'_>,
     key: &[u8],

@@ -15,8 +15,8 @@ use crate::error::IoError;
 use crate::net::{Socket, Stream, on_address};
 use crate::{body, time};
 
-/// The first byte of every TLS connection. Native frames start with `P`, and a Kafka request that started with this
-/// byte would be longer than 350 MiB.
+/// The first byte of every TLS connection. It identifies TLS unambiguously: native frames start with `P`, and a Kafka
+/// request that started with this byte would be longer than 350 MiB.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
 impl Stream {
@@ -78,8 +78,8 @@ impl Stream {
     }
 }
 
-/// Discards the client's remaining data. Closing a socket with unread bytes could destroy the alert that explains the
-/// failure to the client.
+/// Reads and discards the client's remaining data. Closing a socket with unread bytes could keep the client from
+/// receiving the TLS alert that explains the failure.
 async fn linger(stream: &body::Stream) -> io::Result<()> {
     stream.shutdown(Shutdown::Write)?;
     let (mut total, mut scratch) = (0, [0; 512]);

@@ -29,8 +29,8 @@ use crate::net::{NodeIdentity, PeerKey, Side};
 /// The keys with which a peer may authenticate.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Peers {
-    /// Any key. [`Stream::peer_key`](crate::net::Stream::peer_key) returns the key, and the caller decides what the
-    /// peer may do.
+    /// Accepts any key. [`Stream::peer_key`](crate::net::Stream::peer_key) returns the key, and the caller decides what
+    /// the peer may do.
     Any,
     /// Only the listed keys.
     Only(Vec<PeerKey>),
@@ -73,7 +73,7 @@ impl Handshake {
         Ok(Self { end: end?, offered: 0 })
     }
 
-    /// Consumes as much of `received` as possible and appends the bytes to send to `out`, even on failure. Returns
+    /// Consumes as much of `received` as possible. Appends the outgoing bytes to `out`, even on failure. Returns
     /// whether the handshake needs more input.
     pub(super) fn advance(
         &mut self,
@@ -91,7 +91,7 @@ impl Handshake {
                     self.offered += HEADER_BYTES + usize::from(u16::from_be_bytes([high, low]));
                 }
                 Err(error) => {
-                    // The next step encodes the alert for the peer, if there is one, and then fails again.
+                    // Run one more step, which encodes the alert for the peer, if there is one, and then fails again.
                     self.step(received, out).ok();
                     return Err(error);
                 }

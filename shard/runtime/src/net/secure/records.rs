@@ -48,8 +48,8 @@ type Secrets = (u64, ConnectionTrafficSecrets);
 /// A function that derives the next key.
 type NextKey = Box<dyn FnMut() -> Result<Secrets, Error>>;
 
-/// The current key of one direction and the source of its successors. A sequence number is never reused with the same
-/// key.
+/// The current key of one direction, and the state from which its later keys are derived. A sequence number is never
+/// reused with the same key.
 struct Cipher {
     key: LessSafeKey,
     iv: Iv,
@@ -96,8 +96,8 @@ impl RecordEncryptor {
         Self { cipher: Cipher::new(secrets, next), records_per_key: RECORDS_PER_KEY }
     }
 
-    /// Encrypts a prefix of `parts` into records and appends them to `out`, stopping once they hold at least `most`
-    /// bytes. Returns the number of bytes consumed from `parts`.
+    /// Encrypts a prefix of `parts` into TLS records and appends them to `out`. Stops once the records hold at least
+    /// `most` bytes. Returns the number of bytes consumed from `parts`.
     pub(super) fn seal(
         &mut self,
         parts: &[IoSlice<'_>],
@@ -132,7 +132,7 @@ impl RecordEncryptor {
         self.finish(ContentType::Alert, start, out)
     }
 
-    /// Handles the peer's request for a key update. A key that has not been used yet is kept.
+    /// Handles the peer's request for a key update. Keeps the current key if it has not encrypted any record yet.
     pub(super) fn renew_key(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         if self.cipher.record == 0 { Ok(()) } else { self.change_key(out) }
     }
@@ -174,7 +174,7 @@ fn reserve_record_header(out: &mut Vec<u8>) -> usize {
 pub(super) enum RecordContent {
     /// Application data of this length in bytes.
     Data(usize),
-    /// The peer has updated its key, and may request that this side does too.
+    /// The peer has updated its key, and may request that this side update its key too.
     KeyChanged {
         /// Whether the peer requests a key update from this side.
         wants_ours: bool,

@@ -23,8 +23,8 @@ const PAGE_BYTES: usize = 4096;
 const SECTOR_BYTES: usize = 512;
 /// Zeros for comparisons. The array is large enough to compare in big steps and small enough for the L1 cache.
 static ZEROS: [u8; 4 * PAGE_BYTES] = [0; 4 * PAGE_BYTES];
-/// Maximum number of versions of a page between syncs. Further writes discard an intermediate version, which only means
-/// that no crash can expose that version.
+/// Maximum number of versions of a page between syncs. Each further write discards an intermediate version. The only
+/// effect is that no crash can expose the discarded version.
 const VERSIONS_MAX: usize = 8;
 
 /// The bytes of a page or of part of a page.
@@ -104,8 +104,8 @@ impl Payload {
 pub(super) enum Persist {
     /// A later sync makes the write durable.
     Later,
-    /// The page was removed by a truncation. A later sync makes this durable, but it survives together with the length,
-    /// because it is in the journal and not in the page cache.
+    /// The page was removed by a truncation. A later sync makes the removal durable. Until then, the removal survives a
+    /// power failure if the new length does, because both are in the journal and not in the page cache.
     Cut,
     /// The write is durable immediately.
     Now,
@@ -156,7 +156,7 @@ pub(super) struct Content {
     durable_len: Length,
     /// The lengths set after the durable length. The last one equals `len`.
     lens: Vec<Length>,
-    /// Number of syncs in flight. The versions that they will make durable must be kept.
+    /// Number of syncs in flight. The page versions that these syncs will make durable must be kept.
     syncs: u32,
 }
 
@@ -181,8 +181,8 @@ impl Content {
         bytes
     }
 
-    /// Applies the sectors of `payload` that `mask` selects for each page. `mask` is not called when zeros are written
-    /// over a page that is already zeros.
+    /// Writes `payload`. For each page, `mask` selects the sectors to write. `mask` is not called when zeros are
+    /// written over a page that is already zeros.
     pub(super) fn write(
         &mut self,
         payload: &Payload,
@@ -226,8 +226,8 @@ impl Content {
             }
             // A length that would truncate durable data can no longer result from a power failure.
             self.lens.retain(|len| len.bytes >= end);
-            // An equal but newer length must be kept: the file was truncated in between, and the truncation becomes
-            // durable only with that length.
+            // Keep a pending length that equals the durable length but is newer. The file was truncated between the
+            // two, and that truncation becomes durable only together with the newer length.
             let durable = self.durable_len;
             if self.lens.iter().all(|len| len.bytes == durable.bytes && len.seq <= durable.seq) {
                 self.lens.clear();
@@ -238,8 +238,8 @@ impl Content {
     /// Truncates the file, or extends it with zeros.
     pub(super) fn set_len(&mut self, len: u64, seq: u64) {
         if len < self.len {
-            // Also truncate dirty pages of zeros. Their zeros may never become durable, but the zeros from the
-            // truncation must.
+            // Also truncate dirty pages that currently read as zeros. The write that zeroed them may never become
+            // durable, but the truncation must still zero them durably.
             let cut_before = self.dirty.range(len.div_ceil(PAGE)..).map(|(number, _)| *number);
             let cut_before = cut_before.filter(|number| !self.pages.contains_key(number));
             let cut_before = cut_before.map(|number| (number, None)).collect::<Vec<_>>();
@@ -298,7 +298,7 @@ impl Content {
         }
     }
 
-    /// Flips one stored bit, in every copy of the current version of its page.
+    /// Flips one stored bit. The bit changes in every copy of the page's current version.
     pub(super) fn flip(&mut self, position: u64, bit: u8) {
         self.damage(position..position + 1, |bytes| bytes[0] ^= 1 << (bit % 8));
     }
@@ -423,8 +423,8 @@ impl Content {
 }
 
 impl Dirty {
-    /// Discards one version that no sync can make durable, because its successor is newer and not covered by a failed
-    /// sync.
+    /// Discards one intermediate version whose successor is not covered by a failed sync. A later sync would persist
+    /// the successor, so it can never make the discarded version durable.
     fn discard_one_version(&mut self, salt: u64) {
         let last = self.versions.len() - 1;
         let first = index(salt % last as u64);
@@ -461,7 +461,7 @@ impl Dirty {
         page_of(bytes)
     }
 
-    /// Records which write a sector kept, and which lost writes would have changed the sector.
+    /// Adds to `tally` the write that a sector kept, and the lost writes that would have changed the sector.
     fn count(&self, sector: usize, choice: Option<usize>, tally: &mut Tally) {
         let (kept, lost_from) = match choice {
             Some(at) => (&self.versions[at].page, at + 1),

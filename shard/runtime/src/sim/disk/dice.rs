@@ -77,7 +77,7 @@ impl FaultInjector {
         rate > 0 && self.below(fault, MILLION) < rate && self.inject_if_allowed(fault, path())
     }
 
-    /// Returns whether a due fault may be injected into this file, and records the fault if so.
+    /// Returns whether the fault filter allows `fault` for the file at `path`. If so, records the fault as injected.
     pub(super) fn inject_if_allowed(&mut self, fault: DiskFault, path: PathBuf) -> bool {
         let may = self.is_fault_allowed(fault, &path);
         if may {

@@ -249,7 +249,8 @@ impl DirectoryTree {
         Ok(self.dir(dir)?.entries.iter().map(entry).collect())
     }
 
-    /// Makes the entries of a directory durable. For a rename between two directories, this syncs only one half.
+    /// Makes the entries of a directory durable. A rename between two directories stays pending until both directories
+    /// are synced.
     pub(super) fn sync(&mut self, dir: Inode) {
         for pending in &mut self.pending {
             pending.unsynced.remove(&dir);
@@ -357,8 +358,8 @@ impl DirectoryTree {
     /// Adds to `chosen` the changes that the chosen changes depend on:
     /// - earlier changes to the same names;
     /// - for a removed directory, the removal of its entries;
-    /// - for a rename into another directory, the changes that link that directory, so that the moved entry is
-    ///   reachable;
+    /// - for a rename into another directory, the changes that give the target directory its own entry, so that the
+    ///   moved entry is reachable;
     /// - for a renamed directory, earlier directory renames, so that the result is still a tree.
     fn close_over(&self, chosen: &mut [bool]) {
         let (mut slots, mut emptied, mut found) =

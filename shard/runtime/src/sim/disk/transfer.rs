@@ -277,8 +277,8 @@ impl Disk {
         if let Some(limit) = self.file_size_limit.map(|limit| limit - limit % SECTOR)
             && end > limit
         {
-            // The limit applies to the write position regardless of the file's length. A file that already exceeds it
-            // keeps its size.
+            // The file size limit applies to the write position, regardless of the file's length. A file that already
+            // exceeds the limit keeps its size.
             if position < limit {
                 end = limit;
             } else if self.dice.inject_if_allowed(
@@ -367,7 +367,7 @@ impl File {
             1 => self.apply_whole_write(&write, seq),
             _ => {
                 let len = self.content.len();
-                // The length is updated last, so the write may not have extended the file.
+                // A write updates the file's length last, so an interrupted write may not have extended the file.
                 if write.position + write.len > len && rng.below(2) == 0 {
                     write.shorten(len.saturating_sub(write.position));
                 }
@@ -392,8 +392,8 @@ impl File {
         self.content.len() / PAGE > write.page_count()
     }
 
-    /// Picks the target page of a misdirected write. Half of the time it picks a page that contains data, because most
-    /// of a segment is empty.
+    /// Picks the target page of a misdirected write. Half of the time it picks among the pages that contain data,
+    /// because a uniform choice would mostly hit the empty part of a segment.
     fn pick_misdirected_page(&self, write: &Write, rng: &mut Rng) -> u64 {
         let starts = self.content.len() / PAGE - write.page_count() + 1;
         let mut written = self.content.written_in(0..starts);

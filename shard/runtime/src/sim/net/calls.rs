@@ -120,7 +120,8 @@ impl Connection {
                 self.probe(medium, side.other());
             }
             State::Connecting => {
-                // The client keeps retransmitting its SYN, and any listener that exists when it arrives responds.
+                // The client keeps retransmitting its SYN. If a listener exists when a SYN arrives, that listener
+                // responds.
                 self.clear(medium, side);
                 if self.lane(side.other()).is_empty() {
                     self.send(medium, side.other(), Segment::Syn(ConnectOutcome::Made));

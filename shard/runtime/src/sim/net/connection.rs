@@ -6,8 +6,8 @@
 //!             <- lane of the server: SynAck .. Data, Data, Reset
 //! ```
 //!
-//! An end communicates only through its lane. The other end therefore learns of an event no sooner than a segment can
-//! arrive, and never during a partition or after a power failure.
+//! An end communicates only through its lane. The other end therefore learns of an event only when a segment arrives,
+//! and learns nothing during a partition or after the sender's host has lost power.
 
 use rustix::io::Errno;
 
@@ -238,7 +238,8 @@ impl Connection {
         }
     }
 
-    /// Handles the arrival of a window update at `sender`, or its timeout if the network blocked it.
+    /// Handles the arrival of a window update at `sender`. If the network blocked the update, handles the update's
+    /// timeout instead.
     pub(super) fn handle_window_update(&mut self, medium: &mut Medium, sender: Side) {
         let lane = self.lane_mut(sender);
         lane.credit = None;
@@ -281,13 +282,14 @@ impl Connection {
         }
     }
 
-    /// Responds with a reset to a segment that reached `side`, for which the connection is unknown or shut down.
+    /// Responds with a reset to a segment that reached `side` although that end does not know the connection or has
+    /// shut it down.
     pub(super) fn answer_reset(&mut self, medium: &mut Medium, side: Side) {
         self.lane_mut(side.other()).is_rejected = true;
         self.reject(medium, side);
     }
 
-    /// Sends a reset from `side`, for which the connection is unknown or no longer wanted.
+    /// Sends a reset from `side`, because that end does not know the connection or no longer wants it.
     pub(super) fn reject(&mut self, medium: &mut Medium, side: Side) {
         let number = self.number;
         let end = self.end_mut(side);
@@ -331,12 +333,14 @@ impl Connection {
     /// Handles the retransmission timeout of `side`.
     pub(super) fn handle_retransmission_timeout(&mut self, medium: &mut Medium, side: Side) {
         match self.end(side).state {
-            // The client has its own connect timeout. Until then, both ends keep retransmitting the handshake.
+            // Nothing to do: both ends keep retransmitting the handshake until the client's own connect timeout
+            // expires.
             State::Connecting | State::Answered(_) => {}
             State::Open | State::Orphan => self.fail(medium, side, Errno::TIMEDOUT),
             State::Unborn | State::Broken | State::Gone => {
-                // The reset is lost. A peer whose segment triggered the reset has retransmitted for just as long and
-                // also times out. A peer that has sent nothing since does not notice.
+                // The reset from this end is lost. If a segment from the peer triggered the reset, the peer has been
+                // retransmitting for just as long, and also times out. A peer that has sent nothing in the meantime
+                // does not notice.
                 self.clear(medium, side);
                 if self.lane(side.other()).is_rejected {
                     self.fail(medium, side.other(), Errno::TIMEDOUT);

@@ -20,9 +20,9 @@ pub(super) enum State {
     Unborn,
     /// The client has sent a SYN.
     Connecting,
-    /// The server has sent a SYN-ACK. This listener is notified when the client acknowledges it.
+    /// The server has sent a SYN-ACK. The given listener is notified when the client acknowledges the SYN-ACK.
     Answered(ListenerId),
-    /// The connection is established. The application owns this end, or it is waiting to be accepted.
+    /// The connection is established. This end either belongs to the application or is still waiting to be accepted.
     Open,
     /// The application still owns this end, but the kernel has dropped the connection.
     Broken,

@@ -65,7 +65,7 @@ pub(super) struct Lane {
     pub(super) read: usize,
     /// Number of read bytes that the window update in flight reports.
     pub(super) told: usize,
-    /// The scheduled arrival of the window update, or its timeout if the network blocks it.
+    /// The scheduled event for the window update: its arrival, or its timeout if the network blocks the update.
     pub(super) credit: Option<Token>,
 }
 
@@ -123,8 +123,9 @@ impl Lane {
         medium.cancel(&mut self.timeout);
     }
 
-    /// Discards all data after a random byte. Handshake segments precede the data and are kept. A FIN follows the data
-    /// and is kept at random, but only if all data is kept.
+    /// Discards all data after a randomly chosen byte. Handshake segments precede the data and are kept. A FIN follows
+    /// the data, so it is discarded if any data is. If all data is kept, a random choice decides whether the FIN is
+    /// kept.
     pub(super) fn truncate(&mut self, medium: &mut Medium) {
         let bytes: usize = self.flights.iter().map(InFlightSegment::len).sum();
         let kept = medium.below(bytes + 1);

@@ -1,9 +1,10 @@
 //! Applies a persisted change, first on shard 0 and then on all other cores.
 //!
-//! This requires neither a client nor a request, so changes may come from any source, as long as each core receives all
-//! of them in order. A core that does not respond in time still receives the change, which waits in its lane, and no
-//! further change is applied until that core has caught up. So no replica misses a change or applies two in the wrong
-//! order, which would allocate different ids there. A core that stops earlier replays all changes at the next start.
+//! Applying a change requires neither a client nor a request, so changes may come from any source, as long as each core
+//! receives all of them in order. If a core does not respond in time, the change waits in that core's lane, and no
+//! further change is applied until the core has caught up. No core's catalog can therefore miss a change or apply two
+//! in the wrong order, which would make it allocate different ids. A core that stops before catching up replays all
+//! changes at the next start.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -47,14 +48,14 @@ impl CatalogReplicas {
         self.catch_up(Duration::ZERO).await;
         match self.behind.first() {
             Some((to, _)) => {
-                Err(busy(&format!("shard {to} has not applied the previous change yet")))
+                Err(busy(&format!("shard {to} has not applied the previous catalog change yet")))
             }
             None => Ok(()),
         }
     }
 
-    /// Waits for the lagging cores, for at most `most` in total. Returns the problems of the cores that responded. The
-    /// other cores stay in `behind`.
+    /// Waits for the lagging cores, for no longer than `most` in total. Returns the problems reported by the cores that
+    /// responded. The other cores stay in `behind`.
     async fn catch_up(&mut self, most: Duration) -> Vec<String> {
         let deadline = time::now() + most;
         let waiting = self.behind.drain(..).map(|(to, mut answer)| async move {
@@ -73,8 +74,8 @@ impl CatalogReplicas {
         problems
     }
 
-    /// Waits without a time limit until all cores have applied the last change. A lagging core has the change in its
-    /// lane, and acknowledges it before it processes the next one.
+    /// Waits without a time limit until all cores have applied the last change. That change is already in each lagging
+    /// core's lane, and the core acknowledges it before processing the next change.
     async fn wait_for_all(&mut self) {
         while !self.behind.is_empty() {
             for problem in self.catch_up(CALL_WAIT).await {
@@ -111,7 +112,8 @@ impl CatalogReplicas {
         let shard = Rc::clone(&self.shard);
         for part in &parts {
             if let ChangePart::Log(Command::Delete { id }) = part {
-                // If the deletion marker is not written here, the next start finds the log's directory and writes it.
+                // If the deletion marker cannot be written now, the next start finds the log's directory and writes the
+                // marker then.
                 deleted_logs::mark_deleted(&shard, *id).await;
             }
         }
@@ -139,7 +141,8 @@ impl CatalogReplicas {
             tracing::error!("{text}");
             return Err(ErrorReply::new(ErrorCode::DeadlineExceeded, text));
         }
-        // Leftover files of a deleted log are not served, and the next start removes them.
+        // A deletion succeeds despite problems, because leftover files of a deleted log are not served, and the next
+        // start removes them.
         if problems.is_empty() || is_deletion {
             return Ok(applied);
         }
@@ -209,8 +212,8 @@ pub(crate) async fn apply_here(
     (Ok(applied.pop()), problems)
 }
 
-/// Replaces this core's catalog and members with the cluster's current state, after the node has missed the changes in
-/// between. Returns any problems.
+/// Replaces this core's catalog and members with the cluster's current state. This is used when the node has missed
+/// intermediate changes. Returns any problems.
 pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members) -> Vec<String> {
     let logs: Vec<_> = catalog.iter().cloned().collect();
     shard.directory().replace_members(members);

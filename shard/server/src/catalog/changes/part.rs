@@ -26,7 +26,8 @@ pub(crate) enum ChangePart {
     },
     /// A change to the members or to the placement of partitions. See `pyralog_replication::members`.
     Members(Vec<u8>),
-    /// A change to the counters, which is always the only part of its change. See `pyralog_replication::counters`.
+    /// A change to the counters. A command that contains this part contains no other parts. See
+    /// `pyralog_replication::counters`.
     Counters(Vec<u8>),
 }
 

@@ -80,8 +80,8 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
     Ok(command)
 }
 
-/// Returns the configuration of a key-value space's log: a compacted log or, for an in-memory space, a short log that
-/// only lists the changed keys.
+/// Returns the configuration of the log that stores a key-value space. A durable space gets a compacted log. An
+/// in-memory space gets a short log that only lists the changed keys.
 fn log_of_space(shard: &Shard, create: &CreateSpace) -> LogConfig {
     let partitions = if create.partitions == 0 {
         shard.shards.try_into().unwrap_or(1)
@@ -119,8 +119,8 @@ async fn create_command(
         }
         config.storage = LogStorage::Memory;
         config.durability = Durability::Memory;
-        // An explicit memory budget is granted in full or rejected. The default budget is reduced to at most half of
-        // the remaining memory, so that other logs fit too.
+        // An explicit memory budget is either granted in full or rejected. The default budget is capped at half of the
+        // remaining memory, so that other logs fit too.
         if config.memory_bytes_max == MEMORY_BYTES_DEFAULT {
             let half = memory_left(shard) / 2 / u64::from(config.partitions.max(1));
             config.memory_bytes_max = MEMORY_BYTES_DEFAULT.min(half.max(MEMORY_BYTES_MIN));
@@ -220,7 +220,8 @@ fn require_memory(
         ErrorCode::InvalidConfig,
         format!(
             "{} partitions with memory_bytes_max {} need {wanted} bytes, but only {left} of the \
-             node's {} are left: lower it, delete logs, or give the server more memory",
+             node's {} bytes are left: lower memory_bytes_max, delete logs, or give the server \
+             more memory",
             config.partitions,
             config.memory_bytes_max,
             shard.config.memory_log_bytes_max()
@@ -251,7 +252,7 @@ fn require_release(shard: &Shard, name: &str) -> Result<(), ErrorReply> {
     Err(ErrorReply::new(ErrorCode::InvalidName, text))
 }
 
-/// Rejects a feature, such as accounts or encryption, while a node of the cluster does not support it.
+/// Rejects a feature, such as accounts or encryption, if any node of the cluster does not support it.
 fn require_level(shard: &Shard, least: u32, what: &str, code: ErrorCode) -> Result<(), ErrorReply> {
     let level = shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level());
     if level >= least {
@@ -261,8 +262,8 @@ fn require_level(shard: &Shard, least: u32, what: &str, code: ErrorCode) -> Resu
     Err(ErrorReply::new(code, text))
 }
 
-/// Rejects a partition count that not every node of the cluster supports. Otherwise an older node would lack a log that
-/// the others have.
+/// Rejects a partition count that some node of the cluster does not support. Without this check, an older node could
+/// not create a log that the other nodes have.
 fn require_members(shard: &Shard, partitions: u32) -> Result<(), ErrorReply> {
     let members = shard.directory.as_ref().map(Directory::members);
     let most = members.map_or(u32::MAX, |members| members.limits().partitions);

@@ -1,8 +1,8 @@
 //! Turns the last node of a cluster into a single-node cluster after the other nodes were lost permanently.
 //!
-//! The node's Raft groups are replayed, reduced to this node, and stored as snapshots with a single voter. Replicas are
-//! not touched. The other nodes count as removed, so if one of them does come back, it stops when it contacts this
-//! node.
+//! Recovery replays each of the node's Raft groups, removes all other nodes from its state, and stores the result as a
+//! snapshot with a single voter. The partition replicas are not modified. The other nodes count as removed, so if one
+//! of them does come back, it stops when it contacts this node.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -109,7 +109,8 @@ async fn recover_groups(
     // The node may not have received any data for a copyset's Raft group yet.
     let copysets = global.members.copysets().map(|(group, _)| group);
     let groups: BTreeSet<GroupId> = store.groups().into_iter().chain(copysets).collect();
-    // The global Raft group is rewritten last, so that a repeated recovery gives the same report.
+    // The global Raft group is rewritten last, so that a recovery that is interrupted and then repeated produces the
+    // same report.
     for group in groups.into_iter().filter(|group| *group != GroupId::GLOBAL) {
         let snapshot = store.snapshot(group).map(|it| Epochs::restore(&it.state));
         let mut epochs = snapshot.transpose().map_err(text)?.unwrap_or_default();

@@ -48,7 +48,7 @@ pub struct RestorePlan {
     pub counters: Vec<RestoreCounter>,
     /// The changes that add the accounts, in an order that a catalog accepts.
     pub accounts: Vec<ChangeAccount>,
-    /// An upper bound on the times of all issued ids, in milliseconds since the Unix epoch.
+    /// An upper bound on the timestamps in all issued ids, in milliseconds since the Unix epoch.
     pub ids_until_ms: u64,
 }
 
@@ -114,7 +114,7 @@ pub struct RestoreSummary {
     pub bytes: u64,
     /// The number of corrupt ranges, which were missing from the backup.
     pub damaged: u64,
-    /// The milliseconds by which the former cluster's ids may be ahead of the clock.
+    /// The number of milliseconds by which the timestamps in the former cluster's ids may be ahead of the clock.
     pub ids_ahead_ms: u64,
 }
 
@@ -140,8 +140,9 @@ fn failed(place: impl fmt::Display) -> impl FnOnce(String) -> RestoreFailed {
 /// The result of a restore step.
 type Outcome<T> = Result<T, RestoreFailed>;
 
-/// Creates a data directory from `order`. Logs keep their ids, records, configurations and watermarks. Counters and
-/// record ids continue after everything that the former cluster may have issued. The cluster gets a new id.
+/// Creates a data directory from the restore plan `order`. Logs keep their ids, records, configurations and watermarks.
+/// Counters and record ids continue after everything that the former cluster may have issued. The cluster gets a new
+/// id.
 ///
 /// # Errors
 /// Fails if the directory exists and is not empty, or if a file cannot be read or written. A partly restored directory
@@ -167,7 +168,7 @@ pub fn restore(data: &Path, order: RestorePlan) -> Result<Outcome<RestoreSummary
 struct RestoreTarget {
     data: PathBuf,
     cluster_id: u64,
-    /// The key that signs the checkpoints of restored trees, and that the server will use.
+    /// The key that signs the checkpoints of restored Merkle trees. The server later uses the same key.
     key: NodeKey,
 }
 
@@ -273,15 +274,15 @@ async fn fill_partition(
     opened.close().await;
     if (marks.low, marks.high) != (order.low, order.high) {
         return Err(format!(
-            "offsets {} to {} were restored, not {} to {}",
+            "restored offsets {} to {}, but expected {} to {}",
             marks.low, marks.high, order.low, order.high
         ));
     }
     Ok((bytes, report.damaged.len() as u64))
 }
 
-/// Restores the nodes of a Merkle tree, with a signed checkpoint from the new owner that continues the one in the
-/// backup.
+/// Restores the nodes of a Merkle tree. Also creates a checkpoint that is signed by the new owner and continues the
+/// checkpoint in the backup.
 async fn fill_tree(dir: &Path, tree: &RestoreTree, proofs: &Proofs) -> Result<(), String> {
     let kept = &tree.checkpoint;
     let begun = TreeRestore::begin(dir.to_owned(), (kept.log, kept.partition)).await;
@@ -322,8 +323,8 @@ async fn fill_catalog(data: &Path, commands: &[Command]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the commands that create the logs with their original ids. Ids follow the order of creation, so a
-/// placeholder is created and deleted for each log that was deleted earlier. A rejected command is an error, because it
+/// Returns the commands that create the logs with their original ids. Ids are allocated in order of creation, so for
+/// the id of each deleted log, a placeholder log is created and deleted. A rejected command is an error, because it
 /// would shift the ids of all later logs.
 fn commands(logs: &[RestoreLog], accounts: &[ChangeAccount]) -> Result<Vec<Command>, String> {
     let (mut commands, mut next) = (Vec::new(), LogId::new(1));

@@ -1,8 +1,8 @@
 //! Compares a replica with the replicas on other nodes, using checksums of committed records.
 //!
-//! Each replica compares itself with one other node, and queries the remaining nodes only about records that differ. If
-//! all other replicas agree, this replica has diverged: it marks its records as corrupt, so that they are repaired.
-//! Otherwise an operator must decide.
+//! Each replica compares itself with the replica on one other node, and queries the remaining nodes only about records
+//! that differ. If all other replicas agree with each other, this replica has diverged: it marks its differing records
+//! as corrupt, so that they are repaired. If they disagree, an operator must decide.
 
 use std::ops::Range;
 use std::rc::Rc;

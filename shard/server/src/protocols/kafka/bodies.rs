@@ -1,8 +1,8 @@
 //! Converts batches written by Kafka clients to the columnar format.
 //!
-//! Kafka batches are normally stored unchanged, and the core that receives a fetch converts them for readers of other
-//! protocols. If the server itself reads or proves a log's records, the log stores columnar batches, so that each is
-//! converted only once.
+//! Kafka batches are normally stored unchanged, and are converted for readers of other protocols by the core that
+//! receives the fetch. The exception is a log whose records the server itself reads or proves. Such a log stores
+//! columnar batches, so that each batch is converted only once, when it is appended.
 
 use pyralog_log::batch::kafka::{Packing, to_columns};
 use pyralog_log::batch::{BatchError, BodyKind, Items, has_body};
@@ -49,8 +49,8 @@ pub(crate) async fn convert_fetch_reply(mut reply: CoreReply, bytes_max: usize) 
     let batches = reply.payload.pieces().flat_map(|piece| Items::new(piece).batches().flatten());
     for batch in batches {
         let is_of_kafka = batch.header().body_kind == BodyKind::Kafka;
-        // Conversion fails only for a malformed body from a native client. It is passed on unchanged, and the reader
-        // rejects it.
+        // Conversion fails only for a malformed body that a native client appended. Such a batch is passed on
+        // unchanged, and the reader rejects it.
         let columns = is_of_kafka.then(|| to_columns(&batch, Packing::Plain).ok()).flatten();
         let columns = columns.unwrap_or_else(|| batch.bytes().to_vec());
         if bytes > 0 && bytes + columns.len() > bytes_max {

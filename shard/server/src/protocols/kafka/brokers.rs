@@ -1,8 +1,8 @@
 //! The cluster as Kafka clients see it: brokers, leaders and replicas.
 //!
-//! Each node is one broker, or each core is one if the cores have their own ports. A node is not listed if it has
-//! published no address, or the same address as this node. This node then reports itself as the leader of that node's
-//! partitions, and forwards their requests.
+//! Each node is one broker. If the cores have their own ports, each core is one broker instead. Another node is not
+//! listed if it has published no address, or the same address as this node. In that case, this node reports itself as
+//! the leader of the unlisted node's partitions, and forwards their requests.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,12 +24,12 @@ use crate::cluster::{Directory, ServingNode};
 use crate::ownership;
 use crate::shard::Shard;
 
-/// The timeout for looking up the leaders of another copyset. After it, metadata names a replica, which redirects the
-/// client.
+/// The timeout for looking up the leaders of another copyset. If it expires, the metadata response lists a replica as
+/// the leader, and that replica redirects the client.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time for which metadata still lists an unresponsive node. It outlasts a restart, because librdkafka can block
-/// when it drops a broker that it still considers a leader or the coordinator.
+/// The time for which metadata still lists an unresponsive node. It is longer than a restart takes, because librdkafka
+/// can block when it drops a broker that it still considers a leader or the coordinator.
 const LISTED_AFTER_LOSS: Duration = Duration::from_secs(30);
 
 /// The set of brokers that is presented to the client of one connection.
@@ -91,9 +91,9 @@ impl BrokerView {
         if !view.keys().any(|node| self.peer_addresses(directory, &view, *node).is_some()) {
             return own(&|core| broker_id(directory, directory.me, core), rack(directory.me));
         }
-        // An isolated node does not know which other nodes are alive. It directs clients to them, but also lists
-        // itself. Without a quorum every node is isolated, and librdkafka would otherwise drop and add brokers with
-        // each response until it blocks.
+        // An isolated node does not know which other nodes are alive. It directs clients to the other nodes, but also
+        // lists itself. Without a quorum every node is isolated. If each omitted itself, librdkafka would drop and add
+        // brokers with each response until it blocks.
         let is_isolated = endpoints::is_isolated(&view);
         let mut brokers = Vec::new();
         for (node, member) in &*view {
@@ -260,8 +260,8 @@ fn broker_id(directory: &Directory, node: NodeId, core: usize) -> i32 {
     standalone_id(usize::from(slot) + core * usize::from(MEMBERS_MAX))
 }
 
-/// Returns a live replica of a partition if this node is outside its copyset, and therefore receives no leader updates
-/// for it.
+/// Returns a live replica of a partition if this node is outside the partition's copyset. Such a node receives no
+/// leader updates for the partition.
 fn foreign_replica(directory: &Directory, key: PartitionKey) -> Option<NodeId> {
     let (view, members) = (directory.endpoints.borrow(), directory.members());
     let place = members.partition(key)?;

@@ -1,5 +1,5 @@
-//! Rate limiting for log messages about clients that send invalid requests. Each client is logged only occasionally,
-//! however often it retries.
+//! Rate limiting for log messages about clients that send invalid requests. A message about a client is logged only
+//! occasionally, however often the client retries.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ const CLIENTS_MAX: usize = 1000;
 /// The minimum interval between two log messages about the same client.
 const CLIENT_LOG_INTERVAL: Duration = Duration::from_hours(1);
 
-/// The time at which this core last logged each client, keyed by address without the port.
+/// The time at which this core last logged a message about each client, keyed by the client's address without the port.
 #[derive(Debug, Default)]
 pub(crate) struct ClientErrorLogLimiter(RefCell<BTreeMap<String, Monotonic>>);
 

@@ -22,7 +22,7 @@ pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topol
         let key = PartitionKey { log: space.log, partition: number.into() };
         let mut replicas: Vec<_> =
             servers(shard, key).into_iter().filter_map(|it| node_for(it, key)).collect();
-        // If the client cannot reach a leader, another live node accepts the commands and forwards them.
+        // List a live node first. If the leader is down, that node accepts the client's commands and forwards them.
         if let Some(live) = replicas.iter().position(|at| nodes[*at].is_alive) {
             replicas[..=live].rotate_right(1);
         } else {
@@ -53,7 +53,7 @@ fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
             is_alive: member.is_alive(),
         }));
     }
-    // A server that is standalone or has published no address is listed at the address that this client connected to.
+    // If this server is standalone or has published no address, list it at the address that this client connected to.
     if nodes.iter().all(|node| node.server == me) || nodes.iter().all(|node| node.server != me) {
         nodes.retain(|node| node.server != me);
         let (listening, one_port) = (shard.listening.borrow(), [reached.port()]);
@@ -71,7 +71,8 @@ fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
     nodes
 }
 
-/// Returns the servers that have a replica of a partition, its leader first. There are none outside a cluster.
+/// Returns the servers that have a replica of a partition, with the partition's leader first. The list is empty outside
+/// a cluster.
 fn servers(shard: &Shard, key: PartitionKey) -> Vec<u64> {
     let Some(directory) = &shard.directory else { return Vec::new() };
     let members = directory.members();

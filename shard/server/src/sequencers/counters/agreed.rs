@@ -5,9 +5,9 @@
 //!
 //! - **Numbers are unique.** A reservation starts where the previous reservation of any node ended
 //!   ([`pyralog_replication::counters`]). This holds unconditionally, even if a former leader was paused for hours.
-//! - **Numbers increase.** A core issues numbers only while its node holds the leader lease, and asks core 0 again when
-//!   the lease expires ([`LeaderLease`]). It first returns any reservation left from an earlier term. This relies on clocks
-//!   that run at about the same rate.
+//! - **Numbers increase.** A core issues numbers only while its node holds the leader lease ([`LeaderLease`]). When the
+//!   lease expires, the core requests it from core 0 again, and releases any reservation left from an earlier term
+//!   before it issues more numbers. This guarantee relies on clocks that run at about the same rate.
 
 use std::rc::Rc;
 
@@ -48,7 +48,7 @@ pub(super) fn is_reopenable(error: &CounterError) -> bool {
 }
 
 /// Executes a counter request on the node that issues the numbers. If the issuer changes before the request has had any
-/// effect, retries on the new one, so that clients do not notice elections.
+/// effect, retries on the new issuer, so that clients do not notice elections.
 pub(crate) async fn execute_on_issuer(pending: PendingRequest, request: Request) {
     let (shard, is_from_node) = (Rc::clone(pending.shard()), pending.is_from_node());
     let deadline = pending.started() + LEADER_WAIT;
@@ -86,7 +86,8 @@ impl Shard {
     pub(crate) fn counter_issuer_node(&self) -> ServingNode {
         let Some(directory) = &self.directory else { return ServingNode::Here };
         match self.counters.issuer.get().leader {
-            // Until the cluster is bootstrapped, it does not know the counters of its first node.
+            // Until the cluster is bootstrapped, the first node's counters have not been imported, so no node may issue
+            // numbers.
             Some(_) if directory.members().is_empty() => ServingNode::Nobody,
             Some(leader) if leader == directory.me => ServingNode::Here,
             Some(leader) => ServingNode::Node(leader),
@@ -94,11 +95,12 @@ impl Shard {
         }
     }
 
-    /// Records which node, if any, now issues the numbers. If that is not this node, resolves after this core has
-    /// returned its reservations.
+    /// Records which node, if any, now issues the numbers. If this node is not the issuer, resolves only after this
+    /// core has released its reservations.
     pub(crate) async fn set_issuer(self: &Rc<Self>, leader: Option<NodeId>) {
-        // A leadership transfer ends the lease early. The node could lead again before the old lease expires, and would
-        // have missed counter changes.
+        // Invalidate the cached lease, because a leadership transfer ends it early. If this node led again before the
+        // lease's original expiry, it would otherwise keep using that lease and miss the counter changes made in
+        // between.
         let lead = LeaderLease { until: Monotonic::ZERO, ..self.counters.issuer.get().lead };
         self.counters.issuer.set(Issuer { leader, lead });
         if self.counter_issuer_node() == ServingNode::Here {

@@ -125,7 +125,8 @@ fn more_than_may_be_under_way_is_busy_until_some_is_given_up() {
         let ping = || service.call(Ping { token: 1 }.into(), Vec::new());
         let refused = ping().await.unwrap_err();
         assert_eq!(refused.code(), Some(ErrorCode::Busy), "{refused}");
-        // There are more cancellations than a lane holds. The watchdog must detect those whose message is dropped.
+        // There are more cancellations than fit in a lane. The watchdog must detect the cancellations whose message is
+        // dropped.
         drop(waiting);
         time::sleep(Duration::from_secs(1)).await;
         assert!(shard.threads.borrow().len() <= THREAD_REQUESTS_MAX - LANE_MESSAGES);

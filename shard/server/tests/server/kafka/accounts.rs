@@ -116,7 +116,8 @@ fn another_account_cannot_use_a_producer_id() {
     );
     assert_eq!(produce_as(producer, &mut bob, &["forged"], 1), (59, -1));
 
-    // The native protocol exposes the producer session, and lets a client choose its own session id.
+    // The native protocol reveals a batch's producer session and lets a client choose its own session id, so Bob could
+    // try to forge that session.
     guarded.root.send(support::fetch(log, 0, FetchFrom::Earliest), &[]);
     let stored = guarded.root.receive().unwrap().payload;
     let session = Items::new(&stored).batches().next().unwrap().unwrap().header().session.unwrap();

@@ -412,8 +412,8 @@ fn includes(grant: &str, other: &str) -> bool {
     rights.allow(other.permission, other.scope, &other.pattern)
 }
 
-/// Describes the minimal grants that `allows` accepts: either alternatives that each suffice, or a set that is required
-/// together.
+/// Describes the minimal grants that `allows` accepts: either several alternatives, each of which is sufficient, or a
+/// set of grants that are all required.
 fn needs(mut allows: impl FnMut(&[&str]) -> bool) -> String {
     let written = |grants: &[&str], word| {
         grants.iter().map(|it| format!("`{it}`")).collect::<Vec<_>>().join(word)

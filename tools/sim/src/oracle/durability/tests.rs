@@ -299,7 +299,7 @@ fn what_is_reported_is_not_dealt_again() {
     story.end(ProcessExit::Power);
     story.wrote(2, 0);
     story.assert_clean();
-    // As far as the history shows, the records were truncated before the corruption was reported.
+    // The history allows the interpretation that the records were truncated before the corruption was reported.
     let mut story = HistoryBuilder::new();
     story.wrote(2, 0);
     story.strike(WIDE_ROT);

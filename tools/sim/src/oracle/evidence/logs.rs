@@ -70,8 +70,8 @@ impl<T: Copy + Ord> Setting<T> {
     /// Returns every value that the setting may have within `window`. The result is never empty.
     fn values(&self, window: Window) -> impl Iterator<Item = T> {
         let settled = |change: &&Change<T>| change.done.is_some_and(|done| done < window.since);
-        // Among the changes before the window, the one executed last is in effect. A change that was requested after
-        // another was acknowledged was executed after it.
+        // Among the changes that completed before the window, the one that was executed last is in effect. The order of
+        // two changes is known only if one was requested after the other was acknowledged.
         let newest = self.changes.iter().filter(settled).map(|change| change.asked).max();
         let first = newest.is_none().then_some(self.first);
         let rest = self.changes.iter().filter(move |change| {
@@ -117,7 +117,7 @@ pub(in crate::oracle) struct LifecycleBounds {
 #[derive(Debug, Default)]
 pub(in crate::oracle) struct Logs<'h> {
     pub(in crate::oracle) asks: Vec<CatalogCall<'h>>,
-    /// The index in `asks` of each request number.
+    /// Maps each request number to its index in `asks`.
     numbers: BTreeMap<u64, usize>,
     known: BTreeMap<(usize, u64), KnownLog<'h>>,
 }
@@ -221,13 +221,14 @@ impl<'h> Logs<'h> {
             if let Some(life) = evidence.life_of(ask.window(evidence)) {
                 let new = || KnownLog::new(name, Some(*settings));
                 let known = self.known.entry((life, log)).or_insert_with(new);
-                // If the id was allocated twice, as after catalog corruption, the history may refer to either log.
+                // If the log id was allocated twice, as can happen after catalog corruption, the history may refer to
+                // either log. The settings then count as unknown unless they are equal.
                 known.settings = known.settings.filter(|known| known == settings);
             }
         }
     }
 
-    /// Adds the logs whose creation has no response but that appear by name in a listing.
+    /// Adds the logs that appear by name in a listing although their create request got no response.
     fn learn_from_lists(&mut self, evidence: &Evidence<'h>) {
         for (event, entry) in evidence.numbered() {
             let Kind::CatalogSeen { begun, present, .. } = &entry.kind else { continue };
@@ -242,7 +243,8 @@ impl<'h> Logs<'h> {
         }
     }
 
-    /// Returns the settings of the unacknowledged requests to create the log `wanted`, if they all agree.
+    /// Returns the settings of the log `wanted` according to the unacknowledged requests to create it, if all of those
+    /// requests specify the same settings.
     fn settings_of(
         &self,
         wanted: &str,

@@ -7,20 +7,22 @@
 //!
 //! - that was guaranteed to survive this kind of exit and was known to exist before it (the *promise*), or
 //! - that was acknowledged before the exit and is seen at the same offset after it (the *evidence*). No client resends
-//!   an acknowledged append, so it cannot have been removed in between.
+//!   an acknowledged append, so such an append cannot have been removed and stored again in between.
 //!
-//! That bound is [`RecoveryBound::keeps`]. A loss is valid if and only if a process exit occurred between the last time that the
-//! append existed and the time that it was missing, the append's guarantee does not cover that kind of exit, and the
-//! exit keeps nothing after the append. Assuming the lowest possible truncation point at every exit satisfies all such
-//! conditions at once, so each can be checked separately.
+//! That bound is [`RecoveryBound::keeps`]. The loss of an append is valid if and only if three conditions hold. A
+//! process exit occurred after the append was last seen and before it was found missing. The append's guarantee does
+//! not cover that kind of exit. The recovery from that exit keeps nothing after the append. Each loss can be checked
+//! separately, because assuming the lowest possible truncation point at every exit satisfies the conditions of all
+//! valid losses at once.
 //!
 //! **Silent corruption** may destroy guaranteed records undetected in only one case: when it hits the end of the
-//! log, which no later write confirms. Each write group that reaches the disk confirms all write groups that were
-//! synced before it was submitted. Consider a chain of synced appends, each sent after the previous one was
-//! acknowledged. Recovery may truncate at most as many of them as there were corrupted writes. The evidence for the
-//! next append still exists, so its loss must be reported. A misdirected write also corrupts the data that it
-//! overwrites, and a rotten page corrupts all that it holds, which may be any number of write groups. Nothing confirms
-//! data that was written but not synced, so all such data after a corrupted write may be lost.
+//! log, which no later write confirms. A write group that reaches the disk confirms all write groups that were synced
+//! before it was submitted. Consider a chain of synced appends, each sent after the previous one was acknowledged. Each
+//! corrupted write lets recovery silently truncate at most one append from the end of that chain. The confirmation of
+//! the append before those is still on disk, so if that append is lost, recovery must report it. Some faults count as
+//! any number of corrupted writes: a misdirected write also corrupts the data that it overwrites, and bit rot in a page
+//! corrupts every write group in that page. Nothing confirms data that was written but not synced, so all such data
+//! after a corrupted write may be lost.
 
 use std::collections::BTreeMap;
 
@@ -98,8 +100,8 @@ impl RecoveryBound {
     }
 }
 
-/// A lower bound that rises with observations and falls only at process exits. Each step holds an event and the bound
-/// from that event on.
+/// A lower bound that rises with observations and falls only at process exits. It is stored as a list of steps, each
+/// with an event and the bound's value from that event on.
 #[derive(Clone, Debug, Default)]
 pub(in crate::oracle) struct Bound {
     steps: Vec<(usize, u64)>,
@@ -118,7 +120,7 @@ impl Bound {
         self.steps.push((event, to));
     }
 
-    /// Returns the lowest value that the bound may have had within `window`. It can fall only at a process exit.
+    /// Returns the lowest value that the bound may have had within `window`. The bound can fall only at a process exit.
     pub(in crate::oracle) fn least(&self, window: Window, cuts: &[RecoveryBound]) -> u64 {
         let after = self.steps.partition_point(|step| step.0 < window.since);
         let before = after.checked_sub(1).map_or(0, |at| self.steps[at].1);
@@ -257,7 +259,8 @@ impl Partition {
             while let Some(told) = told.next_if(|told| told.window.until < event) {
                 self.apply_observation(&mut sweep, told);
             }
-            // Recovery is affected by all corruption until it finishes, including corruption during its own reads.
+            // A recovery is affected by all corruption that is injected before it finishes, including corruption
+            // injected while it reads.
             let strikes = self.strikes.iter().filter(|(at, _)| *at < over);
             let strikes = strikes.fold(0_usize, |sum, (_, count)| sum.saturating_add(*count));
             let failed = self.failed.iter().any(|at| before <= *at && *at < event);
@@ -297,7 +300,8 @@ impl Partition {
     }
 
     fn apply_observation(&mut self, sweep: &mut DurabilityTracker, told: &Observation) {
-        // The response arrived after a process exit that may have removed the records, so they may already be lost.
+        // Ignore the observation if its window contains a process exit that may have removed the records. They may have
+        // been lost before the response arrived.
         if self.cuts_in(told.window).iter().any(|cut| !cut.spares(told.level)) {
             return;
         }
@@ -308,8 +312,9 @@ impl Partition {
         }
     }
 
-    /// Returns, for each process exit, the end offset of the last append that was seen at the same offset before and
-    /// after the exit, and that no client can have resent in between.
+    /// For each process exit, returns the end offset of the last append that is known to have survived it. Such an
+    /// append was acknowledged before the exit, so no client can have resent it, and it was seen at the same offset
+    /// before and after the exit.
     fn seen_after(&self, appends: &[Append<'_>], ends: &[Recovery]) -> Vec<u64> {
         let mut spans: BTreeMap<AppendAtOffset, (usize, usize, u64)> = BTreeMap::new();
         for fact in &self.facts {
@@ -358,7 +363,8 @@ struct Observation {
 struct DurabilityTracker {
     /// For each durability level, the offset below which all records are guaranteed to have that level.
     promises: [u64; 3],
-    /// The synced appends by end offset, with the events at which each was first sent and first known to be synced.
+    /// The synced appends, keyed by end offset. Each has two events: when it was first sent, and when it was first
+    /// known to be synced.
     synced: BTreeMap<u64, (usize, usize)>,
 }
 
@@ -381,8 +387,9 @@ impl DurabilityTracker {
         promises.map(|(promise, _)| *promise).max().unwrap_or(0)
     }
 
-    /// Returns the lowest truncation point that removes at most `strikes` successive synced appends. Walks backward
-    /// along the longest chain in which each append was known to be synced before the next was sent.
+    /// Returns the lowest truncation point that removes at most `strikes` appends from any chain of synced appends. In
+    /// a chain, each append was known to be synced before the next was sent. This walks the longest chain backward from
+    /// the end of the log.
     fn vouched_for(&self, strikes: usize) -> u64 {
         let (mut chain, mut last, mut last_but_one) = (0_usize, usize::MAX, usize::MAX);
         for (end, (sent, known)) in self.synced.iter().rev() {
@@ -393,7 +400,7 @@ impl DurabilityTracker {
                 }
                 (last, last_but_one) = (*sent, last);
             } else if *known < last_but_one && *sent > last {
-                last = *sent; // This append is an equally valid link, and leaves more room for earlier ones.
+                last = *sent; // Use this append as the current link of the chain instead. It was sent later, so more of the earlier appends can precede it.
             }
         }
         0

@@ -46,8 +46,8 @@ pub(in crate::protocols) async fn read_all(clients: &Rc<Clients>, rng: Rng) {
     }
 }
 
-/// Appends a sentinel record and reads up to it, so that a transaction that never closes is not mistaken for the end of
-/// the partition.
+/// Appends a sentinel record and reads up to it. Without the sentinel, a transaction that never closes would block the
+/// read and be mistaken for the end of the partition.
 async fn read_to_end(
     client: &mut KafkaClient,
     partition: &TopicPartition,

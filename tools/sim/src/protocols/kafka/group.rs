@@ -150,7 +150,8 @@ fn register(partition: &TopicPartition) -> String {
 }
 
 impl KafkaClient {
-    /// Reads a group's committed offset once, waiting for pending transactions. Returns `None` if the read must be retried.
+    /// Makes one attempt to read a consumer group's committed offset, requiring that no transaction with an offset
+    /// commit is pending. Returns `None` if the read must be retried.
     pub(super) async fn fetch_offset(
         &mut self,
         group: &'static str,

@@ -21,7 +21,8 @@ use crate::protocols::{Clients, SESSION_TIMEOUT};
 
 pub(super) const GROUP: &str = "readers";
 const COORDINATOR: Route = Route::GroupCoordinator(GROUP);
-/// The time after which a member that has not rejoined or released a partition is removed. No member is removed sooner.
+/// The time after which a member that has not rejoined, or has not released a partition, is removed from the consumer
+/// group. No member is removed sooner.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A member's view of its membership.
@@ -33,7 +34,7 @@ pub(super) struct Member {
     topic: String,
     /// The assignment in the form that a KIP-848 heartbeat acknowledges.
     assigned: Vec<TopicPartitions>,
-    /// The start time of the last request that confirmed the member to be in a stable consumer group.
+    /// The start time of the last request whose response confirmed that the member belongs to a stable consumer group.
     confirmed: Option<Duration>,
 }
 

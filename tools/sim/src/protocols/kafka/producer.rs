@@ -1,9 +1,9 @@
 //! An idempotent producer with several requests in flight.
 //!
-//! Like the Java client and librdkafka, it resends a batch after a retriable error. After
+//! Like the Java client and librdkafka, this producer resends a batch after a retriable error. After
 //! `OUT_OF_ORDER_SEQUENCE_NUMBER` or `UNKNOWN_PRODUCER_ID` it obtains a new producer id and resends every
-//! unacknowledged batch, as librdkafka does. A server that returns these codes after a failure with an unknown outcome
-//! therefore causes duplicates.
+//! unacknowledged batch, as librdkafka does. If the server returns one of these codes for a batch whose earlier attempt
+//! had an unknown outcome, the result is therefore a duplicate.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -112,8 +112,8 @@ impl Producer {
         }
     }
 
-    /// Sends different records with the next batch's producer id and sequence numbers, from another account. They must
-    /// not displace the real batch.
+    /// Sends a forged batch from another account. It has the producer id and sequence numbers of the next real batch,
+    /// but different records. The server must not let it displace the real batch.
     async fn impersonate(&mut self) {
         let (clients, next) = (Rc::clone(&self.client.clients), &self.unacknowledged[0]);
         let rng = Rng::with_seed(self.client.rng.next_u64());
@@ -200,8 +200,8 @@ impl KafkaClient {
 }
 
 impl Batch {
-    /// Returns a batch of one to three new values. Sizes often repeat on purpose, so that different batches look like
-    /// duplicates.
+    /// Returns a batch of one to three new values. The small range is deliberate: different batches often have the same
+    /// size, so the server could mistake them for duplicates.
     pub(super) fn draw(client: &mut KafkaClient, sequence: i32) -> Self {
         Self {
             sequence,

@@ -1,8 +1,9 @@
 //! Checks that committed offsets and Redis strings are linearizable.
 //!
-//! Because values are unique, this can be decided without a search (Gibbons and Korach, "Testing Shared Memories",
-//! 1997). A write and the reads that return its value form a cluster, whose operations are adjacent in any valid order.
-//! It is therefore a violation if each of two clusters has an operation that precedes an operation of the other.
+//! Because values are unique, linearizability can be decided without a search (Gibbons and Korach, "Testing Shared
+//! Memories", 1997). A write and the reads that return its value form a set whose operations are adjacent in any valid
+//! order. It is therefore a violation if two such sets each have an operation that precedes an operation of the other
+//! set.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -32,8 +32,8 @@ impl Partition {
         self.batches.last().map_or(self.low, |(_, next, _)| *next)
     }
 
-    /// Resolves a position to an offset. A time resolves to the first batch with a record created at or after that
-    /// time.
+    /// Resolves a position to an offset. A timestamp resolves to the first batch with a record created at or after that
+    /// timestamp.
     fn find(&self, at: FetchFrom) -> u64 {
         match at {
             FetchFrom::Earliest => self.low,

@@ -1,9 +1,10 @@
 //! `POST` and `DELETE /logs/{log}/groups/{group}`: reads records as a member of a consumer group whose partitions the
 //! server assigns.
 //!
-//! Each request is both a heartbeat and a read. Its `from` is the `Pyralog-Next` header of the previous response, which
-//! holds the member, its epoch and an offset for each of its partitions. Sending that value commits the offsets, so the
-//! listener keeps no state. `DELETE` commits the offsets and leaves the group.
+//! Each request is both a heartbeat and a read. Its `from` parameter is the `Pyralog-Next` header of the previous
+//! response. That value holds the member id, the member's epoch and an offset for each of the member's partitions, so
+//! the listener keeps no state. Sending the value commits these offsets. `DELETE` commits the offsets and leaves the
+//! group.
 
 use std::sync::Arc;
 
@@ -45,8 +46,8 @@ impl Member {
         Some(Self { number, epoch, log, positions: positions.collect::<Option<_>>()? })
     }
 
-    /// Formats the `from` value of the member's next request, after it has read `partitions` up to the offsets
-    /// `places`.
+    /// Formats the `from` value for the member's next request. `places` holds the offset up to which the member has
+    /// read each of `partitions`.
     pub(super) fn next(&self, partitions: &[u32], places: &[Offset]) -> String {
         let positions = partitions.iter().zip(places);
         let positions: Vec<_> =
@@ -79,8 +80,8 @@ pub(in crate::records) async fn read(
         ReadStart::Start(Start::Latest) if !leaves => (new, FetchFrom::Latest),
         _ => {
             return Err(Refusal::invalid(
-                "from: expected the Pyralog-Next header of the member's previous response, or \
-                 earliest or latest to join with POST",
+                "from: expected the Pyralog-Next header of the member's previous response; to \
+                 join the group, POST with earliest or latest",
             ));
         }
     };

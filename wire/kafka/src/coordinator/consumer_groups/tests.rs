@@ -181,7 +181,7 @@ fn members_commit_what_is_theirs_in_the_epoch_that_counts() {
     assert_eq!(room.commit(&id, epoch), error::NONE);
     assert_eq!(room.commit("stranger", epoch), error::UNKNOWN_MEMBER_ID);
     assert_eq!(room.commit("", -1), error::UNKNOWN_MEMBER_ID, "others share the group");
-    // The member commits with its old epoch, for a partition that it still owns in the new one.
+    // The member commits with its old epoch, for a partition that it still owns in the new epoch.
     room.topics.0 += 1;
     room.topics.1[0].1 = 9;
     assert_eq!(settle(&mut room, &mut clients), [3, 3, 3], "three partitions are new");

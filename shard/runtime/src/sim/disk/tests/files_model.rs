@@ -66,7 +66,8 @@ struct HistoricalValue {
     certain: bool,
     /// Whether a sync that covered the value has failed.
     forsaken: bool,
-    /// Whether the value comes from truncating a whole page, in which case a failed sync does not affect it.
+    /// Whether the value results from a truncation that removed the whole page. A failed sync does not affect such a
+    /// value.
     journalled: bool,
 }
 
