@@ -1,7 +1,7 @@
 //! Log compaction, which keeps only the newest record for each key.
 //!
 //! This module does no I/O. [`plan`] selects the segments for a run, [`map`] stores the newest offset of each key in
-//! the dirty part, and [`sift`] decides which records of a batch to keep. `partition_file::compaction` reads, writes
+//! the dirty part, and [`filter`] decides which records of a batch to keep. `partition_file::compaction` reads, writes
 //! and swaps the segments.
 //!
 //! A run processes the closed segments, starting with the first. The part that no run has processed yet is *dirty*.
@@ -12,9 +12,9 @@
 //! Sorting all keys on disk was rejected because, for any key count that fits in a core's memory, sorting needs more
 //! I/O than a second pass.
 
+pub(crate) mod filter;
 pub(crate) mod map;
 pub(crate) mod plan;
-pub(crate) mod sift;
 
 use std::time::Duration;
 

@@ -23,10 +23,8 @@
 //! oldest records.
 
 mod acks;
-mod answer;
 mod append;
 mod config;
-mod gathered;
 mod group;
 mod memory;
 mod proofs;
@@ -34,11 +32,13 @@ mod read;
 mod read_error;
 mod record_ids;
 mod replica;
+mod results;
 mod retention;
 mod tiering;
 mod truncating;
 pub(crate) mod walk;
 mod write;
+mod write_queue;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -46,10 +46,6 @@ use std::time::Duration;
 
 use pyralog_runtime::time::Monotonic;
 
-pub use answer::{
-    AppendError, Appended, Completions, ImmediateAppendResult, PartitionReadResult, PartitionStats,
-    StorageFault, Ticket, Watermarks, WriteSample,
-};
 pub use append::PartitionAppendRequest;
 pub use config::{OpenError, PartitionConfig, PartitionConfigChanges, Storage};
 pub(crate) use group::GroupPosition;
@@ -59,6 +55,10 @@ pub use read_error::ReadError;
 pub use record_ids::{NoIds, RecordIds};
 pub(crate) use replica::Role;
 pub use replica::{History, ReplicaError};
+pub use results::{
+    AppendError, Appended, Completions, ImmediateAppendResult, PartitionReadResult, PartitionStats,
+    StorageFault, Ticket, Watermarks, WriteSample,
+};
 pub use tiering::Tiering;
 pub use truncating::TruncateError;
 pub(crate) use write::{Write, WriteMode, WriterOperation};
@@ -77,9 +77,9 @@ use crate::sessions::Sessions;
 use crate::tail::Tail;
 use crate::transactions::Transactions;
 use append::DependentAppend;
-use gathered::WriteGroupQueue;
 use group::WriteGroup;
 use write::GroupInFlight;
+use write_queue::WriteGroupQueue;
 
 /// The current wall-clock time and monotonic time.
 #[derive(Clone, Copy, Debug)]

@@ -7,12 +7,12 @@
 //! and only then is the partition served. Every step is idempotent.
 
 mod advisory;
-mod again;
-mod cutting;
 mod opening;
 mod quarantine;
+mod resync;
 mod settle;
 mod space;
+mod truncation;
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -111,7 +111,7 @@ async fn try_open(
     if was_there && recovery.checkpoint.is_none() {
         // An earlier run created the directory, but may have ended or failed before the directory's name was durable.
         // If that run wrote a checkpoint, it had already synced the name.
-        again::sync_parent_directory(dir).await?;
+        resync::sync_parent_directory(dir).await?;
     }
     recovery.account_for_missing_front();
     while recovery.segments.len() > 1 {
@@ -502,7 +502,7 @@ impl<'a> Recovery<'a> {
         let mark_end = scanned.end.position.plus(MARK_BYTES as u64);
         let head = SegmentFile::new(file, header, mark_end.block_end().get())?;
         if let Some(mark) = &scanned.end.shortened {
-            cutting::replace_mark(&head, mark).await?;
+            truncation::replace_mark(&head, mark).await?;
         }
         self.rewrite_unsynced_end(&head, subject, &scanned.end).await?;
         self.open_incarnation(head, scanned, is_clean).await

@@ -6,9 +6,9 @@
 //! Ceilings are compared too. If the ceilings changed more than the results did, the change is attributed to the host,
 //! not to the program.
 
-mod doubts;
 mod measure;
 mod text;
+mod warnings;
 
 #[cfg(test)]
 mod tests;
@@ -139,9 +139,9 @@ impl Verdict {
 #[must_use]
 pub fn compare(first: &ResultFile, second: &ResultFile) -> Comparison {
     let mut comparison = Comparison {
-        first: doubts::origin(first),
-        second: doubts::origin(second),
-        warnings: doubts::file_warnings(first, second),
+        first: warnings::origin(first),
+        second: warnings::origin(second),
+        warnings: warnings::file_warnings(first, second),
         scenarios: Vec::new(),
         ceilings: ceilings(first, second),
     };
@@ -149,14 +149,14 @@ pub fn compare(first: &ResultFile, second: &ResultFile) -> Comparison {
         if pairs.is_empty() {
             continue;
         }
-        comparison.warnings.extend(doubts::scenario_warnings(name, &pairs));
+        comparison.warnings.extend(warnings::scenario_warnings(name, &pairs));
         let measures = Measure::of(&pairs)
             .into_iter()
             .filter_map(|measure| compared(measure, &pairs))
             .collect();
         comparison.scenarios.push(ScenarioComparison { name: name.to_owned(), measures });
     }
-    let doubts = doubts::outcome_warnings(&comparison);
+    let doubts = warnings::outcome_warnings(&comparison);
     comparison.warnings.extend(doubts);
     comparison
 }

@@ -7,8 +7,8 @@
 mod drive;
 mod facts;
 mod frames_load;
-mod judge;
 mod outcome;
+mod validity;
 mod worker;
 
 use std::pin::Pin;

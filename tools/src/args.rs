@@ -11,7 +11,7 @@ mod consume;
 mod group;
 mod keep;
 mod kv;
-mod life;
+mod lifecycle;
 mod log;
 mod migrate;
 mod operate;

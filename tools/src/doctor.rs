@@ -3,8 +3,8 @@
 //! `facts` collects the system information, pure functions in `judge` evaluate it, and this module prints the results.
 //! Every verdict can therefore be tested without a machine that triggers it.
 
+mod checks;
 mod facts;
-mod judge;
 mod probe;
 
 use pyralog_formats::quantity::counted;
@@ -15,7 +15,7 @@ use crate::args::DoctorArgs;
 use crate::output::{Output, Tone};
 use crate::session::Session;
 
-use judge::{DoctorCheckResult, Level};
+use checks::{DoctorCheckResult, Level};
 
 /// Runs `doctor`.
 ///
@@ -26,7 +26,7 @@ pub(crate) fn run(mut session: Session, args: DoctorArgs) -> Result<(), Failure>
     session.flag("data-dir", "server.data_dir", args.data_dir);
     let settings = session.settings()?;
     let facts = facts::collect(&settings, args.read_only);
-    let verdicts = judge::run_all_checks(&facts);
+    let verdicts = checks::run_all_checks(&facts);
     print(session.output, &verdicts)?;
     let failed = verdicts.iter().filter(|verdict| verdict.level == Level::Fail).count();
     match failed {

@@ -3,7 +3,7 @@
 mod alter;
 mod create;
 mod get;
-mod life;
+mod lifecycle;
 mod scrub;
 mod truncate;
 mod usage;
@@ -286,7 +286,7 @@ fn print(
     let header =
         ["PARTITION", "SHARD", "FIRST", "NEXT", "RECORDS", "RATE", "SIZE", "SEGMENTS", "STATE"];
     output.table_without(&["SEGMENTS", "SHARD", "FIRST"], &header, &rows)?;
-    life::print(output, log)
+    lifecycle::print(output, log)
 }
 
 /// Returns a partition's health for the `STATE` column.
@@ -362,9 +362,9 @@ fn log_json(log: &LogDescription, usages: Option<&[Usage]>) -> Value {
                 "segments": partition.segments,
                 "failed": partition.failed,
                 "damaged_ranges": partition.damaged_ranges,
-                "compaction": life::compaction_json(partition),
-                "store": life::store_json(partition),
-                "tree": life::tree_json(partition),
+                "compaction": lifecycle::compaction_json(partition),
+                "store": lifecycle::store_json(partition),
+                "tree": lifecycle::tree_json(partition),
             });
             if let Some(usage) = usages.and_then(|usages| usages.get(index)) {
                 usage.put(&mut json);

@@ -41,10 +41,10 @@ mod header;
 pub mod kafka;
 mod kinds;
 mod layout;
-pub(crate) mod lone;
-mod placer;
+mod mirror_builder;
 mod restamp;
 mod rows;
+pub(crate) mod single_record;
 mod stream;
 mod thinner;
 mod transaction;
@@ -61,7 +61,7 @@ pub use header::{
     verify_header,
 };
 pub use kinds::{BodyKind, Codec, Flags};
-pub use placer::{Placer, nothing_in};
+pub use mirror_builder::{Placer, nothing_in};
 pub use restamp::restamp;
 pub use rows::{Headers, RecordView, Rows};
 pub use stream::{Item, Items, MARK_BYTES, MARK_MAGIC, has_body, split_first};

@@ -17,12 +17,12 @@ use pyralog_runtime::{IoError, file, rng, time, yield_if_needed};
 
 use super::{Partition, PartitionFiles, PartitionShell};
 use crate::batch::{Batch, Decoder, Items, Rows, SecretKey, Thinner, seal_behind_gap};
+use crate::compaction::filter::{CompactionFilter, CompactionPassCounts, RetainedRows};
 use crate::compaction::map::OffsetMap;
 use crate::compaction::plan::{
     CompactionBacklog, CompactionInputs, CompactionPlan, CompactionProgress, RetainedRecords,
     groups, plan, work,
 };
-use crate::compaction::sift::{CompactionFilter, CompactionPassCounts, RetainedRows};
 use crate::compaction::{self, CompactionPolicy, CompactionStats, PROGRESS_NAME};
 use crate::ids::{Offset, Timestamp};
 use crate::limits::{PREALLOCATE_STEP_MAX, READ_BYTES_MAX, SMALL_FILE_BYTES_MAX};

@@ -391,7 +391,7 @@ fn is_behind(shell: &PartitionShell, tree: &Tree) -> bool {
 /// Returns the minimum number of waiting bytes that justifies another hashing job. It is zero if the core does the
 /// hashing, because the core yields between chunks anyway.
 fn hashing_job_bytes_min() -> u64 {
-    if away::has_spare_cpu() { MERKLE_TRIP_BYTES } else { 0 }
+    if offload::has_spare_cpu() { MERKLE_TRIP_BYTES } else { 0 }
 }
 
 /// Returns the number of visible bytes that have not been hashed, or `u64::MAX` if the tail no longer has them.

@@ -2,8 +2,8 @@
 
 use pyralog_formats::quantity::to_f64;
 
-use super::judge::{self, LoadKind, ValidityInputs};
-use super::{facts, judge::Verdict};
+use super::validity::{self, LoadKind, ValidityInputs};
+use super::{facts, validity::Verdict};
 use crate::limits::KEPT_UP_MIN;
 use crate::recorder::{LatencyKind, Recorded, latency_of};
 use crate::result::{ResourceUsage, Run, Second, Step};
@@ -79,7 +79,7 @@ impl Outcome {
             busiest_thread: self.generator.busiest_thread,
             server_ended: self.server_ended,
         };
-        self.invalid = match judge::check_validity(&facts) {
+        self.invalid = match validity::check_validity(&facts) {
             Verdict::Valid => None,
             Verdict::Invalid(why) => Some(why),
         };

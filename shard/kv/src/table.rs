@@ -8,12 +8,12 @@
 //! cache misses and no allocation.
 
 mod cells;
+mod eviction;
 mod fields;
 mod index;
 mod journal;
 mod list;
 mod load;
-mod room;
 mod sorted;
 mod store;
 pub(crate) mod stream;
@@ -83,7 +83,7 @@ pub(crate) struct KeyMetadata {
 pub(crate) struct Table {
     store: Store,
     pub(crate) journal: Journal,
-    room: room::ReclamationState,
+    room: eviction::ReclamationState,
     loading: Option<load::Loading>,
     /// The undo log, which exists only during a transaction or script.
     undo: Option<Box<undo::UndoLog>>,
@@ -112,7 +112,7 @@ impl Table {
         let mut table = Self {
             store: Store::new(random.u64(..)),
             journal: Journal::new(keeps, first, random.u64(1..)),
-            room: room::ReclamationState::default(),
+            room: eviction::ReclamationState::default(),
             loading: (keeps == JournalMode::Everything).then(|| load::Loading::new(first)),
             undo: None,
             budget: usize::MAX,

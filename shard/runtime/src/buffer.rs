@@ -10,8 +10,8 @@
 mod lent;
 mod pages;
 
-use crate::body::ReadBytes;
-use crate::glommio_body::{Frozen, Memory};
+use crate::backend::ReadBytes;
+use crate::glommio_backend::{Frozen, Memory};
 use crate::limits::ALIGNMENT_BYTES;
 use std::cell::Cell;
 use std::fmt;

@@ -12,19 +12,19 @@
 //!
 //! | pitfall | handled in | tested by |
 //! |---|---|---|
-//! | an executor parks forever despite runnable tasks | 10 ms preemption timer and the pulse thread, `glommio_body::pulse` | unit tests of `pulse`, `traps` |
-//! | an empty direct file makes the device appear to support polled I/O | one probe file per device, `glommio_body::direct` | `file` |
+//! | an executor parks forever despite runnable tasks | 10 ms preemption timer and the pulse thread, `glommio_backend::pulse` | unit tests of `pulse`, `traps` |
+//! | an empty direct file makes the device appear to support polled I/O | one probe file per device, `glommio_backend::direct` | `file` |
 //! | a short write is reported as a success | `file::direct` retries | `child`, `short` |
 //! | an unaligned read near the end of a file returns stale bytes | `file::direct` aligns its reads | `file` |
-//! | size and metadata are looked up by path, which is stale after a rename | `fstat` in `glommio_body::direct` | `file` |
+//! | size and metadata are looked up by path, which is stale after a rename | `fstat` in `glommio_backend::direct` | `file` |
 //! | a panic in a task ends the core; a panic in a blocking call hangs the caller | `task` catches both | `task` |
-//! | `spawn_local` runs the task before it returns | tasks are always queued, `glommio_body::executor` | `task` |
+//! | `spawn_local` runs the task before it returns | tasks are always queued, `glommio_backend::executor` | `task` |
 //! | yielding does not run the reactor | `yield_now` waits for an expired timer | `traps` |
 //! | task wakers that cross threads have a 16-bit reference count and a race | only the waker of the core's wake-up task crosses threads, `bell` | `mesh` |
 //! | dropping `accept` loses an accepted connection | the pending accept stays in the listener | `net` |
 //! | cloning an SPSC endpoint corrupts the heap; shared channels panic without a peer | custom lanes, [`mesh`] | `mesh` |
 //! | tasks that are alive when an executor ends leak their resources | every task is tracked and cancelled | `machine` |
-//! | a core that gets no CPU before its first task sleeps forever | [`start`] wakes it with a signal | unit tests of `glommio_body::executor` |
+//! | a core that gets no CPU before its first task sleeps forever | [`start`] wakes it with a signal | unit tests of `glommio_backend::executor` |
 //! | an executor that is not bound to CPUs silently ignores the spin setting | a spinning executor is bound to all allowed CPUs | unit tests of `placement` |
 //! | queue shares do not account for tasks that wait for the reactor | background tasks pause after each run, `yield_now` | `task` |
 //! | `fdatasync` and `fallocate` on the ring are starved by a spinning core | they run on the blocking pool | - (measured) |
@@ -37,7 +37,6 @@
 
 #![deny(unsafe_code)]
 
-pub mod away;
 pub mod buffer;
 pub mod channel;
 pub mod file;
@@ -45,16 +44,17 @@ pub mod limits;
 pub mod memory;
 pub mod mesh;
 pub mod net;
+pub mod offload;
 pub mod probe;
 pub mod rng;
 pub mod sim;
 pub mod time;
 
-mod bell;
-mod body;
+mod backend;
 mod clock;
+mod doorbell;
 mod error;
-mod glommio_body;
+mod glommio_backend;
 mod machine;
 mod task;
 mod world;

@@ -1,8 +1,8 @@
 //! Starting, stopping and joining a `Machine`: the cores of one node in this process.
 
-use crate::bell::Bell;
+use crate::doorbell::Bell;
 use crate::file::descriptors;
-use crate::glommio_body::{self, CoreLaunchConfig, CoreThread, Pulse, StartDecision};
+use crate::glommio_backend::{self, CoreLaunchConfig, CoreThread, Pulse, StartDecision};
 use crate::limits::{MEMLOCK_BYTES_MIN, SHARDS_MAX};
 use crate::{probe, rng, world};
 use rustix::process::{Resource, Rlimit};
@@ -368,7 +368,7 @@ fn start_cores(
     let open_files_max = descriptors::open_files_per_core(raise_open_files(), config.shards);
     install_file_size_signal_handler();
     let cpus = probe::cpus();
-    let seats = glommio_body::assign_cpus(&config.pin, config.shards, &cpus, config.spin)
+    let seats = glommio_backend::assign_cpus(&config.pin, config.shards, &cpus, config.spin)
         .map_err(StartError::Pin)?;
 
     let bells: Vec<_> = (0..config.shards).map(|_| Arc::new(Bell::new())).collect();
@@ -377,7 +377,7 @@ fn start_cores(
     let seed = config.seed.unwrap_or_else(rng::entropy_u64);
     let verdict = Arc::new(StartDecision::default());
     let mut cores = Vec::with_capacity(config.shards);
-    let spare_cpus = glommio_body::find_spare_cpus(&seats, &cpus);
+    let spare_cpus = glommio_backend::find_spare_cpus(&seats, &cpus);
     for (shard, seat) in seats.into_iter().enumerate() {
         let bell = Arc::clone(&bells[shard]);
         let core = Core::new(shard, config.shards, seed, stopper.clone(), bell);
@@ -421,7 +421,7 @@ fn launch_all(
             sender.send((shard, made)).ok();
         };
         let main = shard_main();
-        match glommio_body::launch(launch, ready, move || main(core)) {
+        match glommio_backend::launch(launch, ready, move || main(core)) {
             Ok(thread) => threads.push(thread),
             Err(source) => failure = Some(StartError::Core { shard, source }),
         }
@@ -445,7 +445,7 @@ fn launch_all(
     match failure {
         None => {
             for (thread, bell) in threads.iter().zip(&bells) {
-                glommio_body::wait_until_started(thread, || bell.is_armed());
+                glommio_backend::wait_until_started(thread, || bell.is_armed());
             }
             Ok(threads)
         }

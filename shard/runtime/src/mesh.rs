@@ -6,7 +6,7 @@
 //! messages in batches. Sending does not allocate. glommio's shared channels are not used, because they panic if the
 //! peer is gone and corrupt the heap if an endpoint is cloned.
 
-use crate::bell::Bell;
+use crate::doorbell::Bell;
 use crate::limits::{RECEIVE_BATCH_MAX, SHARDS_MAX};
 use crate::machine::Core;
 use crate::world;

@@ -4,7 +4,7 @@
 mod identity;
 mod secure;
 
-use crate::body;
+use crate::backend;
 use crate::error::IoError;
 use crate::limits::BACKLOG_DEFAULT;
 use std::cell::Cell;
@@ -63,7 +63,7 @@ impl Default for StreamOptions {
 
 /// A TCP listener that accepts connections on one core.
 pub struct Listener {
-    body: body::Listener,
+    body: backend::Listener,
     options: ListenOptions,
 }
 
@@ -76,7 +76,7 @@ impl Listener {
     /// # Panics
     /// Panics if called outside a core.
     pub fn bind(address: SocketAddr, options: ListenOptions) -> Result<Self, IoError> {
-        let body = body::Listener::bind(address, &options)
+        let body = backend::Listener::bind(address, &options)
             .map_err(|error| on_address("listen on", address, &error))?;
         Ok(Self { body, options })
     }
@@ -121,9 +121,9 @@ enum Side {
 /// The transport of a stream, shared by its two halves.
 #[derive(Clone)]
 enum Socket {
-    Plain(body::Stream),
+    Plain(backend::Stream),
     /// A plaintext socket whose first byte was already read. The next read returns that byte.
-    Peeked(body::Stream, Cell<Option<u8>>),
+    Peeked(backend::Stream, Cell<Option<u8>>),
     /// An encrypted connection between nodes.
     Secure(Rc<secure::Socket>),
     /// An encrypted client connection.
@@ -132,7 +132,7 @@ enum Socket {
 
 impl Socket {
     /// Returns the underlying TCP stream.
-    fn tcp(&self) -> &body::Stream {
+    fn tcp(&self) -> &backend::Stream {
         match self {
             Self::Plain(stream) | Self::Peeked(stream, _) => stream,
             Self::Secure(socket) => &socket.stream,
@@ -195,7 +195,7 @@ impl Stream {
     /// Panics if called outside a core.
     pub async fn connect(address: SocketAddr, options: StreamOptions) -> Result<Self, IoError> {
         let fail = |error: io::Error| on_address("connect to", address, &error);
-        let body = body::Stream::connect(address).await.map_err(fail)?;
+        let body = backend::Stream::connect(address).await.map_err(fail)?;
         body.set_options(&options).map_err(fail)?;
         Ok(Self { socket: Socket::Plain(body), side: Side::Client })
     }

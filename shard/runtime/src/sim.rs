@@ -27,7 +27,7 @@
 //! | `net` | connections with delays, resets and lost peers |
 //! | `faults`, `trace` | the types that describe faults and trace events |
 
-mod body;
+mod backend;
 mod disk;
 mod faults;
 pub(crate) mod files;
@@ -41,6 +41,6 @@ pub use faults::{DiskFault, DiskFaults, Misplaced, NetFault, NetFaults};
 pub use simulation::{Simulation, elapsed, note};
 pub use trace::{NodeId, TraceEvent, TraceKind};
 
-pub(crate) use body::{Core, DirectFile, Handle, Listener, ReadBytes, Stream, Timer};
-pub(crate) use body::{blocking, yield_to_reactor};
+pub(crate) use backend::{Core, DirectFile, Handle, Listener, ReadBytes, Stream, Timer};
+pub(crate) use backend::{blocking, yield_to_reactor};
 pub(crate) use universe::{entropy, is_simulated, monotonic, report_task_panic, wall};

@@ -5,7 +5,7 @@
 
 use crate::channel::oneshot;
 use crate::world::{self, CoreContext};
-use crate::{body, limits, sim, time};
+use crate::{backend, limits, sim, time};
 use std::any::Any;
 use std::cell::RefCell;
 use std::fmt;
@@ -331,7 +331,7 @@ pub async fn yield_now() {
     let rest = started.since(world.run_started.get()) * limits::BACKGROUND_REST_FACTOR;
     loop {
         let before = world.runs_of_others.get();
-        body::yield_to_reactor().await;
+        backend::yield_to_reactor().await;
         // Throttle background tasks here, because glommio's queue shares cannot: a task that waits for the reactor
         // leaves its queue, and glommio resets the accounting of an empty queue.
         let others_ran = world.runs_of_others.get() != before;
@@ -390,7 +390,7 @@ fn spawn_blocking_erased(
         // forever.
         let asking = world.body.spawn(world.class.get(), async move {
             let call = move || catch_unwind(AssertUnwindSafe(call)).map_err(Panicked::from_payload);
-            let result = body::blocking(call).await;
+            let result = backend::blocking(call).await;
             drop(pass);
             // The send fails if the caller was dropped, in which case the result is not needed.
             sender.send(result).ok();

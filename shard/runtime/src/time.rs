@@ -1,6 +1,6 @@
 //! Monotonic time, wall time, timers and deadlines.
 
-use crate::{body, clock};
+use crate::{backend, clock};
 use std::fmt;
 use std::future::Future;
 use std::ops::{Add, Sub};
@@ -100,7 +100,7 @@ pub fn unix_us() -> i64 {
 #[derive(Debug)]
 #[must_use = "a timer does nothing until it is awaited"]
 pub struct Sleep {
-    body: body::Timer,
+    body: backend::Timer,
 }
 
 impl Future for Sleep {
@@ -116,7 +116,7 @@ impl Future for Sleep {
 /// # Panics
 /// Panics if called outside a core.
 pub fn sleep(duration: Duration) -> Sleep {
-    Sleep { body: body::Timer::after(duration) }
+    Sleep { body: backend::Timer::after(duration) }
 }
 
 /// Waits until `deadline`. Completes immediately if the deadline has passed.

@@ -1,9 +1,9 @@
 //! The thread-local context through which this crate's free functions find the current core.
 
-use crate::bell::Bell;
-use crate::body;
+use crate::backend;
 use crate::buffer::Loans;
 use crate::channel::{Event, Gate, Turns};
+use crate::doorbell::Bell;
 use crate::file::descriptors::Descriptors;
 use crate::machine::Stop;
 use crate::task::{Class, Panicked, spawn_into};
@@ -40,14 +40,14 @@ pub(crate) struct CoreContext {
     pub(crate) class: Cell<Class>,
     /// Number of polls of tasks that are not background tasks.
     pub(crate) runs_of_others: Cell<u64>,
-    pub(crate) body: body::Core,
+    pub(crate) body: backend::Core,
 }
 
 /// The unfinished tasks of a core, in spawn order.
 #[derive(Default)]
 pub(crate) struct Tasks {
     next: Cell<u64>,
-    handles: RefCell<BTreeMap<u64, body::Handle>>,
+    handles: RefCell<BTreeMap<u64, backend::Handle>>,
 }
 
 impl Tasks {
@@ -58,16 +58,16 @@ impl Tasks {
         number
     }
 
-    pub(crate) fn insert(&self, number: u64, handle: body::Handle) {
+    pub(crate) fn insert(&self, number: u64, handle: backend::Handle) {
         self.handles.borrow_mut().insert(number, handle);
     }
 
     /// Removes and returns the handle of a task. Dropping the handle cancels the task.
-    pub(crate) fn remove(&self, number: u64) -> Option<body::Handle> {
+    pub(crate) fn remove(&self, number: u64) -> Option<backend::Handle> {
         self.handles.borrow_mut().remove(&number)
     }
 
-    fn take_all(&self) -> BTreeMap<u64, body::Handle> {
+    fn take_all(&self) -> BTreeMap<u64, backend::Handle> {
         std::mem::take(&mut *self.handles.borrow_mut())
     }
 }
@@ -122,7 +122,7 @@ pub(crate) async fn run_core(
 }
 
 /// Spawns the task that handles wake-ups from the core's `Bell`.
-fn listen(world: &Rc<CoreContext>) -> body::Handle {
+fn listen(world: &Rc<CoreContext>) -> backend::Handle {
     let listener = Rc::clone(world);
     world.body.spawn(
         Class::Foreground,

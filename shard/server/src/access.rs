@@ -2,9 +2,9 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`visitor`] | the principal of a connection, and its current rights |
+//! | [`principal`] | the principal of a connection, and its current rights |
 //! | [`login`] | password verification, and throttling of failed logins |
-//! | [`needs`] | the permission that each request requires |
+//! | [`required_permissions`] | the permission that each request requires |
 //! | [`quota`] | quota accounting and enforcement per user |
 //! | [`audit`] | the audit log of logins, denials and changes |
 //!
@@ -14,9 +14,9 @@
 
 pub(crate) mod audit;
 mod login;
-mod needs;
+pub(crate) mod principal;
 pub(crate) mod quota;
-pub(crate) mod visitor;
+mod required_permissions;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -33,11 +33,11 @@ use pyralog_wire::service::Guest;
 use pyralog_wire::{ErrorCode, ErrorReply, Kind, Request, Response};
 
 use crate::limits::{ACCOUNT_PAGE_BYTES, LEADER_LOOK, LEADER_WAIT};
-use crate::service::asking::submit_request;
+use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Outcome, PendingRequest, busy};
 use crate::shard::Shard;
 
-pub(crate) use visitor::Principal;
+pub(crate) use principal::Principal;
 
 /// A core's access control state. The accounts themselves are in the catalog.
 #[derive(Debug, Default)]
@@ -121,7 +121,7 @@ async fn authorize_request(
         standing => Some(standing?),
     };
     if let Some(standing) = &standing {
-        needs::check(shard, visitor, &standing.rights, request, payload)?;
+        required_permissions::check(shard, visitor, &standing.rights, request, payload)?;
         if let Some(meter) = &standing.meter {
             Box::pin(meter.admit(shard, visitor, request, payload.len())).await?;
         }
@@ -212,7 +212,11 @@ async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
 
 /// Charges fetched records to the principal's quota, or rejects the reply if the principal may no longer read the log.
 pub(crate) fn deliver(shard: &Shard, visitor: &Principal, log: LogId, reply: CoreReply) -> Outcome {
-    needs::recheck_read_permission(shard, &visitor.current_authorization(shard)?.rights, log)?;
+    required_permissions::recheck_read_permission(
+        shard,
+        &visitor.current_authorization(shard)?.rights,
+        log,
+    )?;
     Ok(charge(shard, visitor, reply))
 }
 
@@ -239,7 +243,7 @@ pub(crate) fn reauthorize(
     let (shard, longest) = (pending.shard(), Duration::from_mins(1));
     let Some(visitor) = pending.visitor() else { return Ok(longest) };
     let standing = visitor.current_authorization(shard)?;
-    needs::check(shard, visitor, &standing.rights, request, &[])?;
+    required_permissions::check(shard, visitor, &standing.rights, request, &[])?;
     let left = |at: Timestamp| Duration::from_micros(at.get().abs_diff(shard.wall().get()));
     Ok(standing.expires.map_or(longest, left).min(longest))
 }

@@ -10,7 +10,6 @@
 //! group chooses the voters and places logs ([`members`]). A node that is unfit to lead hands over its leadership
 //! ([`health`]). A standalone node runs none of this.
 
-mod answer;
 mod checkpoints;
 mod coordinator;
 mod counting;
@@ -25,6 +24,7 @@ mod leading;
 mod machine;
 mod members;
 mod objects;
+mod requests;
 pub(crate) mod restored;
 mod rollback;
 mod seeds;
@@ -52,13 +52,13 @@ use crate::limits::CALL_WAIT;
 use crate::partitions::recycle_folder;
 use crate::shard::{Phase, Shard};
 
-pub(crate) use answer::answer;
 pub(crate) use checkpoints::spawn_tree_copy;
 pub(crate) use directory::{Directory, LeadershipUpdates, ServingNode};
 pub(crate) use global_state::GlobalState;
 pub(crate) use leading::LeaderEpoch;
 use machine::Copyset;
 pub(crate) use objects::key_of;
+pub(crate) use requests::answer;
 use rollback::DiskClocks;
 pub(crate) use view::HealthView;
 

@@ -36,7 +36,7 @@ use crate::connection::run_until_interrupted;
 use crate::data_dir::membership::FEATURE_LEVEL;
 use crate::partitions::OwnedPartition;
 use crate::protocols::kafka::complaints::ClientErrorLogLimiter;
-use crate::service::asking::submit_request;
+use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, RequestTarget, busy};
 use crate::shard::{Phase, Shard};
 

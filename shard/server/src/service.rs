@@ -14,7 +14,7 @@
 //! allocation. Any other request that must wait gets its own task, so that a fetch at the tail never delays the next
 //! request on its connection. Each caller is responsible for limiting the number of such tasks.
 
-pub(crate) mod asking;
+pub(crate) mod local_requests;
 mod nodes;
 mod pending;
 pub(crate) mod relay;

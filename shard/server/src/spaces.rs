@@ -5,7 +5,7 @@
 //! in-memory table is dropped and reloaded from the log. The table is therefore never ahead of the log for long.
 
 pub(crate) mod blocking;
-mod keeper;
+mod table_task;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,8 +22,8 @@ use pyralog_wire::{ErrorCode, ErrorReply, LogStorage, Response};
 
 use crate::cluster::LeaderEpoch;
 use crate::partitions::OwnedPartition;
-use crate::request::newness;
-use crate::service::asking::submit_request;
+use crate::request::read_level;
+use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Payload, PendingRequest, busy};
 use crate::shard::{Phase, Shard};
 
@@ -93,7 +93,7 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
     let known = shard.spaces.all.borrow().get(&key).cloned();
     match known {
         Some(table) if table.is_current(shard) => return Some(table),
-        Some(table) => table.drop_for(shard, keeper::superseded()),
+        Some(table) => table.drop_for(shard, table_task::superseded()),
         None => {}
     }
     shard.catalog.borrow().space(owned.log())?;
@@ -120,7 +120,7 @@ fn table(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) -> Option<Rc<Table>> {
         loaded,
     });
     shard.spaces.all.borrow_mut().insert(key, Rc::clone(&table));
-    spawn(keeper::run(Rc::clone(shard), Rc::clone(&table))).detach(); // Ends when the table is dropped.
+    spawn(table_task::run(Rc::clone(shard), Rc::clone(&table))).detach(); // Ends when the table is dropped.
     Some(table)
 }
 
@@ -162,7 +162,7 @@ pub(crate) fn handle_space_request(
     }
     let commands = commands.to_vec();
     let waiting = async move {
-        match Box::pin(keeper::until_settled(pending.shard(), &table, &commands)).await {
+        match Box::pin(table_task::until_settled(pending.shard(), &table, &commands)).await {
             // Reject a blocking command that had to wait for the table to load. Its client may have disconnected
             // meanwhile, and then no element must be popped for it. A client that is still connected retries.
             Ok(true) if asked.client != 0 => {
@@ -262,7 +262,7 @@ impl Table {
             return;
         };
         let confirming = async move {
-            let confirmed = newness::confirm(&pending, &owned).await;
+            let confirmed = read_level::confirm(&pending, &owned).await;
             pending.answer(confirmed.map(|()| reply(answer)));
         };
         spawn(confirming).detach(); // The task owns the request.

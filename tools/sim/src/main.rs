@@ -2,8 +2,8 @@
 #![forbid(unsafe_code)]
 
 mod args;
-mod hunt;
 mod report;
+mod seed_search;
 
 use std::process::ExitCode;
 
@@ -14,8 +14,8 @@ use args::Args;
 fn main() -> ExitCode {
     let args = Args::parse();
     let outcome = match args.single() {
-        Some(seed) => hunt::run_one_seed(&args, seed),
-        None => hunt::search_seeds(&args),
+        Some(seed) => seed_search::run_one_seed(&args, seed),
+        None => seed_search::search_seeds(&args),
     };
     match outcome {
         Ok(true) => ExitCode::SUCCESS,

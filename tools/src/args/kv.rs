@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use pyralog_client::Eviction;
 use pyralog_formats::quantity::parse_size;
 
-use super::life::millis_or_none;
+use super::lifecycle::millis_or_none;
 use super::log::millis;
 use super::{ClientArgs, DurabilityArg};
 

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use pyralog_formats::quantity::{parse_duration, parse_size};
 
-use super::life::{IntegrityArg, LifecycleArgs};
+use super::lifecycle::{IntegrityArg, LifecycleArgs};
 use super::{ClientArgs, DurabilityArg, ReadConsistencyArgs};
 
 /// Subcommands of `log`.

@@ -5,7 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod arrows;
+mod dependencies;
 mod docs;
 mod licenses;
 mod sources;

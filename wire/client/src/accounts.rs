@@ -4,9 +4,9 @@ use pyralog_wire::message::{Account, ChangeAccount, ListAccounts, WhoAmI};
 use pyralog_wire::rights::Rights;
 use pyralog_wire::scram::Verifier;
 
-use crate::ask::{RetrySafety, answer};
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::requests::{RetrySafety, answer};
 use crate::security::random;
 
 impl Client {

@@ -14,7 +14,6 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, LogChanges, LogConfig, LogStorage, name};
 use tokio::sync::watch;
 
-use crate::ask::{RetrySafety, RoutedLog, answer, name_unknown_log};
 use crate::config::{ClientConfig, ConsumerConfig, ProducerConfig, StartFrom, Stop};
 use crate::consumer::{Consumer, PartitionStart};
 use crate::directory::Target;
@@ -24,6 +23,7 @@ use crate::hub::{Hub, LastHandshake, ServerInfo};
 use crate::limits::ADDRESSES_MAX;
 use crate::producer::Producer;
 use crate::read_level::{NearestReplicaCache, RequestOptions};
+use crate::requests::{RetrySafety, RoutedLog, answer, name_unknown_log};
 use crate::security::Security;
 use crate::verify::Verification;
 

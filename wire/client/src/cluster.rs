@@ -9,9 +9,9 @@ use pyralog_wire::message::{
     MoveLeader, PartitionDescription, RenewToken, SetReplicas,
 };
 
-use crate::ask::{RetrySafety, answer, name_unknown_log};
 use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;
+use crate::requests::{RetrySafety, answer, name_unknown_log};
 
 impl Client {
     /// Returns the members and Raft groups of the cluster, as the server sees them.

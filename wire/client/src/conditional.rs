@@ -13,12 +13,12 @@ use pyralog_formats::limits::{BATCH_BYTES_MAX, RECORDS_PER_BATCH_MAX};
 use pyralog_wire::ErrorDetail;
 use pyralog_wire::message::{AppendIf, FetchBatch};
 
-use crate::ask::{RoutedLog, answer};
 use crate::client::Client;
 use crate::config::{ProducerConfig, StartFrom};
 use crate::error::ClientError;
 use crate::read_level::ReadLevel;
 use crate::record::Record;
+use crate::requests::{RoutedLog, answer};
 
 /// The highest epoch of a writer's producer session. The server reserves the highest epochs for Kafka clients.
 const EPOCH_MAX: u32 = 1 << 31;

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, VecDeque};
 use pyralog_formats::ids::{Offset, PartitionId};
 use tokio::sync::mpsc;
 
-use crate::ask::RoutedLog;
 use crate::client::Client;
 use crate::config::{ConsumerConfig, StartFrom};
 use crate::error::ClientError;
 use crate::fetch::{self, FetchEvent, FetchReport, Seek};
 use crate::fetched::FetchedBatch;
 use crate::growth;
+use crate::requests::RoutedLog;
 use crate::session_token::SessionToken;
 use crate::verify::{PartitionVerification, Verification};
 

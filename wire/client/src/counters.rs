@@ -20,11 +20,11 @@ use pyralog_wire::message::{
 use pyralog_wire::name::{self, NameError};
 use pyralog_wire::{ErrorCode, Retry};
 
-use crate::ask::{RetrySafety, answer};
 use crate::client::Client;
 use crate::config::range;
 use crate::error::ClientError;
 use crate::limits::{COUNTER_LEASE_DEFAULT, COUNTER_LEASE_MAX};
+use crate::requests::{RetrySafety, answer};
 
 /// The action of a [`Counter`] when a lost response may have skipped numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

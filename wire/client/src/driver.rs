@@ -15,7 +15,6 @@ use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::Append;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::ask::RoutedLog;
 use crate::client::Client;
 use crate::delivery::Promise;
 use crate::directory::Target;
@@ -27,6 +26,7 @@ use crate::ledger::DeliveredBatch;
 use crate::limits::{HANDOFF_MAX, SPARE_BATCHES_MAX};
 use crate::link::{AttemptToken, Link, Outgoing, ReplyTo, RequestFailure, RequestResult};
 use crate::producer::ProducerShared;
+use crate::requests::RoutedLog;
 use crate::slot::OpenBatchBuilder;
 use crate::stage::Stage;
 use crate::window::Sealed;

@@ -280,7 +280,7 @@ impl ClientError {
             Self::Connect { .. } | Self::Disconnected { .. } | Self::Timeout { .. } => true,
             // A server that sent a rejection was available, unless the error code reports a temporary condition.
             Self::DeliveryTimeout { .. } | Self::Server(_) => {
-                self.reply().is_none_or(crate::ask::is_temporary)
+                self.reply().is_none_or(crate::requests::is_temporary)
             }
             Self::NoIds { last, .. } => last.as_ref().is_none_or(|last| last.is_unavailable()),
             Self::NumbersLost { source, .. } => source.is_unavailable(),

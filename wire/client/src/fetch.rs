@@ -20,7 +20,6 @@ use pyralog_wire::ErrorReply;
 use pyralog_wire::message::{Fetch, FetchFrom, Fetched, ReadLevel, Reply};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::ask::RoutedLog;
 use crate::client::Client;
 use crate::config::{ConsumerConfig, StartFrom, Stop};
 use crate::consumer::PartitionStart;
@@ -30,6 +29,7 @@ use crate::exchange::Answered;
 use crate::fetched::FetchedBatch;
 use crate::link::{Link, Outgoing, ReplyTo, RequestResult};
 use crate::reading::Reading;
+use crate::requests::RoutedLog;
 use crate::verify::PartitionVerification;
 
 /// A request from the consumer to move to another position.

@@ -22,11 +22,11 @@ use pyralog_formats::segment::{FilePosition, SEGMENT_HEADER_BYTES, SegmentHeader
 use pyralog_wire::ErrorCode;
 use pyralog_wire::message::{FileFound, FindFile};
 
-use crate::ask::answer;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::fetched::FetchedBatch;
 use crate::limits::FILE_READ_BYTES;
+use crate::requests::answer;
 
 impl Client {
     /// Opens the segment file that contains the record at `offset`. Returns `None` if the file is not on this host, the

@@ -15,12 +15,12 @@ use pyralog_wire::message::{FetchFrom, GroupHeartbeat, GroupPosition, MemberInte
 use pyralog_wire::{ErrorCode, ErrorReply, name};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::ask::{RoutedLog, answer};
 use crate::client::Client;
 use crate::config::{ConsumerConfig, StartFrom, Stop};
 use crate::consumer::Consumer;
 use crate::error::ClientError;
 use crate::fetched::FetchedBatch;
+use crate::requests::{RoutedLog, answer};
 
 /// The interval between commits while records arrive, which bounds the work repeated after a crash. Each commit is a
 /// write to the server's disk.

@@ -20,7 +20,6 @@ use pyralog_wire::name::{self, POSITIONS_LOG};
 use pyralog_wire::positions::{PositionKey, Reader, Subject, decode_position, encode_position};
 use pyralog_wire::{ErrorCode, LogConfig};
 
-use crate::ask::{RoutedLog, answer};
 use crate::client::Client;
 use crate::config::{ConsumerConfig, OnOutOfRange, ProducerConfig, StartFrom, Stop};
 use crate::consumer::{Consumer, PartitionStart};
@@ -31,6 +30,7 @@ use crate::fetched::FetchedBatch;
 use crate::keyed::KeyReader;
 use crate::producer::Producer;
 use crate::record::Record;
+use crate::requests::{RoutedLog, answer};
 
 /// The only partition of the offsets log.
 const POSITIONS: PartitionId = PartitionId::ZERO;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use pyralog_formats::ids::PartitionId;
 use tokio::sync::mpsc;
 
-use crate::ask::RoutedLog;
 use crate::client::Client;
 use crate::config::{ConsumerConfig, StartFrom, Stop};
 use crate::consumer::PartitionStart;
 use crate::fetch::{self, FetchEvent, FetchReport};
+use crate::requests::RoutedLog;
 use crate::verify::Verification;
 
 /// The interval at which a client polls for new partitions. Each poll is one small request, and it is acceptable to

@@ -7,12 +7,12 @@ use pyralog_formats::ids::{Offset, PartitionId, Timestamp};
 use pyralog_wire::message::{FetchKey, KeyFetched, Reply, Response};
 use pyralog_wire::{ErrorCode, ErrorDetail, ErrorReply, Retry};
 
-use crate::ask::RoutedLog;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::exchange::Answered;
 use crate::fetched::{FetchedBatch, FetchedRecord};
 use crate::limits::RETRY_AFTER_MAX;
+use crate::requests::RoutedLog;
 use crate::session_token::SessionToken;
 use pyralog_formats::partitioner::partition_of_key;
 

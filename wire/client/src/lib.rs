@@ -42,7 +42,6 @@ pub mod verifying;
 pub mod window;
 
 mod accounts;
-mod ask;
 mod client;
 mod cluster;
 mod conditional;
@@ -69,6 +68,7 @@ mod producer;
 mod read_level;
 mod receive;
 mod record;
+mod requests;
 mod scrub;
 mod security;
 mod session_token;

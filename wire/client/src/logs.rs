@@ -10,9 +10,9 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{LogOptions, name};
 
-use crate::ask::{RetrySafety, answer, name_unknown_log};
 use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;
+use crate::requests::{RetrySafety, answer, name_unknown_log};
 
 impl Client {
     /// Creates a log. The server's settings supply the values that `options` does not set.

@@ -16,7 +16,6 @@ use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use pyralog_wire::limits::PARTITIONS_MAX;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::ask::RoutedLog;
 use crate::client::{Client, Clock};
 use crate::config::ProducerConfig;
 use crate::delivery::{Delivery, Promise};
@@ -28,6 +27,7 @@ use crate::ledger::{ProducerCounters, ProducerStats};
 use crate::limits::SPARE_BUILDERS_MAX;
 use crate::partitioner::{Partitioner, partition_of_key};
 use crate::record::Record;
+use crate::requests::RoutedLog;
 use crate::session_token::SessionToken;
 use crate::slot::{OpenBatchBuilder, Slot};
 

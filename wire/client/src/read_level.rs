@@ -11,11 +11,11 @@ use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{self, FindReplicas, Ping, Response};
 use tokio::sync::watch;
 
-use crate::ask::RoutedLog;
 use crate::client::Client;
 use crate::directory::{LogIdentity, Target};
 use crate::error::ClientError;
 use crate::host::staggered;
+use crate::requests::RoutedLog;
 use crate::session_token::SessionToken;
 
 /// The time for which reads go to the leaders after a failure. It is long enough for an election to finish.

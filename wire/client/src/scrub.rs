@@ -3,10 +3,10 @@
 use pyralog_formats::ids::PartitionId;
 use pyralog_wire::message::{Scrub, Scrubbed};
 
-use crate::ask::{RetrySafety, answer, name_unknown_log};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::limits::TIMEOUT_MAX;
+use crate::requests::{RetrySafety, answer, name_unknown_log};
 
 impl Client {
     /// Makes the server read every closed segment of a partition from disk, and returns any corruption that the server

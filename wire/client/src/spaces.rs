@@ -25,12 +25,12 @@ use pyralog_wire::message::{
 use pyralog_wire::resp::{Reply, partition_of, partition_of_cursor, write_command};
 use pyralog_wire::{ErrorCode, Retry};
 
-use crate::ask::{RetrySafety, RoutedLog, answer, name_unknown_log};
 use crate::client::{Client, checked_log_name};
 use crate::error::ClientError;
 use crate::exchange::Answered;
 use crate::limits::{SPACE_REQUEST_BYTES, SPACE_REQUEST_COMMANDS};
 use crate::link::RequestFailure;
+use crate::requests::{RetrySafety, RoutedLog, answer, name_unknown_log};
 use near::NearCache;
 pub use watch::{KeyChange, KeyWatcher};
 

@@ -7,7 +7,7 @@ use pyralog_formats::ids::{LogId, PartitionId, Timestamp};
 use pyralog_state::{Transport, TransportError};
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response};
 
-use crate::ask::RoutedLog;
+use crate::requests::RoutedLog;
 use crate::window::session_id;
 use crate::{Client, ClientError};
 

@@ -17,7 +17,6 @@ use pyralog_wire::message::{
     ReadLevel, Reply, Request, Response,
 };
 
-use crate::ask::{RetrySafety, RoutedLog, answer, is_transient};
 use crate::client::Client;
 use crate::config::{OnOutOfRange, StartFrom, Stop};
 use crate::cursor::{Cursor, Next};
@@ -25,6 +24,7 @@ use crate::directory::ClusterId;
 use crate::error::ClientError;
 use crate::exchange::Answered;
 use crate::limits::STORED_BYTES;
+use crate::requests::{RetrySafety, RoutedLog, answer, is_transient};
 
 /// The result of one read by a [`StoredReader`].
 #[derive(Clone, Debug)]

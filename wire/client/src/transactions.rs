@@ -20,11 +20,11 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, Retry};
 
-use crate::ask::{RetrySafety, RoutedLog, answer, is_transient};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::partitioner::partition_of_key;
 use crate::record::Record;
+use crate::requests::{RetrySafety, RoutedLog, answer, is_transient};
 
 /// The buffered size at which a transaction appends its batches before the commit.
 const BUFFER_BYTES: usize = 4 << 20;

@@ -7,9 +7,9 @@ use pyralog_formats::proof::{Checkpoint, SignedCheckpoint, Stated};
 use pyralog_wire::Request;
 use pyralog_wire::message::{GetCheckpoint, ProveConsistency, ProveRecord, ReadTree};
 
-use crate::ask::{CallResponse, answer};
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::requests::{CallResponse, answer};
 
 /// The progress of a partition's Merkle tree, as reported by the server.
 #[derive(Clone, Debug, PartialEq, Eq)]

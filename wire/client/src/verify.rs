@@ -16,11 +16,11 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, Integrity, Request};
 
-use crate::ask::{CallResponse, RoutedLog};
 use crate::client::Client;
 use crate::config::{ConsumerConfig, Verify};
 use crate::error::ClientError;
 use crate::limits::VERIFY_POLL;
+use crate::requests::{CallResponse, RoutedLog};
 use crate::trust_file::{self, TrustFile, TrustFileWriter};
 use crate::verifying::{Answer, Ask, Choice, Failure, Step, Told, Verifier};
 

@@ -3,10 +3,10 @@
 //! Commands that arrive together are [batched by partition](round), so a pipeline costs one request per partition. A
 //! command that concerns the connection itself runs only after the preceding commands have finished.
 
-mod about;
 mod cluster;
+mod introspection;
 mod keyspace;
-mod round;
+mod pipeline;
 mod subscriber;
 mod transaction;
 
@@ -33,7 +33,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, name};
 
 use crate::inline::read_inline;
 pub use cluster::{RedisNode, Topology};
-use round::PipelineBatch;
+use pipeline::PipelineBatch;
 use subscriber::Subscriber;
 use transaction::Transaction;
 

@@ -18,7 +18,7 @@ use std::ops::Range;
 
 use super::checkpoint::Checkpoint;
 use super::slice::{self, Slice, SliceError};
-use crate::batch::lone::{self, SingleRecord, SingleRecordError};
+use crate::batch::single_record::{self, SingleRecord, SingleRecordError};
 use crate::batch::{
     Batch, BatchError, BatchHeader, BodyKind, Codec, Decoder, HEADER_BYTES, total_len,
 };
@@ -162,7 +162,7 @@ impl RecordProof {
                 ranges.push(HEADER_BYTES + range.start..HEADER_BYTES + range.end);
                 content[HEADER_BYTES..].get(range)
             };
-            lone::read(&header, index, &mut body)?;
+            single_record::read(&header, index, &mut body)?;
         } else {
             let mut decoder = Decoder::new();
             decoder.rows(&batch)?;
@@ -246,7 +246,7 @@ impl RecordProof {
             let mut body = |range: Range<usize>| {
                 slice.read(HEADER_BYTES + range.start..HEADER_BYTES + range.end)
             };
-            let record = lone::read(&header, index, &mut body)?;
+            let record = single_record::read(&header, index, &mut body)?;
             return Ok(proven(&record, &header, index, batch_hash));
         }
         let content = slice.read(0..content_len).ok_or(RecordProofError::Hidden)?;

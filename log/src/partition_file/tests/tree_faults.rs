@@ -1,7 +1,7 @@
 //! Tests a partition's Merkle tree on a simulated node, with failing calls, crashes, power failures and hashing
 //! threads.
 
-use pyralog_runtime::away;
+use pyralog_runtime::offload;
 use pyralog_runtime::sim::{Crash, DiskFaults};
 
 use super::simulated::{Host, append_until, record};
@@ -151,8 +151,8 @@ fn what_lags_further_than_the_tail_keeps_is_read_back() {
         let bench = provable(&bench, "here").with(|config| config.tail_bytes = 1 << 20);
         async move {
             let (partition, _) = bench.open().await;
-            assert!(away::has_spare_cpu());
-            let turn = away::turn().await;
+            assert!(offload::has_spare_cpu());
+            let turn = offload::turn().await;
             let (appended, share) = (110, (1 << 20) + MERKLE_KEPT_BYTES);
             append_large(&bench, &partition, 4 * appended).await;
             let bytes = appended * 240_000;

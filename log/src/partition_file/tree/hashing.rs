@@ -8,8 +8,8 @@ use crate::limits::{FETCH_READ_BYTES_MAX, MERKLE_AWAY_BYTES_MIN, READ_BYTES_MAX}
 use crate::merkle::{Hash, Node, leaf};
 use crate::partition::{ReadError, Role, TreeFault};
 use crate::partition_file::Partition;
-use pyralog_runtime::away;
 use pyralog_runtime::buffer::Slice;
+use pyralog_runtime::offload;
 use std::ops::Range;
 
 /// Hashes the settled records of one read. Returns whether there were any.
@@ -23,7 +23,7 @@ pub(super) async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool
         return Ok(false);
     }
     let is_much = shell.machine.borrow().readable_bytes(unhashed().start) >= MERKLE_AWAY_BYTES_MIN;
-    let turn = if is_much && away::has_spare_cpu() { Some(away::turn().await) } else { None };
+    let turn = if is_much && offload::has_spare_cpu() { Some(offload::turn().await) } else { None };
     let offsets = unhashed();
     // Read more if a pool thread does the hashing, because handing over a job costs the same regardless of its size.
     let bytes_max = if turn.is_some() { FETCH_READ_BYTES_MAX } else { READ_BYTES_MAX };

@@ -8,7 +8,7 @@
 //! when a core shuts down is leaked.
 
 use super::Slice;
-use crate::bell::Bell;
+use crate::doorbell::Bell;
 use crate::world;
 use bytes::Bytes;
 use crossbeam_queue::SegQueue;

@@ -10,7 +10,7 @@
 //! writeback error only through open descriptors, so closing the file earlier could lose such an error.
 
 use super::direct::{DirectFileState, OpenedDirectFile};
-use crate::body;
+use crate::backend;
 use crate::error::{IoError, IoErrorKind};
 use crate::time::{self, Monotonic};
 use crate::world;
@@ -94,13 +94,13 @@ impl Drop for OpenFileGuard {
 pub(super) async fn open(
     path: &Path,
     create: bool,
-) -> Result<(body::DirectFile, OpenFileGuard), IoError> {
+) -> Result<(backend::DirectFile, OpenFileGuard), IoError> {
     let world = world::current();
     let descriptors = &world.descriptors;
     while descriptors.open.get() >= descriptors.open_max && close_one(descriptors).await {}
     let mut patience = DescriptorRetry::new();
     loop {
-        match body::DirectFile::open(path, create).await {
+        match backend::DirectFile::open(path, create).await {
             Err(error) if error.kind() == IoErrorKind::TooManyFiles && patience.wait().await => {}
             opened => return opened.map(|body| (body, OpenFileGuard::new())),
         }

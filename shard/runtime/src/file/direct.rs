@@ -7,7 +7,7 @@
 //! A file may release its descriptors while it is idle; see [`descriptors`].
 
 use super::descriptors::{self, OpenFileGuard};
-use crate::body;
+use crate::backend;
 use crate::buffer::{Buffer, Slice};
 use crate::error::{IoError, IoErrorKind};
 use crate::file::host;
@@ -73,7 +73,7 @@ pub(super) struct DirectFileState {
 /// An open file.
 #[derive(Debug)]
 pub(super) struct OpenedDirectFile {
-    body: body::DirectFile,
+    body: backend::DirectFile,
     _counted: OpenFileGuard,
 }
 
@@ -255,7 +255,7 @@ impl DirectFile {
 
     async fn write_all(
         &self,
-        body: &body::DirectFile,
+        body: &backend::DirectFile,
         position: u64,
         buffer: &Buffer,
         sync: Sync,

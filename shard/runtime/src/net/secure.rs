@@ -30,7 +30,7 @@ use self::records::{
 use super::{NodeIdentity, PeerKey, Side, Stream, on_address};
 use crate::error::{IoError, IoErrorKind};
 use crate::limits::SECURE_TIME_MAX;
-use crate::{body, spawn, time};
+use crate::{backend, spawn, time};
 
 pub use self::handshake::Peers;
 pub(super) use self::standard::RustlsSocket;
@@ -107,7 +107,7 @@ impl Stream {
 /// An encrypted connection between nodes, with our own [record layer](records). The tasks of both halves share it. No
 /// borrow is held across polls.
 pub(super) struct Socket {
-    pub(super) stream: body::Stream,
+    pub(super) stream: backend::Stream,
     /// The key with which the peer authenticated.
     shown: Option<CertificateDer<'static>>,
     reading: RefCell<ReadState>,
@@ -115,7 +115,7 @@ pub(super) struct Socket {
 }
 
 /// Performs the TLS handshake with the peer.
-async fn perform_handshake(stream: body::Stream, mut tls: Handshake) -> io::Result<Socket> {
+async fn perform_handshake(stream: backend::Stream, mut tls: Handshake) -> io::Result<Socket> {
     let (mut received, mut total, mut piece) = (Vec::new(), 0, [0; 2048]);
     let mut out = Outgoing::default();
     loop {
@@ -265,7 +265,7 @@ pub(super) fn shutdown(socket: &Rc<Socket>, how: Shutdown) -> io::Result<()> {
 /// Shuts down `stream` once `flush` has sent the last records, from a separate task if the socket has no room for them.
 /// Shutting down both directions does not wait.
 fn shutdown_after_flush(
-    stream: &body::Stream,
+    stream: &backend::Stream,
     how: Shutdown,
     mut flush: impl FnMut(&mut Context<'_>) -> Poll<io::Result<()>> + 'static,
 ) -> io::Result<()> {
@@ -365,7 +365,7 @@ impl ReadState {
     /// Receives more bytes of an incomplete record.
     fn poll_receive(
         &mut self,
-        socket: &body::Stream,
+        socket: &backend::Stream,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         self.received.copy_within(self.start..self.end, 0);
@@ -384,7 +384,7 @@ impl Outgoing {
     /// Writes all pending bytes to the socket.
     fn poll_flush(
         &mut self,
-        socket: &body::Stream,
+        socket: &backend::Stream,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         while self.sent < self.bytes.len() {

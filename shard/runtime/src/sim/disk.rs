@@ -16,7 +16,7 @@
 //! | a sync fails | reads see the writes that it covered, but no later sync makes them durable |
 //! | a directory sync fails | nothing changes; a later sync makes the entries durable |
 //!
-//! A rename is atomic: the old or the new name always exists. [`fate`] randomly chooses which unsynced versions
+//! A rename is atomic: the old or the new name always exists. [`power_failure`] randomly chooses which unsynced versions
 //! survive.
 //!
 //! | module | purpose |
@@ -31,10 +31,10 @@
 
 mod calls;
 mod content;
-mod dice;
 mod extents;
-mod fate;
+mod fault_injection;
 mod names;
+mod power_failure;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -51,11 +51,11 @@ use super::faults::{DiskFault, DiskFaults, Misplaced};
 use super::trace::TraceKind;
 use crate::rng::{Rng, mix};
 use content::{Content, PAGE, Payload, SECTOR};
-pub use dice::FaultFilter;
-use dice::FaultInjector;
 use extents::Extents;
-use fate::{CrashOutcomes, CrashPolicy};
+pub use fault_injection::FaultFilter;
+use fault_injection::FaultInjector;
 use names::{DirectoryTree, Inode, Kind};
+use power_failure::{CrashOutcomes, CrashPolicy};
 
 /// Free space in bytes that a disk without a capacity limit reports.
 const FREE_UNLIMITED: u64 = 1 << 50;

@@ -11,15 +11,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::body::Core as Body;
+use super::backend::Core as Body;
 use super::disk::{Crash, FaultFilter};
 use super::faults::{DiskFault, DiskFaults, Misplaced, NetFault, NetFaults};
 use super::trace::{NodeId, TraceEvent, TraceKind};
 use super::universe::{self, Node, ScheduledEvent, SimulationState};
-use crate::bell::Bell;
-use crate::body;
+use crate::backend;
 use crate::buffer::Loans;
 use crate::channel::{Event, Gate, Turns};
+use crate::doorbell::Bell;
 use crate::file::descriptors::Descriptors;
 use crate::machine::{Core, MachineConfig, Stop, Stopper};
 use crate::task::Class;
@@ -176,7 +176,7 @@ impl Simulation {
                 run_started: Cell::new(Monotonic::ZERO),
                 class: Cell::new(Class::Foreground),
                 runs_of_others: Cell::new(0),
-                body: body::Core::Sim(Body { node: node.0, life }),
+                body: backend::Core::Sim(Body { node: node.0, life }),
             });
             state.cores.borrow_mut().push(Rc::clone(&world));
             let core = Core::new(shard, config.shards, seed, stopper.clone(), bell);

@@ -1,8 +1,8 @@
 //! Tests of processing a core's buffers on its blocking pool.
 
 use crate::harness::{config, run};
-use pyralog_runtime::away;
 use pyralog_runtime::buffer::{BufferMut, Slice, in_use_bytes};
+use pyralog_runtime::offload;
 use pyralog_runtime::{Pin, spawn, start, yield_now};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ fn a_thread_reads_what_the_core_keeps() {
     run(|_| async {
         let before = in_use_bytes();
         let core = std::thread::current().id();
-        let turn = away::turn().await;
+        let turn = offload::turn().await;
         let read = turn.read(vec![slice(9000, 1), slice(7, 2)], move |pieces| {
             assert_ne!(std::thread::current().id(), core);
             pieces.iter().map(|piece| piece.iter().map(|byte| u64::from(*byte)).sum()).collect()
@@ -32,12 +32,12 @@ fn a_thread_reads_what_the_core_keeps() {
 fn a_panic_away_is_told_and_gives_memory_and_turn_back() {
     run(|_| async {
         let before = in_use_bytes();
-        let turn = away::turn().await;
+        let turn = offload::turn().await;
         let read = turn.read(vec![slice(9000, 1)], |_| panic!("as a test"));
         let panicked: Result<(), _> = read.await;
         assert!(panicked.unwrap_err().message().contains("as a test"));
         drop(turn);
-        let _next = away::turn().await;
+        let _next = offload::turn().await;
         assert_eq!(in_use_bytes(), before);
     });
 }
@@ -45,12 +45,12 @@ fn a_panic_away_is_told_and_gives_memory_and_turn_back() {
 #[test]
 fn one_has_the_turn_at_a_time() {
     run(|_| async {
-        let (turn, taken) = (away::turn().await, Rc::new(Cell::new(0)));
+        let (turn, taken) = (offload::turn().await, Rc::new(Cell::new(0)));
         let waiting: Vec<_> = (0..3)
             .map(|_| {
                 let taken = Rc::clone(&taken);
                 spawn(async move {
-                    let turn = away::turn().await;
+                    let turn = offload::turn().await;
                     taken.set(taken.get() + 1);
                     let before = taken.get();
                     yield_now().await;
@@ -75,10 +75,10 @@ fn a_cpu_is_spare_if_there_are_more_than_cores() {
     let machine = start(
         &pyralog_runtime::MachineConfig { pin: Pin::Auto, ..config(1) },
         move |_| async move {
-            assert_eq!(away::has_spare_cpu(), cpus > 1);
+            assert_eq!(offload::has_spare_cpu(), cpus > 1);
         },
     );
     machine.unwrap().join().unwrap();
-    let machine = start(&config(cpus), |_| async { assert!(!away::has_spare_cpu()) });
+    let machine = start(&config(cpus), |_| async { assert!(!offload::has_spare_cpu()) });
     machine.unwrap().join().unwrap();
 }

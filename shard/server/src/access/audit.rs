@@ -25,7 +25,7 @@ use crate::limits::{
     AUDIT_NOTES_MAX, AUDIT_NOTES_TIME, AUDIT_RETRY, AUDIT_WAIT, AUDIT_WAITING_MAX,
 };
 use crate::metrics::Counter;
-use crate::service::asking::submit_request;
+use crate::service::local_requests::submit_request;
 use crate::shard::{Phase, Shard};
 
 /// A core's queue of records for the audit log.

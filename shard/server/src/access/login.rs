@@ -21,7 +21,7 @@ use pyralog_wire::scram::{Hash, MachineLogin, ServerExchange, Verifier};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::audit;
-use super::visitor::{Credential, Principal};
+use super::principal::{Credential, Principal};
 use crate::config::DataConfig;
 use crate::limits::{HASHING_REST, LOGIN_PAUSE, LOGIN_SLOTS, LOGIN_WAIT};
 use crate::metrics::Counter;

@@ -16,7 +16,7 @@ use pyralog_wire::message::SetReplicas;
 
 use super::Cluster;
 use crate::limits::LEADER_WAIT;
-use crate::service::asking::submit_request;
+use crate::service::local_requests::submit_request;
 use crate::shard::Shard;
 
 /// The name of the file in the data directory. Each line has the four numbers of a [`ReplicaCount`].

@@ -13,7 +13,7 @@ use pyralog_wire::fields::Pieces;
 use super::is_upgraded;
 use super::term::Term;
 use crate::access::Principal;
-use crate::service::asking::submit_request_as;
+use crate::service::local_requests::submit_request_as;
 use crate::shard::Shard;
 
 /// Submits requests to the Service of this core.

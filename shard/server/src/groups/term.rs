@@ -14,7 +14,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, Request};
 use crate::cluster::LeaderEpoch;
 use crate::limits::{APPEND_WAIT, LEADER_WAIT};
 use crate::partitions::OwnedPartition;
-use crate::service::asking::{ResponseFuture, append_here, submit_request};
+use crate::service::local_requests::{ResponseFuture, append_here, submit_request};
 use crate::service::{RequestTarget, busy};
 use crate::shard::{Phase, Shard};
 

@@ -25,7 +25,7 @@ use crate::config::DataConfig;
 use crate::connection::ListenerKind;
 use crate::metrics::Counter;
 use crate::service::Payload;
-use crate::service::asking::submit_request_as;
+use crate::service::local_requests::submit_request_as;
 use crate::shard::{Phase, Shard};
 
 /// The minimum size in bytes of the receive buffer, and the capacity to which a connection shrinks its buffers.

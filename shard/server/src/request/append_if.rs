@@ -11,7 +11,7 @@ use pyralog_wire::message::{Acks, Append, AppendIf};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::append::submit_to_partition;
-use super::newness;
+use super::read_level;
 use crate::partitions::OwnedPartition;
 use crate::service::{PendingRequest, busy};
 
@@ -37,7 +37,7 @@ pub(crate) fn handle(
     // The writer may have read newer records from a leader that has replaced this one without its knowledge.
     let payload = payload.to_vec();
     let task = async move {
-        match newness::confirm(&pending, &owned).await {
+        match read_level::confirm(&pending, &owned).await {
             Ok(()) => submit(pending, &owned, request, &payload),
             Err(error) => pending.refuse(error),
         }

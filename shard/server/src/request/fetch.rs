@@ -22,7 +22,7 @@ use crate::connection::run_until_interrupted;
 use crate::metrics::Counter;
 use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
-use crate::request::newness;
+use crate::request::read_level;
 use crate::request::replicas;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 
@@ -37,7 +37,7 @@ pub(super) async fn read(
         FetchFrom::Offset(offset) => offset,
         FetchFrom::Earliest | FetchFrom::Latest | FetchFrom::Time(_) => Offset::ZERO,
     };
-    newness::wait_for_read_level(pending, owned, fetch.level, position).await?;
+    read_level::wait_for_read_level(pending, owned, fetch.level, position).await?;
     let partition = owned.partition()?;
     let from = resolve(&partition, fetch.from).await?;
     if fetch.bytes_min > 0 && fetch.wait_ms > 0 {
@@ -60,7 +60,7 @@ pub(super) async fn read(
     let read = partition.fetch(from, bytes_max).await;
     // Check leadership before examining the read result. A former leader may lack records that the reader has seen, and
     // would wrongly report them as lost.
-    newness::check(pending, owned, fetch.level)?;
+    read_level::check(pending, owned, fetch.level)?;
     let read = match read {
         Ok(read) => read,
         // The reader is ahead of this leader's high watermark. The previous leader may have exposed more records,
@@ -128,10 +128,10 @@ pub(super) async fn find_offset(
     owned: &OwnedPartition,
     find: FindOffset,
 ) -> Result<Response, ErrorReply> {
-    newness::wait_for_read_level(pending, owned, find.level, Offset::ZERO).await?;
+    read_level::wait_for_read_level(pending, owned, find.level, Offset::ZERO).await?;
     let partition = owned.partition()?;
     let offset = resolve(&partition, find.at).await;
-    newness::check(pending, owned, find.level)?;
+    read_level::check(pending, owned, find.level)?;
     let offset = offset?;
     let (low, high) = (partition.watermarks().low, partition.watermarks().high);
     if offset < low || offset > high {
@@ -145,8 +145,8 @@ pub(super) async fn find_stable_offset(
     pending: &PendingRequest,
     owned: &OwnedPartition,
 ) -> Result<Response, ErrorReply> {
-    newness::confirm(pending, owned).await?;
-    newness::check(pending, owned, ReadLevel::Linearizable)?;
+    read_level::confirm(pending, owned).await?;
+    read_level::check(pending, owned, ReadLevel::Linearizable)?;
     let partition = owned.partition()?;
     let (high, hides_commit) = (partition.watermarks().high, partition.hides_commit());
     Ok(Response::FindStableOffset(StableOffset { high, hides_commit }))

@@ -9,7 +9,7 @@ use pyralog_wire::message::{FetchKey, KeyFetched};
 
 use crate::partitions::OwnedPartition;
 use crate::request::errors::read_error;
-use crate::request::newness;
+use crate::request::read_level;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest};
 
 /// Looks up a key. First reserves memory budget for the largest possible batch, and then shrinks the reservation once
@@ -19,7 +19,7 @@ pub(super) async fn look_up(
     owned: &OwnedPartition,
     fetch: FetchKey,
 ) -> Outcome {
-    newness::wait_for_read_level(pending, owned, fetch.level, Offset::ZERO).await?;
+    read_level::wait_for_read_level(pending, owned, fetch.level, Offset::ZERO).await?;
     let partition = owned.partition()?;
     let largest = u32::try_from(BATCH_BYTES_MAX).expect("the maximum batch size fits in 32 bits");
     let mut hold = pending.reserve_response_budget(largest).await?;

@@ -16,7 +16,7 @@ use pyralog_wire::message::{
 };
 use pyralog_wire::{ErrorCode, ErrorReply, Response};
 
-use super::newness::confirm;
+use super::read_level::confirm;
 use super::replicas::replica_error;
 use crate::admission::BudgetReservation;
 use crate::cluster::spawn_tree_copy;

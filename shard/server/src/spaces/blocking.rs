@@ -18,7 +18,7 @@ use pyralog_wire::{ErrorCode, ErrorReply};
 
 use crate::access;
 use crate::cluster::ServingNode;
-use crate::service::asking::submit_request;
+use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, PendingRequest, busy};
 use crate::shard::Phase;
 

@@ -13,7 +13,7 @@ use crate::history::{
     ProvenRecord, Read, ReadRefused, RecordId, SeenRecord, SessionUse,
 };
 
-mod harm;
+mod disk_faults;
 mod logs;
 mod partition;
 

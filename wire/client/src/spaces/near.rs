@@ -11,8 +11,8 @@ use std::time::Duration;
 use hashbrown::HashMap;
 
 use super::{KeyChange, KeyWatcher, Space, UNEXPECTED_REPLY, number, value};
-use crate::ask::RetrySafety;
 use crate::error::ClientError;
+use crate::requests::RetrySafety;
 
 /// The memory overhead of an entry in addition to its key and value, in bytes.
 const ENTRY_BYTES: usize = 160;

@@ -13,7 +13,7 @@ use rustls::{ServerConfig, ServerConnection};
 use super::{HANDSHAKE_BYTES_MAX, OPERATION, RustlsSocket};
 use crate::error::IoError;
 use crate::net::{Socket, Stream, on_address};
-use crate::{body, time};
+use crate::{backend, time};
 
 /// The first byte of every TLS connection. It identifies TLS unambiguously: native frames start with `P`, and a Kafka
 /// request that started with this byte would be longer than 350 MiB.
@@ -80,7 +80,7 @@ impl Stream {
 
 /// Reads and discards the client's remaining data. Closing a socket with unread bytes could keep the client from
 /// receiving the TLS alert that explains the failure.
-async fn linger(stream: &body::Stream) -> io::Result<()> {
+async fn linger(stream: &backend::Stream) -> io::Result<()> {
     stream.shutdown(Shutdown::Write)?;
     let (mut total, mut scratch) = (0, [0; 512]);
     while total < HANDSHAKE_BYTES_MAX {

@@ -12,14 +12,14 @@ use rustls::Connection;
 use rustls::pki_types::CertificateDer;
 
 use super::{HANDSHAKE_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, shutdown_after_flush};
-use crate::body;
+use crate::backend;
 
 /// An encrypted connection, shared by the tasks of both halves. No borrow is held across polls.
 ///
 /// Only the writing task sends, because the socket has one waker per direction. So a record that rustls produces while
 /// reading, such as a key update, is sent with the next write.
 pub(in crate::net) struct RustlsSocket {
-    pub(in crate::net) stream: body::Stream,
+    pub(in crate::net) stream: backend::Stream,
     /// The verified certificate with which the peer authenticated.
     pub(super) certificate: Option<CertificateDer<'static>>,
     state: RefCell<State>,
@@ -40,7 +40,7 @@ struct State {
 impl RustlsSocket {
     /// Performs the TLS handshake. `first` holds the bytes already read from the stream.
     pub(super) async fn handshake(
-        stream: body::Stream,
+        stream: backend::Stream,
         mut tls: Connection,
         first: &[u8],
     ) -> io::Result<Self> {
@@ -158,7 +158,7 @@ impl State {
     /// Refills the receive buffer, which must have no unread bytes. Returns 0 at the end of the stream.
     fn poll_receive(
         &mut self,
-        stream: &body::Stream,
+        stream: &backend::Stream,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
         let count = ready!(stream.poll_read(context, &mut self.received))?;
@@ -169,7 +169,7 @@ impl State {
     /// Writes all pending records to the socket.
     fn poll_flush(
         &mut self,
-        stream: &body::Stream,
+        stream: &backend::Stream,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         while self.tls.wants_write() {
@@ -186,7 +186,7 @@ impl State {
 
 /// Adapts a socket to the [`Write`] trait that rustls expects. `WouldBlock` means that the task will be woken.
 struct PollWriter<'a, 'w> {
-    stream: &'a body::Stream,
+    stream: &'a backend::Stream,
     context: &'a mut Context<'w>,
 }
 

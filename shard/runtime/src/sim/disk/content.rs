@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
-use super::fate::{CrashOutcomes, WriteOutcome};
+use super::power_failure::{CrashOutcomes, WriteOutcome};
 use crate::rng::Rng;
 use crate::sim::faults::DiskFault;
 

@@ -12,7 +12,7 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::io::Errno;
 
-use super::fate::CrashOutcomes;
+use super::power_failure::CrashOutcomes;
 
 /// The number that identifies a file or directory independently of its name.
 pub(super) type Inode = u64;

@@ -7,7 +7,7 @@ use std::ops::Range;
 use rustix::io::Errno;
 
 use super::content::{PAGE, Payload, Persist, SECTOR, Stamp, WHOLE, index};
-use super::dice::FaultInjector;
+use super::fault_injection::FaultInjector;
 use super::names::Inode;
 use super::{Disk, File, Flush, Handle, SyncId, Write, WriteId};
 use crate::rng::Rng;

@@ -12,15 +12,15 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::error::IoError;
-use crate::glommio_body::Frozen;
+use crate::glommio_backend::Frozen;
 use crate::net::{ListenOptions, StreamOptions};
 use crate::sim::is_simulated;
 use crate::task::Class;
-use crate::{glommio_body, sim};
+use crate::{glommio_backend, sim};
 
 /// A core's executor.
 pub(crate) enum Core {
-    Glommio(glommio_body::Core),
+    Glommio(glommio_backend::Core),
     Sim(sim::Core),
 }
 
@@ -36,7 +36,7 @@ impl Core {
 
 /// A handle to a spawned task. Dropping it cancels the task.
 pub(crate) enum Handle {
-    Glommio(glommio_body::Handle),
+    Glommio(glommio_backend::Handle),
     Sim(sim::Handle),
 }
 
@@ -79,7 +79,7 @@ impl Handle {
 /// A timer.
 #[derive(Debug)]
 pub(crate) enum Timer {
-    Glommio(glommio_body::Timer),
+    Glommio(glommio_backend::Timer),
     Sim(sim::Timer),
 }
 
@@ -88,7 +88,7 @@ impl Timer {
         if is_simulated() {
             Self::Sim(sim::Timer::after(duration))
         } else {
-            Self::Glommio(glommio_body::Timer::after(duration))
+            Self::Glommio(glommio_backend::Timer::after(duration))
         }
     }
 }
@@ -109,19 +109,19 @@ pub(crate) async fn yield_to_reactor() {
     if is_simulated() {
         sim::yield_to_reactor().await;
     } else {
-        glommio_body::yield_to_reactor().await;
+        glommio_backend::yield_to_reactor().await;
     }
 }
 
 /// Runs `call` on a thread that may block. `call` must not panic.
 pub(crate) async fn blocking<R: Send + 'static>(call: impl FnOnce() -> R + Send + 'static) -> R {
-    if is_simulated() { sim::blocking(call).await } else { glommio_body::blocking(call).await }
+    if is_simulated() { sim::blocking(call).await } else { glommio_backend::blocking(call).await }
 }
 
 /// The bytes returned by a direct I/O read.
 #[derive(Clone, Debug)]
 pub(crate) enum ReadBytes {
-    Glommio(glommio_body::ReadBytes),
+    Glommio(glommio_backend::ReadBytes),
     Sim(sim::ReadBytes),
 }
 
@@ -136,7 +136,7 @@ impl ReadBytes {
 
 /// A listening socket.
 pub(crate) enum Listener {
-    Glommio(glommio_body::Listener),
+    Glommio(glommio_backend::Listener),
     Sim(sim::Listener),
 }
 
@@ -145,7 +145,7 @@ impl Listener {
         if is_simulated() {
             sim::Listener::bind(address, options).map(Self::Sim)
         } else {
-            glommio_body::Listener::bind(address, options).map(Self::Glommio)
+            glommio_backend::Listener::bind(address, options).map(Self::Glommio)
         }
     }
 
@@ -167,7 +167,7 @@ impl Listener {
 /// A connection, shared by its read and write halves.
 #[derive(Clone)]
 pub(crate) enum Stream {
-    Glommio(glommio_body::Stream),
+    Glommio(glommio_backend::Stream),
     Sim(sim::Stream),
 }
 
@@ -176,7 +176,7 @@ impl Stream {
         if is_simulated() {
             sim::Stream::connect(address).await.map(Self::Sim)
         } else {
-            glommio_body::Stream::connect(address).await.map(Self::Glommio)
+            glommio_backend::Stream::connect(address).await.map(Self::Glommio)
         }
     }
 
@@ -238,7 +238,7 @@ impl Stream {
 /// A file open for direct I/O.
 #[derive(Debug)]
 pub(crate) enum DirectFile {
-    Glommio(glommio_body::DirectFile),
+    Glommio(glommio_backend::DirectFile),
     Sim(sim::DirectFile),
 }
 
@@ -248,7 +248,7 @@ impl DirectFile {
         if is_simulated() {
             sim::DirectFile::open(path, create).await.map(Self::Sim)
         } else {
-            glommio_body::DirectFile::open(path, create).await.map(Self::Glommio)
+            glommio_backend::DirectFile::open(path, create).await.map(Self::Glommio)
         }
     }
 

@@ -5,7 +5,7 @@
 //! despite runnable tasks (glommio/glommio#53). A timer on the same executor does not help, because the timer's own
 //! task may be one of the tasks that are stuck. A wake-up from another thread does help.
 
-use crate::bell::Bell;
+use crate::doorbell::Bell;
 use crate::limits::{PULSE_PERIOD, PULSES_AT_REST};
 use std::io;
 use std::sync::Arc;

@@ -16,7 +16,7 @@ use super::net::{ListenerId, StreamId};
 use super::trace::{NodeId, TraceKind};
 use super::universe::{self, Node, ScheduledEvent, SimulationState};
 use crate::error::IoError;
-use crate::glommio_body::{Frozen, Memory};
+use crate::glommio_backend::{Frozen, Memory};
 use crate::limits::ALIGNMENT_BYTES;
 use crate::net::{ListenOptions, StreamOptions};
 use crate::world;

@@ -18,7 +18,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, Response};
 use super::Table;
 use crate::connection::run_until_interrupted;
 use crate::service::CoreReply;
-use crate::service::asking::{append_here, submit_request};
+use crate::service::local_requests::{append_here, submit_request};
 use crate::shard::{Phase, Shard};
 
 /// The interval between maintenance steps of an idle table.

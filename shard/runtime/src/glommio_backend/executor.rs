@@ -1,10 +1,10 @@
 //! The executor and its task queues: spawning, timers, yielding, blocking calls, and the thread of a core.
 
 use super::placement::CpuAffinity;
-use crate::bell::Bell;
-use crate::body;
+use crate::backend;
 use crate::buffer::Loans;
 use crate::channel::{Event, Gate, Turns};
+use crate::doorbell::Bell;
 use crate::file::descriptors::Descriptors;
 use crate::limits;
 use crate::machine::Stop;
@@ -283,7 +283,7 @@ async fn run_glommio_core<F: Future<Output = ()> + 'static>(
         run_started: Cell::new(Monotonic::ZERO),
         class: Cell::new(Class::Foreground),
         runs_of_others: Cell::new(0),
-        body: body::Core::Glommio(Core::new()),
+        body: backend::Core::Glommio(Core::new()),
     });
     let _installed = world::install(Rc::clone(&world));
     // The first timer of a process fires tens of milliseconds late, so run a warm-up timer before any real work waits
