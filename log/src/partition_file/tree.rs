@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use pyralog_runtime::channel::Event;
 use pyralog_runtime::time::Monotonic;
-use pyralog_runtime::{IoError, away, file, time};
+use pyralog_runtime::{IoError, file, offload, time};
 
 use super::{Partition, PartitionFiles, PartitionShell};
 use crate::ids::{Offset, Timestamp};

@@ -265,7 +265,7 @@ impl RedisConnection {
         };
         partition
             .map(|partition| {
-                self.round.push_command(self.partition_request(partition.unwrap_or(0)), bytes)
+                self.round.push_command(self.partition_request(partition.unwrap_or(0)), bytes);
             })
             .is_ok()
     }

@@ -63,6 +63,7 @@ impl Request {
         match self {
             Self::Hello(hello) => hello.check(),
             Self::Ping(_)
+            | Self::FetchBatch(_)
             | Self::Stats(_)
             | Self::Health(_)
             | Self::WhoAmI(_)
@@ -128,7 +129,6 @@ impl Request {
                 check_master_key_name(&rewrap.master)
             }
             Self::DescribeKey(describe) => Ok(name::check_existing(&describe.name)?),
-            Self::FetchBatch(_) => Ok(()),
             Self::FetchEncrypted(fetch) => {
                 in_range("bytes_max", fetch.bytes_max.into(), 1, FETCH_BYTES_MAX.into())
             }

@@ -190,6 +190,7 @@ pub enum ColumnFault {
 }
 
 impl fmt::Display for BatchError {
+    #[expect(clippy::too_many_lines, reason = "one message for each variant")]
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Truncated { expected, found } => {

@@ -56,11 +56,11 @@ impl Shares {
                 None => set.remove(&name),
             };
         }
-        let changed = Settings::of(&set).map_err(|text| (CoordinatorError::InvalidConfig, text))?;
+        let parsed = Settings::of(&set).map_err(|text| (CoordinatorError::InvalidConfig, text))?;
         if !validate_only {
             self.stage_record(settings::record(group, &set));
             self.write().await.map_err(unavailable)?;
-            self.groups.borrow_mut().entry(group.to_owned()).and_modify(|it| it.settings = changed);
+            self.groups.borrow_mut().entry(group.to_owned()).and_modify(|it| it.settings = parsed);
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ impl fmt::Display for UnrecognizedRecordError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(offset) => {
-                write!(f, "the record at offset {offset} is not a valid key-value record")?
+                write!(f, "the record at offset {offset} is not a valid key-value record")?;
             }
             None => f.write_str("a collection contains elements of another type")?,
         }

@@ -195,7 +195,7 @@ fn a_string_is_served_while_the_log_is_read_and_older_records_do_not_undo_that()
     }
     let mut loading = Partition::new(before.config, true, NOW_MS + 1);
     records(&before.log[1..2], |_, record| {
-        loading.owner.load_key_early(b"a", Some(record)).unwrap()
+        loading.owner.load_key_early(b"a", Some(record)).unwrap();
     });
     assert_eq!(
         loading.owner.keys_to_load(b"*3\r\n$4\r\nmget\r\n$1\r\na\r\n$4\r\nlist\r\n"),

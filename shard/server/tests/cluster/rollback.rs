@@ -37,20 +37,27 @@ fn a_node_whose_peers_have_all_moved_is_confirmed_over_their_connections() {
     let folder = tempfile::tempdir().unwrap();
     let data = |node: usize| folder.path().join(node.to_string());
     let mut servers = three(folder.path());
-    servers.pop().unwrap().shutdown().unwrap();
-    for node in 0..2 {
-        servers.remove(0).shutdown().unwrap();
-        let moved = start_with(&data(node), |it| it.cluster.listen = ([127, 0, 0, 2], 0).into());
-        let has_moved = |member: &ClusterMember| {
-            member.node.node == moved.node_id() && member.node.address.starts_with("127.0.0.2")
-        };
-        until(|| {
-            client(&moved).describe_cluster().ok().filter(|it| it.members.iter().any(has_moved))
-        });
-        servers.push(moved);
+    let members = || client(&servers[0]).describe_cluster().unwrap().members;
+    let seeds: Vec<String> =
+        members().iter().map(|it| it.node.address.replace("127.0.0.1", "127.0.0.2")).collect();
+    for server in servers.drain(..) {
+        server.shutdown().unwrap();
     }
-    servers.remove(0).shutdown().unwrap();
-    let _restarted = start(&data(2));
-    // This change needs its vote.
-    until(|| client(&servers[0]).renew_token().ok());
+    // Two nodes find each other at new addresses, on the ports that they had. The third gets no seeds.
+    let moved = |node| {
+        start_with(&data(node), |config| {
+            config.cluster.listen = ([127, 0, 0, 2], 0).into();
+            config.cluster.seeds.clone_from(&seeds);
+        })
+    };
+    servers.extend([moved(0), moved(1)]);
+    let has_moved = |member: &&ClusterMember| member.node.address.starts_with("127.0.0.2");
+    let moved_count = || {
+        Some(client(&servers[1]).describe_cluster().ok()?.members.iter().filter(has_moved).count())
+    };
+    until(|| moved_count().filter(|count| *count == 2));
+    // It learns the new addresses only from Raft entries, which it accepts once it is confirmed.
+    let restarted = start(&data(2));
+    let known = || client(&restarted).describe_cluster().ok();
+    until(|| known().filter(|it| it.members.iter().filter(has_moved).count() == 2));
 }

@@ -83,23 +83,8 @@ impl Broker {
             92 => {
                 let DeleteShareGroupOffsetsRequest { group_id, topics } = Field::read(&mut reader)?;
                 let mut responses = Vec::new();
-                for topic_name in
-                    topics.into_iter().map(|it| it.topic_name).collect::<BTreeSet<_>>()
-                {
-                    let (topic_id, error_code) = match self.route(&topic_name).await {
-                        Ok(log) => {
-                            starts
-                                .extend((0..log.config.partitions).map(|it| ((log.id, it), None)));
-                            (self.topic_id(log.id), error::NONE)
-                        }
-                        Err(code) => (0, code),
-                    };
-                    responses.push(DeletedShareTopic {
-                        topic_name,
-                        topic_id,
-                        error_code,
-                        error_message: None,
-                    });
+                for name in topics.into_iter().map(|it| it.topic_name).collect::<BTreeSet<_>>() {
+                    responses.push(self.add_deletions(name, &mut starts).await);
                 }
                 let (error_code, error_message) =
                     fields(shares.reset(&group_id, starts, members).await);
@@ -113,6 +98,18 @@ impl Broker {
             }
             _ => return Err(Malformed("not a share group request")),
         })
+    }
+
+    /// Adds the deletion of all start offsets of a topic to `starts`, and returns the topic's part of the response.
+    async fn add_deletions(&self, topic_name: String, starts: &mut Starts) -> DeletedShareTopic {
+        let (topic_id, error_code) = match self.route(&topic_name).await {
+            Ok(log) => {
+                starts.extend((0..log.config.partitions).map(|it| ((log.id, it), None)));
+                (self.topic_id(log.id), error::NONE)
+            }
+            Err(code) => (0, code),
+        };
+        DeletedShareTopic { topic_name, topic_id, error_code, error_message: None }
     }
 
     /// Adds the valid start offsets of a topic to `starts`, and returns the topic's part of the response.

@@ -52,7 +52,7 @@ impl RedisConnection {
         };
         match next {
             Some(next) if next == partition => {
-                self.round.push_command(self.partition_request(partition), bytes)
+                self.round.push_command(self.partition_request(partition), bytes);
             }
             next => self.round.push_local_reply(self.out.is_resp3, |out| {
                 out.list(2);

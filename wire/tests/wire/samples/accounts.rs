@@ -102,21 +102,6 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
     let Account { name: account, grants, roles, .. } = bob();
     let [first_offset, next_offset, low, high] = [9, 10, 0, 11].map(Offset::new);
     let key = Some(WrappedKey { master: "main".to_owned(), bytes: vec![5; 64] });
-    let log = ExportedLog {
-        description: description(Vec::new()),
-        space: None,
-        replicas: 3,
-        quorum: 2,
-        unavailable: vec![1],
-    };
-    let counter = ExportedCounter { name: orders(), config: CounterConfig::default(), value: 9 };
-    let export = CatalogExport {
-        is_isolated: true,
-        logs: vec![log],
-        accounts: vec![ChangeAccount::Add(bob(), None)],
-        counters: vec![counter],
-        next: orders(),
-    };
     vec![
         ("login-step", Response::Login(LoginStep { message: b"v=".to_vec(), is_done: true }), 0),
         ("rights", Response::WhoAmI(Rights { account, roles, grants }), 0),
@@ -172,6 +157,24 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
         ("encrypted-log-created", Response::CreateEncryptedLog(description(Vec::new())), 0),
         ("key-rewrapped", Response::RewrapKey(description(Vec::new())), 0),
         ("key-description", Response::DescribeKey(KeyDescription { log: LOG, key }), 0),
-        ("catalog-export", Response::ExportCatalog(export), 0),
+        ("catalog-export", Response::ExportCatalog(export()), 0),
     ]
+}
+
+fn export() -> CatalogExport {
+    let log = ExportedLog {
+        description: description(Vec::new()),
+        space: None,
+        replicas: 3,
+        quorum: 2,
+        unavailable: vec![1],
+    };
+    let counter = ExportedCounter { name: orders(), config: CounterConfig::default(), value: 9 };
+    CatalogExport {
+        is_isolated: true,
+        logs: vec![log],
+        accounts: vec![ChangeAccount::Add(bob(), None)],
+        counters: vec![counter],
+        next: orders(),
+    }
 }

@@ -88,10 +88,10 @@ impl CoordinatorHarness {
         self.commits += usize::from(matches!(decision, GroupDecision::Commit(..)));
         match decision {
             GroupDecision::Respond(frame) | GroupDecision::Commit(_, [frame, _]) => {
-                drop(self.responses.insert(self.tickets, frame))
+                drop(self.responses.insert(self.tickets, frame));
             }
             GroupDecision::Wait(ticket, encoder) => {
-                drop(self.waiting.insert(ticket, (self.tickets, encoder)))
+                drop(self.waiting.insert(ticket, (self.tickets, encoder)));
             }
         }
         self.collect_responses();
