@@ -58,7 +58,7 @@ pub(crate) async fn change(
             Ok(()) => return Ok(()),
             // The contents of the file are now unknown, so replace the whole file.
             Err(error) => {
-                tracing::warn!(%error, "could not update the manifest in place; replacing the file")
+                tracing::warn!(%error, "could not update the manifest in place; replacing the file");
             }
         }
     }

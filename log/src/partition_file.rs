@@ -207,18 +207,16 @@ impl Partition {
                     rolled: RefCell::default(),
                 };
                 let mut machine = PartitionStateMachine::new(settings, opened.recovered);
-                match &files.manifest.get().replica {
-                    Some(replica) => {
-                        machine.restore_replica_state(replica.sealed, replica.committed)
-                    }
-                    None => machine.settle_transactions(),
+                if let Some(replica) = &files.manifest.get().replica {
+                    machine.restore_replica_state(replica.sealed, replica.committed);
+                } else {
+                    machine.settle_transactions();
                 }
                 (machine, Some(files), opened.report)
             }
         };
         machine.use_unwritten_budget(&sink.unwritten());
-        let high = machine.watermarks().high;
-        let position = machine.head().position.get();
+        let (high, position) = (machine.watermarks().high, machine.head().position.get());
         let complete_from = replica::complete_from(&config, files.as_ref(), &report);
         let proofs = config.proofs.clone().filter(|_| files.is_some());
         let shell = Rc::new(PartitionShell {

@@ -64,13 +64,7 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let cluster = connected.client.server().cluster;
     let rights = require_grants(&connected.client, args)?;
     let (_lock, known) = open(output, dir, cluster)?;
-    let before = if known.is_some() {
-        "still holds the previous backup"
-    } else {
-        "does not hold a complete backup yet"
-    };
-    let next = format!("{} {before}; run the command again to complete the backup", dir.display());
-    exit_with_hint_on_interrupt(output, next)?;
+    exit_with_hint_on_interrupt(output, interrupt_hint(dir, known.as_ref()))?;
     let taken_us = connected.client.now().get();
     let source = BackupSource::open(&connected, rights)?;
     if source.is_isolated() && known.is_some() {
@@ -138,6 +132,12 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     report(output, dir, &manifest, &done)?;
     require_all_records(&logs)?;
     require_complete(&omissions)
+}
+
+fn interrupt_hint(dir: &Path, previous: Option<&Manifest>) -> String {
+    let state = previous
+        .map_or("does not hold a complete backup yet", |_| "still holds the previous backup");
+    format!("{} {state}; run the command again to complete the backup", dir.display())
 }
 
 fn would_replace_newer_backup(dir: &Path) -> Failure {
@@ -430,13 +430,8 @@ fn report(
 ) -> Result<(), Failure> {
     let BackupOutcome { copied, elapsed, left, is_isolated } = done;
     let (bytes, records) = manifest.totals();
-    let holes: u64 = manifest
-        .logs
-        .iter()
-        .flat_map(|log| &log.partitions)
-        .flat_map(|partition| &partition.holes)
-        .map(|(first, next)| next - first)
-        .sum();
+    let partitions = manifest.logs.iter().flat_map(|log| &log.partitions);
+    let holes: u64 = partitions.flat_map(|it| &it.holes).map(|(first, next)| next - first).sum();
     if output.json() {
         output.document(&json!({
             "dir": dir.display().to_string(),

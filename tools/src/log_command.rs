@@ -208,7 +208,7 @@ fn delete(session: &Session, args: &DeleteArgs) -> Result<(), Failure> {
     let what = if log.partitions.is_empty() {
         format!("{}, whose size is unknown because partitions are unavailable", log.name)
     } else {
-        format!("{} with {}", log.name, usage.to_message_text())
+        format!("{} with {}", log.name, usage.describe())
     };
     if !args.yes && !confirmed(output, &log.name, &what)? {
         return Err(Failure::failed("not deleted"));

@@ -133,7 +133,7 @@ impl Partition {
             };
             match read {
                 Err(error) if !is_healed && shell.try_repair_from_store(from, &error).await => {
-                    is_healed = true
+                    is_healed = true;
                 }
                 Err(error) => return Err(error),
                 Ok(read) => {

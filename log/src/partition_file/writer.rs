@@ -24,7 +24,7 @@ pub(super) fn run(shell: Rc<PartitionShell>) -> crate::Boxed<'static, ()> {
             shell.deliver();
             match (work, &shell.files) {
                 (Some(WriterOperation::Write(write)), Some(files)) => {
-                    write_group(&shell, files, write).await
+                    write_group(&shell, files, write).await;
                 }
                 (Some(WriterOperation::Roll(base)), Some(files)) => roll(&shell, files, base).await,
                 (Some(WriterOperation::Sync), Some(files)) => start_sync(&shell, files),

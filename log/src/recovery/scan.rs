@@ -227,7 +227,7 @@ impl Scan {
         match self.chained(bytes) {
             Some(mark) if mark.group_len == 0 => self.keep(&mark, self.offset),
             Some(mark) if self.fits(&mark) => {
-                self.state = State::Group(mark, GroupReadMode::Strict)
+                self.state = State::Group(mark, GroupReadMode::Strict);
             }
             Some(_) => self.stop(ScanStop::Torn, None, events),
             None => self.stop(ScanStop::Nothing, None, events),
@@ -270,7 +270,7 @@ impl Scan {
         match self.check_group(mark, bytes, events) {
             GroupCheckResult::Whole(kept) => self.keep_group(mark, &kept),
             GroupCheckResult::Rotten(kept) if reading == GroupReadMode::Salvage => {
-                self.keep_group(mark, &kept)
+                self.keep_group(mark, &kept);
             }
             GroupCheckResult::Rotten(_) => {
                 events.truncate(before);

@@ -1,5 +1,4 @@
-//! A partition of a key-value space, on the core that owns it. It executes commands and tracks blocked commands. It
-//! does no I/O, and gets the time only through arguments.
+//! A partition of a key-value space: a state machine without I/O that executes commands and tracks blocked ones.
 
 mod atomic;
 

@@ -379,7 +379,7 @@ fn start(mut pending: PendingRequest, request: Request, payload: &[u8]) {
                     return spaces::handle_space_request(pending, &owned, asked, payload);
                 }
                 Request::Fetch(_) | Request::FindOffset(_) => {
-                    spaces::enable_change_logging(&shard, &owned)
+                    spaces::enable_change_logging(&shard, &owned);
                 }
                 _ => {}
             }

@@ -332,7 +332,7 @@ impl Shard {
                 self.late_added.notify_all();
             }
             Err(Refused::Closed(_)) => {
-                tracing::debug!(to, "dropped a message for a core that has ended")
+                tracing::debug!(to, "dropped a message for a core that has ended");
             }
         }
     }

@@ -166,7 +166,7 @@ pub(crate) fn handle_space_request(
             // Reject a blocking command that had to wait for the table to load. Its client may have disconnected
             // meanwhile, and then no element must be popped for it. A client that is still connected retries.
             Ok(true) if asked.client != 0 => {
-                pending.refuse(busy("the key-value space was loading"))
+                pending.refuse(busy("the key-value space was loading"));
             }
             Ok(_) => table.run(pending, asked, &commands),
             Err(error) => pending.refuse(error),
@@ -242,7 +242,7 @@ impl Table {
             (Rc::clone(pending.shard()), self.next_ticket.replace(self.next_ticket.get() + 1));
         self.pending.borrow_mut().insert(ticket, pending);
         self.step(&shard, |owner| {
-            owner.run(ticket, asked, commands, &|it| self.is_request_cancelled(it))
+            owner.run(ticket, asked, commands, &|it| self.is_request_cancelled(it));
         });
     }
 

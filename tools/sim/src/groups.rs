@@ -114,9 +114,8 @@ pub(crate) fn run(scenario: &Scenario, keep_trace: bool) -> Outcome {
     });
     let boot = |at: usize| {
         let jobs = Cell::new(Some(world.mesh.connect(at)));
-        sim.boot(nodes[at], &MachineConfig::default(), |_core| {
-            Rc::clone(&world).run_process(at, jobs.take().expect("one core"))
-        });
+        let main = |_core| Rc::clone(&world).run_process(at, jobs.take().expect("one core"));
+        sim.boot(nodes[at], &MachineConfig::default(), main);
     };
     (0..members).for_each(boot);
     while sim.now() < scenario.safety {

@@ -200,7 +200,7 @@ impl Nemesis {
             Fault::Kill => server.kill(),
             Fault::PowerLoss => server.lose_power(),
             Fault::PowerLossBetweenCalls => {
-                server.die_after(self.rng.below(60), ProcessExit::Power)
+                server.die_after(self.rng.below(60), ProcessExit::Power);
             }
             Fault::KillBetweenCalls => server.die_after(self.rng.below(60), ProcessExit::Process),
             Fault::DeathInStep => self.schedule_step_crash(server),

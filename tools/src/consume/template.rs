@@ -86,13 +86,13 @@ impl Template {
             match part {
                 TemplatePart::Text(text) => out.extend_from_slice(text.as_bytes()),
                 TemplatePart::Field(Field::Key) => {
-                    out.extend_from_slice(record.key.unwrap_or_default())
+                    out.extend_from_slice(record.key.unwrap_or_default());
                 }
                 TemplatePart::Field(Field::Value) => {
                     out.extend_from_slice(record.value.unwrap_or_default());
                 }
                 TemplatePart::Field(field) => {
-                    out.extend_from_slice(text_field(*field, record).as_bytes())
+                    out.extend_from_slice(text_field(*field, record).as_bytes());
                 }
             }
         }

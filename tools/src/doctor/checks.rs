@@ -106,7 +106,11 @@ pub(super) fn run_all_checks(facts: &SystemFacts) -> Vec<DoctorCheckResult> {
             }
         }
         None => {
-            verdicts.push(DoctorCheckResult::new("storage", Level::Skip, "memory-only: not needed"))
+            verdicts.push(DoctorCheckResult::new(
+                "storage",
+                Level::Skip,
+                "memory-only: not needed",
+            ));
         }
     }
     verdicts

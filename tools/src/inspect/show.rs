@@ -475,7 +475,7 @@ fn state(found: &PartitionReport) -> String {
     }
     match &found.checkpoint {
         MetadataFileState::Sound(checkpoint) if checkpoint.clean => {
-            words.push("closed cleanly".to_owned())
+            words.push("closed cleanly".to_owned());
         }
         MetadataFileState::Sound(_) => words.push("open, or not closed cleanly".to_owned()),
         MetadataFileState::Missing => {}

@@ -88,7 +88,7 @@ impl Usage {
     }
 
     /// Formats the usage for a message, such as `297 records, 1.20 MB`.
-    pub(super) fn to_message_text(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let bound = if self.is_exact { "" } else { "at most " };
         format!("{bound}{}, {}", counted(self.records, "record"), bytes_human(self.bytes))
     }
@@ -166,12 +166,12 @@ mod tests {
     fn a_bound_is_said_to_be_one() {
         let counted = Usage { records: 297, bytes: 1_200, ..Usage::NOTHING };
         assert_eq!(
-            (counted.records_cell(), counted.to_message_text()),
+            (counted.records_cell(), counted.describe()),
             ("297".into(), "297 records, 1.20 kB".into())
         );
         let bound = Usage { records: 150_000, is_exact: false, ..Usage::NOTHING };
         let sum = total(&[counted, bound]);
         assert_eq!(sum.records_cell(), "≤150,297");
-        assert!(sum.to_message_text().starts_with("at most 150,297 records"));
+        assert!(sum.describe().starts_with("at most 150,297 records"));
     }
 }

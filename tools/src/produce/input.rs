@@ -254,7 +254,7 @@ impl Read for CountingReader {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    pause(EMPTY_PIPE_BACKOFF)
+                    pause(EMPTY_PIPE_BACKOFF);
                 }
                 Err(error) => return Err(error),
             }

@@ -3,8 +3,21 @@
 
 mod table;
 
+use pyralog_wire::limits as wire;
+
 use super::value::Kind;
 pub(crate) use table::KEYS;
+
+/// The maximum frame size of the protocol. No byte budget of a connection or shard may be smaller.
+const FRAME_BYTES: u64 = wire::FRAME_BYTES_MAX as u64;
+
+/// The minimum outbox size: one full frame, plus a small response for each request that a connection may have in flight
+/// by default. If connections get more request credit, the server requires a larger outbox.
+const OUTBOX_BYTES_MIN: u64 =
+    FRAME_BYTES + wire::CREDIT_REQUESTS as u64 * wire::SMALL_REPLY_BYTES_MAX as u64;
+const CREDIT_REQUESTS_MAX: u64 = wire::CREDIT_REQUESTS_MAX as u64;
+const PARTITIONS_MAX: u64 = wire::PARTITIONS_MAX as u64;
+const DAY_NS: u64 = 86_400_000_000_000;
 
 /// The definition of one setting.
 #[derive(Debug)]

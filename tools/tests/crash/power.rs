@@ -101,7 +101,7 @@ fn lose_power_again_and_again(disk: Disk) {
             if node.rng.u8(..3) == 0 {
                 let booting = ServerProcess::launch(&node.disk.directory(), node.ports, 2);
                 node.lose_power(booting, |node| {
-                    node.ports.delay_by_connecting(node.rng.u32(..2_000))
+                    node.ports.delay_by_connecting(node.rng.u32(..2_000));
                 });
             }
             server = node.start();

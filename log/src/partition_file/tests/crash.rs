@@ -153,7 +153,7 @@ fn inject_file_fault(dir: &Path, newest: Offset, synced: u64, blow: FileFault) {
     match blow {
         FileFault::Kill => {}
         FileFault::PowerCut(seed) => {
-            change(&newest, &mut |bytes| lose_sectors(bytes, synced, seed))
+            change(&newest, &mut |bytes| lose_sectors(bytes, synced, seed));
         }
         FileFault::Advisory(how) => spoil_advisory(dir, how),
         FileFault::Header(how) => change(&newest, &mut |bytes| match how % 3 {

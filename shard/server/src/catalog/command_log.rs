@@ -223,10 +223,10 @@ pub(crate) async fn remove_leftovers(shard: &Shard, catalog: &Catalog) {
     for log in logs.into_iter().filter(is_deleted) {
         match deleted_logs::remove_folder(shard, log, &log_folder(data, log)).await {
             Ok(()) => {
-                tracing::info!(log = log.get(), "removed the leftover files of a deleted log")
+                tracing::info!(log = log.get(), "removed the leftover files of a deleted log");
             }
             Err(error) => {
-                tracing::warn!(log = log.get(), %error, "cannot remove the leftover files of a deleted log")
+                tracing::warn!(log = log.get(), %error, "cannot remove the leftover files of a deleted log");
             }
         }
     }

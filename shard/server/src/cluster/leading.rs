@@ -322,7 +322,7 @@ impl Cluster {
         let Some(copyset) = copyset else { return };
         match copyset.group.status().leader {
             Some(leader) if leader == self.host.node => {
-                self.apply_epoch_reports(&copyset, &partitions)
+                self.apply_epoch_reports(&copyset, &partitions);
             }
             Some(leader) => {
                 let (node, life) = (self.host.node.get(), self.shard.directory().life);

@@ -86,8 +86,8 @@ impl DiskClocks {
     /// Returns the state to store next. If `advances` is true, this node's clock in that state is higher than any value
     /// of it that was seen so far.
     pub(super) fn next(&self, me: NodeId, advances: bool) -> Self {
-        let advanced = self.own.unwrap_or(0).max(self.seen(me)) + 1;
-        Self { own: if advances { Some(advanced) } else { self.own }, seen: self.seen.clone() }
+        let higher = self.own.unwrap_or(0).max(self.seen(me)) + 1;
+        Self { own: if advances { Some(higher) } else { self.own }, seen: self.seen.clone() }
     }
 
     /// Adopts this node's clock value from `stored`, a state that has reached stable storage. Only a durable value may

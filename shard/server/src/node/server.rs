@@ -159,23 +159,14 @@ impl Server {
         config.validate().map_err(StartError::Config)?;
         require_free(config.listen, config.shards)?;
         let shards = config.shards;
+        let ports = |has_core_ports| if has_core_ports { shards } else { 0 };
         if let Some(KafkaConfig { listen, is_optional, has_core_ports, .. }) = config.kafka
-            && !can_listen_for(
-                "Kafka",
-                listen,
-                is_optional,
-                if has_core_ports { shards } else { 0 },
-            )?
+            && !can_listen_for("Kafka", listen, is_optional, ports(has_core_ports))?
         {
             config.kafka = None;
         }
         if let Some(RedisConfig { listen, is_optional, has_core_ports }) = config.redis
-            && !can_listen_for(
-                "Redis",
-                listen,
-                is_optional,
-                if has_core_ports { shards } else { 0 },
-            )?
+            && !can_listen_for("Redis", listen, is_optional, ports(has_core_ports))?
         {
             config.redis = None;
         }

@@ -59,7 +59,7 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
         (Message::Thread(request), _) => threads::handle_thread_request(shard, *request),
         (Message::GaveUp(number), _) => threads::cancel_thread_request(shard, number),
         (Message::Used(used), Origin::Shard(from)) => {
-            shard.access.meters.apply_usage_report(from, used)
+            shard.access.meters.apply_usage_report(from, used);
         }
         (Message::Forward(_) | Message::Ask { .. } | Message::Used(_), Origin::Outside) => {
             debug_assert!(false, "only cores send this message; threads use `Message::Thread`");

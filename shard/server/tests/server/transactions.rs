@@ -105,6 +105,7 @@ fn a_newer_producer_fences_the_older_one() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a test waits for a real server")]
 fn a_transaction_times_out_and_its_producer_continues() {
     let (_server, client) = served();
     let config = TransactionConfig { timeout: Duration::from_millis(500), ..Default::default() };

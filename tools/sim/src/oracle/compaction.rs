@@ -147,7 +147,7 @@ impl<'a, 'h> CompactionChecker<'a, 'h> {
                 match self.invalid_removal_reason(&missing, reading) {
                     None => drop(lawful.insert(offset)),
                     Some(wrong) => {
-                        violations.push(self.removal_violation(&missing, reading, &wrong))
+                        violations.push(self.removal_violation(&missing, reading, &wrong));
                     }
                 }
             }

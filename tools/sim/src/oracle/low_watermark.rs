@@ -56,7 +56,7 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
         backwards(evidence, partition, &mut violations);
         match partition.storage {
             Some(Storage::Durable) => {
-                check_durable_removals(evidence, partition, appends, &mut violations)
+                check_durable_removals(evidence, partition, appends, &mut violations);
             }
             Some(Storage::Memory) => {
                 let traffic = Traffic::of(evidence, partition, appends);

@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn an_append_that_is_not_acknowledged_is_a_violation() {
         for end in [HistoryBuilder::unknown, |story: &mut HistoryBuilder, append| {
-            story.refused(append, 500)
+            story.refused(append, 500);
         }] {
             let mut story = calm();
             let append = story.append(1);

@@ -140,9 +140,13 @@ fn transactions_and_snapshots_stay_whole_while_coordinators_and_leaders_fail() {
             advance(&cluster);
             cluster.boot(at);
         } else {
-            others.iter().for_each(|other| cluster.sim.cut(host, *other));
+            for other in others {
+                cluster.sim.cut(host, other);
+            }
             advance(&cluster);
-            others.iter().for_each(|other| cluster.sim.heal(host, *other));
+            for other in others {
+                cluster.sim.heal(host, other);
+            }
         }
         cluster.wait(1);
     }

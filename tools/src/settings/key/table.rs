@@ -1,23 +1,13 @@
-//! The definitions of all settings.
+//! The definitions of all settings, in the order in which they are printed.
 
 use pyralog_log::limits::TIER_CACHE_BYTES_MIN;
 use pyralog_seq::scarab;
 use pyralog_wire::limits as wire;
 
-use super::{Key, Kind};
+use super::{
+    CREDIT_REQUESTS_MAX, DAY_NS, FRAME_BYTES, Key, Kind, OUTBOX_BYTES_MIN, PARTITIONS_MAX,
+};
 
-/// The maximum frame size of the protocol. No byte budget of a connection or shard may be smaller.
-const FRAME_BYTES: u64 = wire::FRAME_BYTES_MAX as u64;
-
-/// The minimum outbox size: one full frame, plus a small response for each request that a connection may have in flight
-/// by default. If connections get more request credit, the server requires a larger outbox.
-const OUTBOX_BYTES_MIN: u64 =
-    FRAME_BYTES + wire::CREDIT_REQUESTS as u64 * wire::SMALL_REPLY_BYTES_MAX as u64;
-const CREDIT_REQUESTS_MAX: u64 = wire::CREDIT_REQUESTS_MAX as u64;
-const PARTITIONS_MAX: u64 = wire::PARTITIONS_MAX as u64;
-const DAY_NS: u64 = 86_400_000_000_000;
-
-/// All keys, in the order in which they are printed.
 pub(crate) const KEYS: &[Key] = &[
     Key {
         name: "server.node_name",

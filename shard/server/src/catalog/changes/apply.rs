@@ -224,7 +224,7 @@ pub(crate) async fn adopt(shard: &Rc<Shard>, catalog: Catalog, members: Members)
         let now = shard.catalog.borrow().get(entry.id).cloned();
         match now {
             None => {
-                problems.extend(apply_to_partitions(shard, &Applied::Deleted(entry.clone())).await)
+                problems.extend(apply_to_partitions(shard, &Applied::Deleted(entry.clone())).await);
             }
             Some(now) if now.config != entry.config => {
                 problems.extend(apply_to_partitions(shard, &Applied::Altered(now)).await);

@@ -18,7 +18,7 @@ impl Evidence<'_> {
                     self.partition(life, *place).add_corruption(event, fault);
                 }
                 Kind::ReplicaStruck { place } => {
-                    self.partition(life, *place).add_replica_corruption(event)
+                    self.partition(life, *place).add_replica_corruption(event);
                 }
                 Kind::Struck { target: Target::Catalog, fault } => {
                     // The catalog's last entries may be lost, so a deleted log may reappear without its records.
