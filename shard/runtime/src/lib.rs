@@ -4,7 +4,7 @@
 //! entry points are free functions ([`spawn()`], [`time::sleep`], [`file::DirectFile::open`], [`net::Listener::bind`]
 //! …) that look up the context of the current thread. Every public type is concrete and wraps a private backend. Other
 //! crates can therefore run on the simulation backend without a type parameter or a `cfg`. The production backend is
-//! glommio, in `glommio_body`. Only that directory and [`probe`] refer to glommio or `io_uring`.
+//! glommio, in `glommio_backend`. Only that directory and [`probe`] refer to glommio or `io_uring`.
 //!
 //! # The traps of glommio 0.9 and where each is handled
 //!

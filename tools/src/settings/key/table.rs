@@ -4,9 +4,8 @@ use pyralog_log::limits::TIER_CACHE_BYTES_MIN;
 use pyralog_seq::scarab;
 use pyralog_wire::limits as wire;
 
-use super::{
-    CREDIT_REQUESTS_MAX, DAY_NS, FRAME_BYTES, Key, Kind, OUTBOX_BYTES_MIN, PARTITIONS_MAX,
-};
+use super::{CREDIT_REQUESTS_MAX, DAY_NS, FRAME_BYTES, OUTBOX_BYTES_MIN, PARTITIONS_MAX};
+use super::{Key, Kind};
 
 pub(crate) const KEYS: &[Key] = &[
     Key {
