@@ -5,7 +5,7 @@
 //! them.
 //!
 //! Without a limit, each partition would reserve all that it could. Partitions therefore share a budget through
-//! [`BudgetReservation::try_share`]: each may hold at most [`SHARE`] times the remaining free bytes. A single partition gets 8/9 of
+//! [`BudgetReservation::try_share`]: each may hold at most `SHARE` times the remaining free bytes. A single partition gets 8/9 of
 //! the budget, and two get 8/17 each. Some always remains for the next partition, with no need to count partitions
 //! (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
 

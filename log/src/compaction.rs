@@ -1,7 +1,7 @@
 //! Log compaction, which keeps only the newest record for each key.
 //!
-//! This module does no I/O. [`plan`] selects the segments for a run, [`map`] stores the newest offset of each key in
-//! the dirty part, and [`filter`] decides which records of a batch to keep. `partition_file::compaction` reads, writes
+//! This module does no I/O. `plan` selects the segments for a run, `map` stores the newest offset of each key in
+//! the dirty part, and `filter` decides which records of a batch to keep. `partition_file::compaction` reads, writes
 //! and swaps the segments.
 //!
 //! A run processes the closed segments, starting with the first. The part that no run has processed yet is *dirty*.

@@ -255,7 +255,7 @@ pub(crate) struct PartitionStateMachine {
     /// The size in bytes of the batches in the last write group.
     recent_group_bytes: u64,
     clean: bool,
-    /// The pending appends, indexed by the codes of [`Acks`] and [`Durability`].
+    /// The pending appends, indexed by the codes of `Acks` and [`Durability`].
     waiting: [[VecDeque<WaitingAppend>; 3]; 3],
     repeats: Vec<DependentAppend>,
     answers: Vec<AppendOutcome>,

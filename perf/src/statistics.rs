@@ -8,7 +8,7 @@
 //! | statistic | method |
 //! |---|---|
 //! | ratio | median of the pairs' ratios |
-//! | interval | 95 % percentile interval of the medians of [`RESAMPLES`] seeded bootstrap samples of the pairs |
+//! | interval | 95 % percentile interval of the medians of `RESAMPLES` seeded bootstrap samples of the pairs |
 //! | p | exact two-sided Wilcoxon signed-rank test of the logarithms (Wilcoxon 1945), with mean ranks for ties |
 //!
 //! A few pairs give only weak evidence: five pairs that all agree have p = 1/16. [`Paired::paired_conclusion`] requires

@@ -1,6 +1,6 @@
 //! JSON records read where they lie: only the fields that a query needs, straight into Arrow columns.
 //!
-//! [`Cursor`] walks over the text of one record. [`Kind`] is what the values of a field have been so far, [`Column`] collects
+//! [`Cursor`] walks over the text of one record. [`Kind`] is what the values of a field have been so far, `Column` collects
 //! them, and [`Reader`] fills the columns of a query from records, one after the other.
 //!
 //! What a field of a record is, does not depend on the other fields of the query: it is the value at its first occurrence, if the

@@ -3,7 +3,7 @@
 //!
 //! When a partition needs a new leader, the coordinator asks its replicas to seal the current epoch, so that they
 //! accept nothing more from the old leader. Each replica reports how far its log extends. The next epoch starts when
-//! the responses prove that one replica has every record that may be committed; see [`has_committed_records`]. All partitions that
+//! the responses prove that one replica has every record that may be committed; see `has_committed_records`. All partitions that
 //! need a leader are batched, with one request per node and one Raft command.
 //!
 //! [`Failover::plan`] compares the actual state with the desired state from scratch on every call, so a lost event can

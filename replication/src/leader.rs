@@ -89,7 +89,7 @@ pub trait Follower: 'static {
     ) -> LocalBoxFuture<'static, Result<Position, FollowError>>;
 
     /// Sends batches and the commit point to the replica. Resolves when all records that it has accepted have reached
-    /// `level`, or after [a short timeout](crate::follower::ANSWER_WITHIN).
+    /// `level`, or after a short timeout.
     fn take(
         &self,
         epoch: Epoch,

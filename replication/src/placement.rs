@@ -44,7 +44,7 @@ pub(crate) fn admit(
     copysets.insert(GroupId::new(next), nodes);
 }
 
-/// See [`Members::find_place`].
+/// See `Members::choose_placement`.
 pub(crate) fn find(
     members: &Members,
     log: Option<LogId>,

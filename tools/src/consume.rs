@@ -179,7 +179,7 @@ fn open(
             None,
         ));
     }
-    let remedy = "add --split to share the partitions with them, or use another group";
+    let remedy = "use another group, or add --split if they use --split too";
     crate::group::require_no_members(client, group, remedy)?;
     let mut member = client.join_group(group, &args.log).map_err(|error| explain(&error))?;
     if member.positions().is_empty() {

@@ -146,7 +146,7 @@ struct RequiredCapacity {
 /// The server side of a connection. It stays on the core that accepted the connection.
 ///
 /// Invariant: `outbox_bytes + reserved_bytes <= config.outbox_bytes_max`, provided that the caller reserves room before
-/// it fetches. The credit invariant of [`RequestsInFlight`] also holds.
+/// it fetches. The credit invariant of `RequestsInFlight` also holds.
 #[derive(Debug)]
 pub struct ServerConnection {
     config: ServerConfig,

@@ -11,7 +11,7 @@ use crate::manifest::Manifest;
 use crate::partition::{AppendError, ClosedSegment, PartitionPhase, Role, TruncateError};
 use crate::reserve;
 #[cfg(doc)]
-use crate::retention::Life;
+use crate::retention::SegmentLifecycle;
 use crate::segment::{advisory_names, segment_name};
 use crate::segment_file::{self, SegmentFile, lacks_space};
 
@@ -69,7 +69,7 @@ impl Partition {
         self.until_proven(offset).await
     }
 
-    /// Closes the active segment if its first record is older than [`Life::roll_age`], so that retention and compaction
+    /// Closes the active segment if its first record is older than [`SegmentLifecycle::roll_age`], so that retention and compaction
     /// can process it. Resolves when the roll has completed or been abandoned. An empty segment is never closed.
     pub async fn roll_if_older(&self, now: Timestamp) {
         let shell = &self.shell;
@@ -97,7 +97,7 @@ impl Partition {
         self.proven_until().map_or(until, |proven| until.min(proven))
     }
 
-    /// Returns the low watermark that [`Life::retention`] requires, if this replica accepts appends and has records to
+    /// Returns the low watermark that [`SegmentLifecycle::retention`] requires, if this replica accepts appends and has records to
     /// delete.
     #[must_use]
     pub fn overdue(&self, now: Timestamp) -> Option<Offset> {
@@ -108,7 +108,7 @@ impl Partition {
         cut.flatten().filter(|cut| *cut > machine.watermarks().low)
     }
 
-    /// Deletes the oldest segments while [`Life::retention`] is exceeded, and any segments that truncation left without
+    /// Deletes the oldest segments while [`SegmentLifecycle::retention`] is exceeded, and any segments that truncation left without
     /// records. Returns the number of deleted records. Does nothing for an in-memory log, which has a memory budget and
     /// a time to live instead. In a replicated partition, the leader drives retention, and first tells the other
     /// replicas to delete the [`Self::overdue`] records. The future may be dropped at any time.

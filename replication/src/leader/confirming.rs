@@ -22,7 +22,7 @@ pub(super) struct ConfirmationRounds {
 }
 
 impl Leader {
-    /// See [`Leading::confirm`](super::Leading::confirm).
+    /// See the leader's `confirm`.
     pub(super) async fn confirm(&self) -> bool {
         let ConfirmationRounds { turns, begun, last } = &self.rounds;
         let before = begun.get();

@@ -26,7 +26,7 @@ const MESSAGE_BYTES_MAX: usize = GATHER_LARGE_BYTES;
 const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 /// Idle time after which the commit point is sent in a separate message. No client waits for that message.
 const COMMIT_AFTER: Duration = Duration::from_millis(50);
-/// The backoff between failed calls. [`call_again`](super::Leading::call_again) ends a backoff early.
+/// The backoff between failed calls. `call_again` ends a backoff early.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(1), max: Duration::from_secs(5) };
 /// Number of consecutive failures that are tolerated before a warning is logged. A restart or an election causes one or
 /// two.

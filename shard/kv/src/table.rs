@@ -1,6 +1,6 @@
 //! The in-memory table of a partition's keys, which commands read and modify.
 //!
-//! A change takes effect immediately and is recorded in the [journal](journal). Each change has a version. A reply that
+//! A change takes effect immediately and is recorded in the [journal]. Each change has a version. A reply that
 //! depends on a change is delayed until the log contains that change. [`Table::take_seen`] returns the version to wait
 //! for.
 //!

@@ -116,7 +116,7 @@ pub(crate) fn exceed<T>(text: impl std::fmt::Display) -> Result<T, CommandError>
     Err(CommandError::exceeded(text))
 }
 
-/// Checks the length of an argument that is used as a [glob pattern](matches).
+/// Checks the length of an argument that is used as a [glob pattern](fn@matches).
 pub(crate) fn pattern(word: &[u8]) -> Result<&[u8], CommandError> {
     if word.len() > PATTERN_BYTES_MAX {
         return exceed(format_args!("a pattern must not exceed {PATTERN_BYTES_MAX} bytes"));

@@ -1,7 +1,7 @@
 //! The server: the partitions and connections that each core owns, startup, routing between cores, and shutdown.
 //!
 //! [`Server`] is the entry point for the binary and for tests: a [`Node`] with its own runtime. Every core has one
-//! [`Shard`](crate::shard) and shares nothing. Each connection, partition and counter belongs to one core, and cores
+//! `Shard` and shares nothing. Each connection, partition and counter belongs to one core, and cores
 //! send each other owned messages (`shard::message`).
 //!
 //! An append of a frame of `n` bytes on the core that owns the partition has these costs:

@@ -1,6 +1,6 @@
 //! The partitions of key-value spaces that this core leads. This module executes the decisions of an [`Owner`].
 //!
-//! Commands are executed synchronously when their request arrives. A reply is held back until the [keeper](keeper) has
+//! Commands are executed synchronously when their request arrives. A reply is held back until the table task has
 //! appended the changes that the reply depends on. If the append fails, or another node becomes the leader, the
 //! in-memory table is dropped and reloaded from the log. The table is therefore never ahead of the log for long.
 

@@ -5,7 +5,7 @@
 //! and one that it must reject for each kind of violation. `evidence` holds the analysis that all oracles share, and
 //! explains why they report no false positives. `ids` and `counters` hold the shared analysis of ids and counters.
 //!
-//! To add a property, write a file with a function from the evidence to violations, and list the function in [`ALL`].
+//! To add a property, write a file with a function from the evidence to violations, and list the function in `ALL`.
 
 use std::fmt;
 

@@ -3,7 +3,7 @@
 //! The clients connect to the nodes' real listeners. Kafka messages are encoded by the crate `kafka-protocol`, not by
 //! Pyralog's own codec. Each client reacts to errors as the Java client or librdkafka does, because an error code is
 //! correct only if real clients handle it properly. The clients record their observations in a
-//! [`ProtocolHistory`], which the [`oracle`]s check after the run.
+//! `ProtocolHistory`, which the `oracle`s check after the run.
 
 mod accounts;
 mod history;

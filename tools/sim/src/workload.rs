@@ -2,7 +2,7 @@
 //! delete logs; and request ids and counter numbers.
 //!
 //! The client records every request and response in the history, so a workload only decides what to do next. To add a
-//! workload, write an `async fn` that runs until [`Shared::is_finishing`], and start it in [`client`].
+//! workload, write an `async fn` that runs until [`Shared::is_finishing`], and start it in `client`.
 
 mod checker;
 mod churn;

@@ -306,8 +306,8 @@ fn mistakes_are_answered_with_what_to_do() {
         (get(&served, "/logs/a/records?form=latest"), 400, "expected from, wait"),
         (get(&served, "/logs/a/records?from=begin"), 400, "expected last:N"),
         (get(&served, "/logs/a/records?wait=10"), 400, "such as 10s"),
-        (get(&served, "/logs/a/records?partition=7"), 404, "no 7"),
-        (post(&served, "/logs/a/records?partition=7", b"{}"), 404, "no 7"),
+        (get(&served, "/logs/a/records?partition=7"), 404, "partition 7 does not exist"),
+        (post(&served, "/logs/a/records?partition=7", b"{}"), 404, "partition 7 does not exist"),
         (post(&served, "/logs/a/records?key=a..b", b"{}"), 400, "joined by dots"),
         (post(&served, "/logs/a/records", b"{}\n\xff\n"), 400, "line 2: not UTF-8; nothing"),
         // This is the content type that `curl --data-binary` sends by default.

@@ -52,7 +52,11 @@ fn keys_are_written_read_watched_and_counted() {
         ],
         [3, 0, 1, 1]
     );
-    assert!(kv(&served, "create other --database 3").failed(2).contains("cache has this database"));
+    assert!(
+        kv(&served, "create other --database 3")
+            .failed(2)
+            .contains("cache already has this database")
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The client's interface to its environment: tasks, time, connections and random numbers.
 //!
-//! Applications use [`Tokio`]. The simulation (`tools/sim`) supplies its own host, so it tests the same client code
+//! Applications use `Tokio`. The simulation (`tools/sim`) supplies its own host, so it tests the same client code
 //! that ships. No other code in this crate spawns a task, reads a clock, opens a socket or draws entropy. Only trust
 //! files and the blocking client depend on Tokio directly.
 //!

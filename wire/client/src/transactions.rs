@@ -127,7 +127,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails with [`ErrorCode::Busy`] if an open transaction prevents a snapshot until the request timeout, with
-    /// [`ErrorCode::UnknownLog`] if a log does not exist, or with a connection, timeout or server error.
+    /// [`ClientError::UnknownLog`] if a log does not exist, or with a connection, timeout or server error.
     pub async fn snapshot_offsets(&self, logs: &[&str]) -> Result<Vec<LogSnapshot>, ClientError> {
         for name in logs {
             self.route(name).await?;

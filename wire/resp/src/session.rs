@@ -1,6 +1,6 @@
 //! The state of one Redis connection: its selected key-value space, its transaction and its subscriptions.
 //!
-//! Commands that arrive together are [batched by partition](round), so a pipeline costs one request per partition. A
+//! Commands that arrive together are batched by partition, so a pipeline costs one request per partition. A
 //! command that concerns the connection itself runs only after the preceding commands have finished.
 
 mod cluster;

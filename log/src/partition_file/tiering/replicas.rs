@@ -225,7 +225,7 @@ impl PartitionShell {
         }
     }
 
-    /// Returns whether the state machine lists this segment, like [`Self::has`]. Uses binary search because it is
+    /// Returns whether the state machine lists this segment. Uses binary search because it is
     /// called for many segments.
     fn is_known(&self, closed: &ClosedSegment) -> bool {
         let machine = self.machine.borrow();

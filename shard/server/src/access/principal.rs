@@ -24,7 +24,7 @@ pub(crate) struct Principal {
     /// The state of a SCRAM exchange between its first and second step, and the password verifier that the exchange
     /// uses.
     pub(super) exchange: RefCell<Option<Box<(ServerExchange, Verifier)>>>,
-    /// Whether the connection [throttles itself](super::quota::pace), so that the `Service` only counts bytes.
+    /// Whether the connection throttles itself, so that the `Service` only counts bytes.
     pub(super) is_paced: Cell<bool>,
     proof: RefCell<Option<Credential>>,
     /// The cached rights, with the catalog version at which they were looked up.

@@ -1,4 +1,4 @@
-//! The task that receives a connection's requests and passes them to the [service](crate::service).
+//! The task that receives a connection's requests and passes them to the [service].
 //!
 //! An append is copied directly from the receive buffer into the partition's write group buffer. If the write group
 //! buffer is full, the reader briefly stops reading its socket, which applies backpressure to the client.

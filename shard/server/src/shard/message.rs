@@ -1,7 +1,7 @@
 //! The messages between cores: a closed set of owned values that travel over the lanes of the runtime's mesh.
 //!
 //! A request that arrives on the wrong core travels as [`Message::Forward`], and its result returns as
-//! [`Message::ForwardedReply`]. Every other call consists of a [`ShardRequest`] from one core to another and a
+//! [`Message::Replied`]. Every other call consists of a [`ShardRequest`] from one core to another and a
 //! [`ShardResponse`] with the same call number. A lane preserves order, so the forwarded appends of a connection arrive
 //! in the order in which they were sent.
 
@@ -225,7 +225,7 @@ pub(crate) enum ShardResponse {
     /// The response to `ShardRequest::Lead`: the leader lease, and all counter names if the requesting core has not
     /// loaded them for this term.
     Lead(Result<(LeaderLease, Vec<String>), ErrorReply>),
-    /// The response to [`ShardRequest::CounterReservation`].
+    /// The response to a request for a counter reservation.
     Reserved(Option<CounterReservation>),
     /// The response to [`ShardRequest::ChangeCounters`].
     Agreed(Result<(), ErrorReply>),

@@ -85,7 +85,7 @@ fn a_memory_only_node_says_what_a_log_really_is() {
     let changes = LogChanges { memory_bytes_max: Some(1 << 30), ..LogChanges::default() };
     let error = peer.ask(AlterLog { name: "b".into(), changes }, &[]).unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::InvalidConfig));
-    assert!(error.message.contains("of the node's 402653184 are left"), "{error}");
+    assert!(error.message.contains("of the node's 402653184 bytes are left"), "{error}");
     let changes = LogChanges { ttl_ms: Some(5000), ..LogChanges::default() };
     let Ok(Response::AlterLog(altered)) = peer.ask(AlterLog { name: "b".into(), changes }, &[])
     else {

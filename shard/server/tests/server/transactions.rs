@@ -246,7 +246,8 @@ fn a_snapshot_waits_only_for_an_open_transaction_that_hides_a_committed_one() {
     assert!(error.is_retryable(), "{error}");
     long.abort().unwrap();
     assert_eq!(ends(&client).unwrap(), [4, 6]);
-    assert_eq!(client.snapshot_offsets(&["c"]).unwrap_err().code(), Some(ErrorCode::UnknownLog));
+    let unknown = client.snapshot_offsets(&["c"]).unwrap_err();
+    assert!(matches!(unknown, pyralog_client::ClientError::UnknownLog { .. }), "{unknown}");
 }
 
 #[test]

@@ -18,7 +18,7 @@
 //! A record is *known to exist* if it was reported before the read began and no recovery since then can have truncated
 //! it. Such a record counts as removed if a read skips its offset. The first and third checks are exact, except that
 //! they accept a record with an unknown outcome as the newer record. The second check applies only to full reads that
-//! took less time than it takes [to close a segment](QUICK), because records appended during such a read cannot have
+//! took less time than it takes to close a segment, because records appended during such a read cannot have
 //! been compacted yet. Ages are measured from a record's first send, with a 1% margin for fast clocks. They are not
 //! checked after the wall clock has jumped.
 

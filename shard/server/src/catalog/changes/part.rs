@@ -21,7 +21,7 @@ pub(crate) enum ChangePart {
     Placed {
         /// The command that creates the log.
         creation: Command,
-        /// The placement, encoded by [`pyralog_replication::members::Place::encode`].
+        /// The placement, encoded by `LogPlacement::encode`.
         place: Vec<u8>,
     },
     /// A change to the members or to the placement of partitions. See `pyralog_replication::members`.
