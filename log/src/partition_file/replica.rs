@@ -277,7 +277,7 @@ impl Partition {
     /// Atomically appends sealed batches from the leader of `epoch`, and returns the end offset of the log. The batches
     /// may have commit marks between them, and are copied before this returns. Batches that are already in the log are
     /// not an error. They are written with durability `level`, or the log's durability if that is higher. Use
-    /// `follower::reach` of `pyralog-replication` to wait for that level.
+    /// `follower::wait_for_durability` of `pyralog-replication` to wait for that level.
     ///
     /// # Errors
     /// Fails if the batches come from another leader, do not start at the end of the log, or would currently be
