@@ -27,6 +27,7 @@
 //! buffer, and records are views into that buffer.
 #![forbid(unsafe_code)]
 
+pub mod backoff;
 pub mod blocking;
 pub mod cursor;
 pub mod directory;
@@ -114,7 +115,6 @@ pub use transactions::{LogSnapshot, TransactionConfig, TransactionalProducer};
 pub use tree::{TreeNodes, TreeState};
 pub use verifying::Unverified;
 
-pub use pyralog_formats::backoff;
 pub use pyralog_formats::batch::{BatchHeader, Codec, Headers, RecordView, Rows};
 pub use pyralog_formats::durability::{Acks, Durability};
 pub use pyralog_formats::ids::{LogId, Offset, PartitionId, Timestamp};
