@@ -123,7 +123,7 @@ fn machine_paths(file: &File) -> Vec<String> {
         .filter(|(_, line)| {
             places.iter().any(|place| {
                 line.match_indices(place.as_str()).any(|(at, _)| {
-                    // `docs/work/` and `https://x/home/` are not absolute paths.
+                    // A relative path or a URL can contain the same directory name.
                     let before = line[..at].chars().next_back();
                     before
                         .is_none_or(|c| !c.is_alphanumeric() && !matches!(c, '.' | '/' | '~' | '}'))

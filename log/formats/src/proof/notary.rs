@@ -7,7 +7,7 @@
 //! A receipt proves a statement by the key holder: a record with this commitment was in this log when the checkpoint
 //! was signed. A receipt may also include an earlier checkpoint that ends before the record. It then also proves that
 //! the record was not yet in the log at that earlier time, by the same signer's clock. A receipt does not prove that
-//! the signer's clock was correct, who created the file, or that nobody had the file earlier.
+//! the signer's clock was correct, who created the file, or that the file did not exist earlier.
 
 use std::fmt;
 use std::io::{self, Read};

@@ -133,7 +133,7 @@ pub(crate) enum ShardRequest {
         /// that term.
         known: u64,
     },
-    /// Asks shard 0 for the committed reservation of the named counter.
+    /// Requests the committed reservation of the named counter from shard 0.
     Reserved(String),
     /// Asks shard 0 to commit a counter change through Raft.
     ChangeCounters(CounterChange),
@@ -154,7 +154,7 @@ pub(crate) enum ShardRequest {
     Snapshot,
     /// Requests one page of the core's counters. If more counters follow, the page has one entry more than the limit.
     Counters(ListCounters),
-    /// Tells the core to stop accepting connections and reading requests. It still executes forwarded requests.
+    /// Makes the core stop accepting connections and reading requests. It still executes forwarded requests.
     Quiesce,
     /// Tells the core to sync all partitions and complete all requests. No more requests will be forwarded to it.
     Drain,
