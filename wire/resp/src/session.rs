@@ -108,8 +108,6 @@ pub struct RedisConnection {
     /// The blocking command in progress, if any. Dropping it cancels the wait.
     blocked: Option<LocalBoxFuture<'static, Replies>>,
     is_over: bool,
-    /// On the port of a core: the partitions that the core led when the client last had reason to load the slot map.
-    led: Option<(pyralog_formats::ids::LogId, Vec<u32>)>,
 }
 
 /// Sends commands to a partition for execution, and retries for up to `PATIENCE` while the error is `Busy`.
@@ -172,7 +170,6 @@ impl RedisConnection {
             subscriber,
             blocked,
             is_over: false,
-            led: None,
         }
     }
 
@@ -276,9 +273,6 @@ impl RedisConnection {
             |permission, space: &SpaceInfo| rights.allow(permission, Scope::Log, &space.name);
         let space = self.core.space(&self.selected).filter(|it| allows(Permission::Read, it));
         self.space = space.map(|space| (Rc::clone(&space), allows(Permission::Write, &space)));
-        if self.led.is_none() {
-            self.led = self.led_partitions();
-        }
     }
 
     /// Handles a command on the general path. Returns `false` if pending replies must be sent before it can run.
@@ -428,7 +422,7 @@ impl RedisConnection {
             {
                 let all = || (0..partitions).collect();
                 let covered =
-                    if found.name == "dbsize" { self.covered_partitions()? } else { all() };
+                    if found.name == "dbsize" { self.covered_partitions() } else { all() };
                 let parts = covered
                     .into_iter()
                     .map(|partition| (self.partition_request(partition), Rc::new(bytes.to_vec())))

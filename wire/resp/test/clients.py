@@ -96,7 +96,7 @@ def failover(program: str) -> None:
             ranges = [entry[2:] for entry in plain.execute_command("cluster", "slots")]
             leaders = [int(replicas[0][2][:16], 16) for replicas in ranges]
             has_all = all({node[1] for node in replicas} == set(nodes) for replicas in ranges)
-            return has_all and leaders == [partition["leader"] for partition in partitions]
+            return has_all and leaders == [partitions[0]["leader"]] * 3
 
         eventually(has_real_leaders)
         ids = {command_line(served, "redis-cli", "cluster", "myid").strip() for served, _ in nodes.values()}
@@ -105,6 +105,8 @@ def failover(program: str) -> None:
         assert len(client.get_nodes()) == 3 and client.cluster_shards()
         keys = {f"key:{key}": str(key) for key in range(30)}
         eventually(lambda: all(client.set(key, value) for key, value in keys.items()))
+        assert client.dbsize(target_nodes=client.PRIMARIES) == plain.dbsize() == len(keys)
+        assert sorted(client.scan_iter()) == sorted(keys)
         nodes.pop(first.port)[1].kill()
         eventually(lambda: [client.get(key) for key in keys] == list(keys.values()))
         for served, _ in nodes.values():
@@ -124,7 +126,8 @@ def moved_slots(program: str) -> None:
         before = plain.execute_command("cluster", "slots")[0][2]
         first.run("partition", "transfer", "s", "0")
         eventually(lambda: plain.execute_command("cluster", "slots")[0][2] != before)
-        eventually(lambda: client.dbsize(target_nodes=client.PRIMARIES) == 1)
+        client.disconnect_connection_pools()  # The client keeps its outdated slot map.
+        assert client.dbsize(target_nodes=client.PRIMARIES) == 1
 
 
 def accounts(served: Served) -> None:

@@ -20,7 +20,8 @@ pub struct Topology {
     pub nodes: Vec<RedisNode>,
     /// The index of the node that the client is connected to.
     pub myself: usize,
-    /// The indexes in `nodes` of each partition's replicas. The first replica is alive and receives the commands.
+    /// For each partition, the indexes in `nodes` of its master, which is alive, and of the master's replicas. Two lists
+    /// are either equal or disjoint, and a failover changes only their order.
     pub partitions: Vec<Vec<usize>>,
 }
 
@@ -59,12 +60,9 @@ impl Topology {
         self.ranges().filter(move |(_, nodes)| nodes[0] == node)
     }
 
-    /// Returns the master to report for a node, or `None` if the node is itself reported as a master. Redis gives each
-    /// node one role, whereas a Pyralog node may lead one partition and follow another. Only a node that leads no
-    /// partition is therefore reported as a replica.
+    /// Returns the master of a node, or `None` if the node is itself a master.
     fn master_of(&self, node: usize) -> Option<usize> {
-        let followed = self.partitions.iter().find(|nodes| nodes.contains(&node));
-        followed.filter(|_| self.led_by(node).next().is_none()).map(|nodes| nodes[0])
+        self.partitions.iter().find(|nodes| nodes[1..].contains(&node)).map(|nodes| nodes[0])
     }
 
     fn masters(&self) -> impl Iterator<Item = usize> {
@@ -117,22 +115,17 @@ impl Topology {
         out.verbatim(&text);
     }
 
-    /// Writes one shard per master: its slots, and the nodes that replicate all of these slots.
+    /// Writes one shard per master: its slots and its replicas.
     fn write_shards(&self, out: &mut ReplyWriter) {
         out.list(self.masters().count());
         for master in self.masters() {
             let led: Vec<_> = self.led_by(master).collect();
-            let is_replica = |node: &usize| {
-                let follows =
-                    !led.is_empty() && led.iter().all(|(_, nodes)| nodes[1..].contains(node));
-                follows || self.master_of(*node) == Some(master)
-            };
-            let replicas: Vec<_> = (0..self.nodes.len()).filter(is_replica).collect();
+            let replicas = led.first().map_or(&[][..], |(_, nodes)| &nodes[1..]);
             out.map(2);
             out.field("slots").list(2 * led.len());
             led.iter().flat_map(|(slots, _)| *slots).for_each(|slot| out.integer(slot));
             out.field("nodes").list(1 + replicas.len());
-            for at in [master].into_iter().chain(replicas) {
+            for &at in [master].iter().chain(replicas) {
                 let node = &self.nodes[at];
                 out.map(7);
                 out.field("id").bulk(node.id());
@@ -172,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_a_master_if_it_leads_and_a_failed_one_serves_no_slots() {
+    fn a_shard_has_one_master_and_a_failed_node_serves_no_slots() {
         let node = |server| RedisNode {
             server,
             core: 0,
@@ -181,8 +174,7 @@ mod tests {
             is_alive: server != 3,
         };
         let nodes: Vec<_> = (1..=3).map(node).collect();
-        let topology =
-            Topology { nodes, myself: 1, partitions: vec![vec![0, 1, 2], vec![1, 2, 0]] };
+        let topology = Topology { nodes, myself: 1, partitions: vec![vec![1, 2, 0]; 2] };
         let written = |write: fn(&Topology, &mut ReplyWriter)| {
             let mut out = ReplyWriter::default();
             write(&topology, &mut out);
@@ -197,18 +189,20 @@ mod tests {
         };
         assert_eq!(
             written(Topology::write_slots),
-            ":0 :8191 h1 :1 n1 h2 :1 n2 :8192 :16383 h2 :1 n2 h1 :1 n1 "
+            ":0 :8191 h2 :1 n2 h1 :1 n1 :8192 :16383 h2 :1 n2 h1 :1 n1 "
         );
         assert_eq!(
             written(Topology::write_nodes),
-            "n1 h1:1@0 master - 0 0 1 connected 0-8191\nn2 h2:1@0 myself,master - 0 0 1 connected 8192-16383\n\
-             n3 h3:1@0 slave,fail n1 0 0 1 disconnected\n "
+            "n1 h1:1@0 slave n2 0 0 1 connected\nn2 h2:1@0 myself,master - 0 0 1 connected 0-8191 8192-16383\n\
+             n3 h3:1@0 slave,fail n2 0 0 1 disconnected\n "
         );
         let shards = written(Topology::write_shards);
         assert!(
-            shards.contains("slots :8192 :16383 nodes id n2 port :1 ip h2 endpoint h2 role master"),
+            shards.contains(
+                "slots :0 :8191 :8192 :16383 nodes id n2 port :1 ip h2 endpoint h2 role master"
+            ),
             "{shards}"
         );
-        assert_eq!(shards.matches("health fail").count(), 2);
+        assert_eq!(shards.matches("health fail").count(), 1);
     }
 }

@@ -1,10 +1,9 @@
 //! `DBSIZE`, `SCAN` and `KEYS`, which cover several partitions.
 //!
 //! A Redis Cluster client sends these commands to every master and combines the replies. If they arrive on the port of
-//! a specific core, they therefore cover only the hash slots of that core. If they arrive on the shared port, they
-//! cover the whole key-value space.
+//! a specific core, they therefore cover only the hash slots of that core, whether it is a master or a replica. If they
+//! arrive on the shared port, they cover the whole key-value space.
 
-use pyralog_formats::ids::LogId;
 use pyralog_kv::HASH_BITS;
 use pyralog_kv::commands::CommandResult;
 use pyralog_kv::commands::keys::Scan;
@@ -17,25 +16,13 @@ use super::RedisConnection;
 
 impl RedisConnection {
     /// Returns the partitions that the commands of this connection cover, in ascending order.
-    ///
-    /// Fails once after they have changed. There are no `MOVED` redirections, so the client would otherwise keep its old list of
-    /// masters, and miss a partition that has moved to a new one.
-    pub(super) fn covered_partitions(&mut self) -> Result<Vec<u32>, CommandError> {
-        let Some(led) = self.led_partitions() else { return Ok((0..self.partitions()).collect()) };
-        match self.led.replace(led.clone()) {
-            Some(before) if before.0 == led.0 && before != led => {
-                Err(CommandError::of("CLUSTERDOWN slots have moved: reload them and try again"))
-            }
-            _ => Ok(led.1),
+    pub(super) fn covered_partitions(&self) -> Vec<u32> {
+        let mut partitions: Vec<_> = (0..self.partitions()).collect();
+        if let Some((space, _)) = self.space.as_ref().filter(|_| self.core.is_on_core_port()) {
+            let topology = self.core.topology(space);
+            partitions.retain(|it| topology.partitions[*it as usize].contains(&topology.myself));
         }
-    }
-
-    /// Returns the selected space and the partitions of it that this core is the master of, or `None` on the shared port.
-    pub(super) fn led_partitions(&self) -> Option<(LogId, Vec<u32>)> {
-        let (space, _) = self.space.as_ref().filter(|_| self.core.is_on_core_port())?;
-        let topology = self.core.topology(space);
-        let is_led = |it: &u32| topology.partitions[*it as usize][0] == topology.myself;
-        Some((space.log, (0..space.partitions).filter(is_led).collect()))
+        partitions
     }
 
     pub(super) fn scan(&mut self, bytes: &[u8], words: Words<'_>) -> CommandResult {
@@ -44,13 +31,7 @@ impl RedisConnection {
         if partition >= self.partitions() {
             return Err(CommandError::of("ERR invalid cursor"));
         }
-        // A partition whose scan has started is finished here, even if it has moved since.
-        let next = if cursor == first_cursor(partition) {
-            self.covered_partitions()?.into_iter().find(|it| *it >= partition)
-        } else {
-            Some(partition)
-        };
-        match next {
+        match self.covered_partitions().into_iter().find(|it| *it >= partition) {
             Some(next) if next == partition => {
                 self.round.push_command(self.partition_request(partition), bytes);
             }
@@ -66,7 +47,7 @@ impl RedisConnection {
     /// Executes `KEYS` as a scan in steps, so that it does not block a core.
     pub(super) async fn keys(&mut self, pattern: &[u8]) -> CommandResult {
         let (mut found, mut count, step) = (ReplyWriter::default(), 0, STEP_KEYS_MAX.to_string());
-        for partition in self.covered_partitions()? {
+        for partition in self.covered_partitions() {
             let mut cursor = first_cursor(partition);
             loop {
                 let at = cursor.to_string();

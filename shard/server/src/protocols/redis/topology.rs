@@ -1,4 +1,10 @@
 //! Describes the cluster's members, and the leaders and replicas of a key-value space, for Redis Cluster clients.
+//!
+//! These clients send `DBSIZE`, `KEYS` and `SCAN` to every master and combine the replies, and their slot map may be
+//! outdated. The result is correct only if a node's reply does not depend on the current leaders. As in Redis Cluster,
+//! the nodes therefore form *shards* with fixed hash slots: shard i consists of core i of every server, and has the
+//! partitions that this core owns. If the cores share a port, there is one shard. The master of a shard is on the server
+//! that leads the shard's first partition.
 
 use std::net::SocketAddr;
 
@@ -13,22 +19,21 @@ use crate::shard::Shard;
 /// Returns the topology for a client that has connected to `reached`.
 pub(super) fn of(shard: &Shard, space: &SpaceInfo, reached: SocketAddr) -> Topology {
     let (nodes, me) = (nodes(shard, reached), shard.identity.node_id);
-    let node_for = |server: u64, key: PartitionKey| {
-        let first = nodes.iter().position(|node| node.server == server)?;
-        let cores = nodes[first..].iter().take_while(|node| node.server == server).count();
-        Some(first + ownership::owner(key.log, key.partition, cores))
-    };
+    let servers = nodes.chunk_by(|one, next| one.server == next.server);
+    let shards = servers.map(<[_]>::len).min().expect("this node is listed");
+    let mut members = vec![Vec::new(); shards];
     let partition = |number: u32| {
         let key = PartitionKey { log: space.log, partition: number.into() };
-        let mut replicas: Vec<_> =
-            servers(shard, key).into_iter().filter_map(|it| node_for(it, key)).collect();
-        // List a live node first. If the leader is down, that node accepts the client's commands and forwards them.
-        if let Some(live) = replicas.iter().position(|at| nodes[*at].is_alive) {
-            replicas[..=live].rotate_right(1);
-        } else {
-            replicas.insert(0, node_for(me, key).expect("this node is listed"));
+        let core = ownership::owner(key.log, key.partition, shards);
+        if members[core].is_empty() {
+            let replicas = replicas(shard, key);
+            let rank = |node: &RedisNode| replicas.iter().position(|it| *it == node.server);
+            members[core].extend((0..nodes.len()).filter(|at| nodes[*at].core == core));
+            // If the leader is down, a live node accepts the client's commands and forwards them.
+            members[core]
+                .sort_by_key(|at| (!nodes[*at].is_alive, rank(&nodes[*at]).unwrap_or(usize::MAX)));
         }
-        replicas
+        members[core].clone()
     };
     let partitions = (0..space.partitions).map(partition).collect();
     let own = |port: Option<u16>| {
@@ -73,7 +78,7 @@ fn nodes(shard: &Shard, reached: SocketAddr) -> Vec<RedisNode> {
 
 /// Returns the servers that have a replica of a partition, with the partition's leader first. The list is empty outside
 /// a cluster.
-fn servers(shard: &Shard, key: PartitionKey) -> Vec<u64> {
+fn replicas(shard: &Shard, key: PartitionKey) -> Vec<u64> {
     let Some(directory) = &shard.directory else { return Vec::new() };
     let members = directory.members();
     let mut replicas = match members.partition(key) {
