@@ -60,6 +60,7 @@ use machine::Copyset;
 pub(crate) use objects::key_of;
 pub(crate) use requests::answer;
 use rollback::DiskClocks;
+pub(crate) use rollback::OUTDATED;
 pub(crate) use view::HealthView;
 
 /// The Raft groups of a node. Owned by core 0.
@@ -166,7 +167,7 @@ impl Cluster {
             witnesses: RefCell::default(),
             must_stop: Cell::new(false),
         });
-        if cluster.is_outdated() { Err(rollback::OUTDATED.to_owned()) } else { Ok(cluster) }
+        if cluster.is_outdated() { Err(OUTDATED.to_owned()) } else { Ok(cluster) }
     }
 
     /// Returns the leader of the global Raft group, if one is known and can accept changes.

@@ -11,6 +11,7 @@ pub(crate) mod stop;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ use crate::shard::{NodeSettings, Phase, Shard};
 const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
 /// The description of a node that has started serving.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct StartedNode {
     /// The bound addresses of the shards. The admin listener is not part of the node.
     pub addresses: Addresses,
@@ -55,6 +56,8 @@ pub struct StartedNode {
     pub key: PublicKey,
     /// Whether the node has user accounts.
     pub has_accounts: bool,
+    /// Set before the node stops because the other members have found its data directory to be an old copy.
+    pub is_outdated: Arc<AtomicBool>,
 }
 
 type Outcome = Result<StartedNode, StartError>;
@@ -408,6 +411,7 @@ async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Send
         Err(error) => (Err(error), None),
     };
     let failed = outcome.is_err();
+    let is_outdated = outcome.as_ref().map(|it| Arc::clone(&it.is_outdated)).unwrap_or_default();
     // An error means that the caller is no longer waiting for startup. It will stop the runtime.
     reporter.send(outcome).ok();
     if failed {
@@ -420,6 +424,7 @@ async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Send
         }
     };
     if let Either::Right(_) = select(pin!(core.stopping()), pin!(removed)).await {
+        is_outdated.store(shard.cluster().is_some_and(|it| it.is_outdated()), Ordering::Relaxed);
         core.stopper().stop();
     }
     stop::stop_node(shard, changes).await;

@@ -31,6 +31,8 @@ const GRACE_SILENCES: u32 = 3;
 /// are not, they are probably slow for the same reason, and are about to report it too.
 const SLOWER_TIMES: u32 = 4;
 
+const UNCONFIRMED: &str = "the node is starting and has not reached the other members yet";
+
 /// The state that is carried from one health assessment to the next.
 #[derive(Debug, Default)]
 pub(super) struct Assessment {
@@ -119,7 +121,7 @@ impl Cluster {
 
     /// Returns whether the data directory is an old copy. Returns `false` if there is no other member to compare it
     /// with, as after `cluster recover`.
-    pub(super) fn is_outdated(&self) -> bool {
+    pub(crate) fn is_outdated(&self) -> bool {
         self.clocks.borrow().is_outdated(self.host.node) && !self.other_nodes().is_empty()
     }
 
@@ -265,6 +267,8 @@ impl Cluster {
                 "the node is cut off from the quorum: it cannot reach {}. Start them, or repair the network",
                 names.join(", ")
             ));
+        } else if !directory.view().is_confirmed {
+            problems.push(UNCONFIRMED.to_owned());
         } else if !was_led && self.leader().is_none() && !directory.is_standby() {
             problems.push("the node knows no leader of the cluster: there is no quorum".to_owned());
         }
@@ -321,7 +325,7 @@ impl Shard {
         if self.directory().view().is_confirmed {
             return Ok(());
         }
-        Err(busy("the node is starting and has not reached the other members yet"))
+        Err(busy(UNCONFIRMED))
     }
 
     /// Installs a new health view, by which this core routes requests from now on.

@@ -22,7 +22,7 @@ use pyralog_runtime::{IoError, IoErrorKind, file};
 pub(super) const FILE: &str = "clocks";
 
 /// The error of a node whose directory is outdated.
-pub(super) const OUTDATED: &str = "this data directory is an old copy: other members have seen a \
+pub(crate) const OUTDATED: &str = "this data directory is an old copy: other members have seen a \
     later state of this node, and it could lose acknowledged writes if it voted. Put the current \
     directory back, or run `pyralog cluster remove` for this node and join again with an empty one";
 

@@ -92,7 +92,7 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
         if shard.call_shard(to, ShardRequest::Serve(told.clone())).await.is_none() {
             return Err(StartError::Shard {
                 shard: to,
-                problem: "the follower does not respond".into(),
+                problem: "the shard does not respond".into(),
             });
         }
     }
@@ -102,7 +102,8 @@ pub(crate) async fn boot_node(shard: &Rc<Shard>) -> Result<(StartedNode, Task<()
     }
     deleted_logs::start(shard);
     let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
-    Ok((StartedNode { addresses, recovery, key: public, has_accounts }, changes))
+    let is_outdated = std::sync::Arc::default();
+    Ok((StartedNode { addresses, recovery, key: public, has_accounts, is_outdated }, changes))
 }
 
 /// The opened catalog and its command log.
@@ -167,7 +168,7 @@ async fn boot_all(shard: &Rc<Shard>, order: Boot) -> Result<Vec<Booted>, StartEr
             }
             match shard.call_shard_within(to, ShardRequest::Boot(order), BOOT_WAIT).await {
                 Some(ShardResponse::Booted(outcome)) => outcome,
-                _ => Err("the follower does not respond".into()),
+                _ => Err("the shard does not respond".into()),
             }
         }
     });

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pyralog_auth::tls::{Certificates, TlsError};
@@ -104,19 +105,35 @@ impl std::error::Error for StartError {
     }
 }
 
-/// The error for a core that panicked. Records that were acknowledged as `synced` are on disk.
+/// The reason why a server stopped without being asked to.
 #[derive(Debug)]
-pub struct StopError(JoinError);
+pub struct StopError(StopCause);
+
+#[derive(Debug)]
+enum StopCause {
+    /// A core panicked. Records that were acknowledged as `synced` are on disk.
+    Panic(JoinError),
+    /// The other members reported that the data directory is an old copy.
+    OutdatedDirectory,
+}
 
 impl fmt::Display for StopError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "the server stopped because of an internal error: {}", self.0)
+        match &self.0 {
+            StopCause::Panic(error) => {
+                write!(formatter, "the server stopped because of an internal error: {error}")
+            }
+            StopCause::OutdatedDirectory => formatter.write_str(crate::cluster::OUTDATED),
+        }
     }
 }
 
 impl std::error::Error for StopError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.0)
+        match &self.0 {
+            StopCause::Panic(error) => Some(error),
+            StopCause::OutdatedDirectory => None,
+        }
     }
 }
 
@@ -145,6 +162,7 @@ pub struct Server {
     service: Arc<ThreadService>,
     certificates: Certificates,
     had_accounts: bool,
+    is_outdated: Arc<AtomicBool>,
     /// Holds the lock of the data directory for as long as a core may write.
     _data: Option<DataDir>,
 }
@@ -209,11 +227,12 @@ impl Server {
             service: node.service(),
             certificates: node.certificates.clone(),
             had_accounts: false,
+            is_outdated: Arc::default(),
             _data: node.take_data(),
         };
         // From here on, an error drops the server, which stops and joins everything that is running.
-        let StartedNode { addresses, recovery, key, has_accounts } = node.started()?;
-        server.had_accounts = has_accounts;
+        let StartedNode { addresses, recovery, key, has_accounts, is_outdated } = node.started()?;
+        (server.had_accounts, server.is_outdated) = (has_accounts, is_outdated);
         (server.addresses, server.recovery) = (addresses, recovery);
         if let Some(http) = http {
             let http = HttpServer::start(
@@ -287,7 +306,7 @@ impl Server {
     /// Shuts the server down gracefully, and waits until it has stopped.
     ///
     /// # Errors
-    /// Returns [`StopError`] if a core panicked.
+    /// Returns [`StopError`] if a core panicked, or if the data directory turned out to be an old copy.
     pub fn shutdown(self) -> Result<(), StopError> {
         self.stopper.stop();
         self.join()
@@ -296,7 +315,7 @@ impl Server {
     /// Waits until a shutdown has been requested elsewhere and has completed.
     ///
     /// # Errors
-    /// Returns [`StopError`] if a core panicked.
+    /// Returns [`StopError`] if a core panicked, or if the data directory turned out to be an old copy.
     pub fn join(mut self) -> Result<(), StopError> {
         self.finish()
     }
@@ -306,7 +325,9 @@ impl Server {
         if let Some(http) = self.http.take() {
             http.stop();
         }
-        joined.map_err(StopError)
+        joined.map_err(|error| StopError(StopCause::Panic(error)))?;
+        let is_outdated = self.is_outdated.swap(false, Ordering::Relaxed);
+        if is_outdated { Err(StopError(StopCause::OutdatedDirectory)) } else { Ok(()) }
     }
 }
 

@@ -22,7 +22,8 @@ fn an_old_copy_of_a_data_directory_is_refused_and_the_current_one_is_not() {
     until(|| clock().filter(|clock| *clock > copied));
     current.shutdown().unwrap();
 
-    start(&copy).join().unwrap();
+    let stopped = start(&copy).join().unwrap_err();
+    assert!(stopped.to_string().contains("is an old copy"), "{stopped}");
     let refused = Server::start(config(&copy)).map(drop).unwrap_err();
     assert!(refused.to_string().contains("is an old copy"), "{refused}");
 
