@@ -222,7 +222,7 @@ impl LeaderHandle {
 
 /// Starts leading an epoch that the Raft group has committed, with the replicas on other nodes as followers. If the
 /// partition cannot lead, the state soon becomes [`Over`](EpochState::Over).
-#[must_use = "dropping the handle ends the epoch"]
+#[must_use = "dropping the handle stops replication"]
 pub fn lead(
     partition: Partition,
     leadership: Leadership,

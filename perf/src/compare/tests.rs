@@ -98,7 +98,7 @@ fn other_machines_are_warned_of_by_what_differs() {
             "the kernel differs: Linux 6.18.5 and Linux 5.4",
             "the processor differs: AMD EPYC 9B14 and another",
             "the number of processors differs: 2 and 64",
-            "the server's processors differs: [0] and [3]",
+            "the server's CPU set differs: [0] and [3]",
             "the file system differs: ext4 and xfs",
             "the build profile differs: release and debug",
             "the second result was built with profile \"debug\": its numbers do not represent a \

@@ -437,7 +437,7 @@ impl Links {
             let dialling = route::connect(&self, &peer, relay, key);
             let dialled = time::timeout(self.0.silence, Box::pin(dialling)).await;
             match dialled
-                .unwrap_or_else(|_elapsed| Err(DialError::new("the follower does not respond")))
+                .unwrap_or_else(|_elapsed| Err(DialError::new("the node does not respond")))
             {
                 Ok((machine, stream)) => {
                     was_open = true;

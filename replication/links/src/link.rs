@@ -131,7 +131,7 @@ impl Link {
         };
         let watching = async {
             select(pin!(self.watch(silence)), cut).await;
-            "the follower does not respond".to_owned()
+            "the node does not respond".to_owned()
         };
         let problem = select(pin!(working), pin!(watching)).await.factor_first().0;
         write.shutdown(Shutdown::Write).ok(); // An error means that the connection is already broken.

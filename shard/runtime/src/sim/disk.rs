@@ -25,7 +25,7 @@
 //! | `names` | the directory tree and its durable state |
 //! | `extents` | the allocated pages of a file |
 //! | `fate` | the choice of changes that survive a power failure |
-//! | `dice` | random fault injection |
+//! | `fault_injection` | random fault injection |
 //! | `transfer` | writes, reads and syncs |
 //! | `calls` | operations on paths |
 

@@ -201,8 +201,8 @@ mod tests {
     #[test]
     fn a_probe_that_fails_is_a_violation() {
         let mut story = calm();
-        story.probe(Err("the follower does not respond".to_owned()));
-        story.assert_violation("progress", "the follower does not respond");
+        story.probe(Err("the node does not respond".to_owned()));
+        story.assert_violation("progress", "the node does not respond");
     }
 
     #[test]
