@@ -300,6 +300,18 @@ impl Partition {
         self.shell.machine.borrow().transactions().open_since(time)
     }
 
+    /// Returns the offset after the last record of a session's open transaction, if it has one.
+    #[must_use]
+    pub fn open_transaction_end(&self, session: SessionId) -> Option<Offset> {
+        self.shell.machine.borrow().transactions().open_end(session)
+    }
+
+    /// Returns the highest coordinator epoch of any transaction marker. A marker with a lower epoch is rejected.
+    #[must_use]
+    pub fn coordinator_epoch(&self) -> u32 {
+        self.shell.machine.borrow().transactions().coordinator_epoch()
+    }
+
     /// Returns whether a committed transaction may have records that readers cannot see yet, usually because they follow
     /// the first record of an open transaction.
     #[must_use]

@@ -156,10 +156,21 @@ impl Transactions {
         marker.schema_id < self.coordinator
     }
 
+    pub(crate) const fn coordinator_epoch(&self) -> u32 {
+        self.coordinator
+    }
+
     /// Returns whether a producer session has transactional records that no marker follows.
     pub(crate) fn is_open(&self, session: SessionId) -> bool {
-        let last = self.recent.iter().rfind(|step| step.session == session);
-        last.map_or_else(|| self.open.contains_key(&session), |step| step.outcome.is_none())
+        self.open_end(session).is_some()
+    }
+
+    /// Returns the offset after a producer session's last transactional record, unless a marker follows that record.
+    pub(crate) fn open_end(&self, session: SessionId) -> Option<Offset> {
+        match self.recent.iter().rfind(|step| step.session == session) {
+            Some(step) => step.outcome.is_none().then_some(step.offsets.end),
+            None => Some(self.open.get(&session)?.pieces.last()?.end),
+        }
     }
 
     /// Makes a producer session's open transaction, if it has one, reject further records.

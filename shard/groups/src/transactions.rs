@@ -80,11 +80,11 @@ impl fmt::Debug for Transactions {
 }
 
 /// A lock guard for one transactional id. Other tasks wait until it is dropped.
-struct TransactionGuard<'a>(&'a Transactions, &'a str);
+struct TransactionGuard<'a>(&'a Transactions, String);
 
 impl Drop for TransactionGuard<'_> {
     fn drop(&mut self) {
-        self.0.busy.borrow_mut().remove(self.1);
+        self.0.busy.borrow_mut().remove(&self.1);
         self.0.wake_waiters();
     }
 }
@@ -163,10 +163,10 @@ impl Transactions {
     }
 
     /// Locks a known transactional id, and returns the guard with the id's state.
-    async fn take<'a>(
-        &'a self,
-        id: &'a str,
-    ) -> Result<(TransactionGuard<'a>, Transaction), CoordinatorError> {
+    async fn take(
+        &self,
+        id: &str,
+    ) -> Result<(TransactionGuard<'_>, Transaction), CoordinatorError> {
         let turn = self.lock_transaction(id).await?;
         let found = self.all.borrow().get(id).cloned();
         Ok((turn, found.ok_or(CoordinatorError::UnknownProducer)?))
@@ -174,14 +174,11 @@ impl Transactions {
 
     /// Locks a transactional id, waiting for other requests that are changing its state. Fails with a retriable error
     /// instead of waiting if its transaction is being ended, which may take long.
-    async fn lock_transaction<'a>(
-        &'a self,
-        id: &'a str,
-    ) -> Result<TransactionGuard<'a>, CoordinatorError> {
+    async fn lock_transaction(&self, id: &str) -> Result<TransactionGuard<'_>, CoordinatorError> {
         self.ensure_loaded().await?;
         poll_fn(|context| {
             if self.busy.borrow_mut().insert(id.to_owned()) {
-                return Poll::Ready(Ok(TransactionGuard(self, id)));
+                return Poll::Ready(Ok(TransactionGuard(self, id.to_owned())));
             }
             if self.all.borrow().get(id).is_some_and(|it| matches!(it.stage, Stage::Ending(_))) {
                 return Poll::Ready(Err(CoordinatorError::ConcurrentTransaction));
@@ -444,9 +441,8 @@ impl Transactions {
             match refused.code() {
                 // A log with proofs rejects the marker. That is harmless, because such a log has also rejected the
                 // transaction's records.
-                Some(
-                    ErrorCode::UnknownLog | ErrorCode::UnknownPartition | ErrorCode::InvalidRequest,
-                ) => return Ok(()),
+                // `UnknownPartition` is retried, because it means that a node has not learned of the partition yet.
+                Some(ErrorCode::UnknownLog | ErrorCode::InvalidRequest) => return Ok(()),
                 Some(ErrorCode::SessionFenced) => return Err(self.journal.mark_replaced().into()),
                 Some(ErrorCode::DurabilityUnavailable) => {}
                 // The marker may still arrive later, and would then end the producer's next transaction. Replace this

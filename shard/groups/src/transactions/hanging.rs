@@ -2,22 +2,46 @@
 //! happens when a record arrives after its transaction has ended.
 
 use pyralog_formats::batch::{Outcome, marker};
+use pyralog_formats::ids::SessionId;
 
-use super::{TransactionPartition, Transactions};
+use super::{TransactionGuard, TransactionPartition, Transactions};
 use crate::producer_id::{Owner, to_session};
 use crate::{CoordinatorError, PartitionKey};
 
 impl Transactions {
-    /// Aborts a producer's open transaction in a partition. `producer_id` may also
-    /// [identify a session](crate::producer_id::from_session).
+    /// Confirms that no producer will end the records that a producer has written to a partition so far. `producer_id`
+    /// may also [identify a session](crate::producer_id::from_session).
     ///
     /// # Errors
-    /// Fails if the coordinator will end that transaction anyway, or cannot write the marker.
+    /// Fails if the coordinator will end that transaction, or is not ready.
+    pub async fn confirm_hanging(
+        &self,
+        producer_id: i64,
+        partition: PartitionKey,
+    ) -> Result<(), CoordinatorError> {
+        self.lock_hanging(producer_id, partition).await.map(drop)
+    }
+
+    /// Aborts a hanging transaction at the request of an administrator.
+    ///
+    /// # Errors
+    /// Fails like [`Self::confirm_hanging`], or if the marker cannot be written.
     pub async fn abort_hanging(
         &self,
         producer_id: i64,
         partition: PartitionKey,
     ) -> Result<(), CoordinatorError> {
+        let (_guard, session) = self.lock_hanging(producer_id, partition).await?;
+        let now = (self.journal.epoch(), self.host.now());
+        self.append_marker(partition, &marker(session, 0, Outcome::Aborted, now)).await
+    }
+
+    /// Returns the session of a hanging transaction. The guard keeps its producer from beginning another transaction.
+    async fn lock_hanging(
+        &self,
+        producer_id: i64,
+        partition: PartitionKey,
+    ) -> Result<(Option<TransactionGuard<'_>>, SessionId), CoordinatorError> {
         self.ensure_loaded().await?;
         let mut session = to_session(producer_id);
         let known = self.all.borrow().iter().find_map(|(id, it)| {
@@ -29,8 +53,7 @@ impl Transactions {
             session = own;
             id
         });
-        // The lock prevents the producer from beginning another transaction in the meantime.
-        let _turn = match &known {
+        let guard = match &known {
             Some(id) => Some(self.lock_transaction(id).await?),
             None => None,
         };
@@ -40,8 +63,6 @@ impl Transactions {
         }
         // A deposed coordinator would mistake a current transaction for a hanging one.
         self.journal.confirm().await?;
-        tracing::warn!(producer_id, "aborting a hanging transaction that no producer will end");
-        let now = (self.journal.epoch(), self.host.now());
-        self.append_marker(partition, &marker(session, 0, Outcome::Aborted, now)).await
+        Ok((guard, session))
     }
 }

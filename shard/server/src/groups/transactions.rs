@@ -5,15 +5,19 @@ use std::time::Duration;
 
 use pyralog_groups::transactions::Transactions;
 use pyralog_kafka::coordinator::is_offset_fetch;
+use pyralog_log::batch::{Outcome, marker};
 use pyralog_log::ids::Timestamp;
 use pyralog_log::partition_file::Partition;
 use pyralog_runtime::{spawn, time};
+use pyralog_wire::message::{Acks, Append};
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::{ActiveCoordinator, feature_level, malformed, now};
 use crate::connection::run_until_interrupted;
+use crate::limits::LEADER_WAIT;
 use crate::partitions::OwnedPartition;
 use crate::protocols::kafka::server_broker;
+use crate::service::local_requests::append_here;
 use crate::shard::{Phase, Shard};
 
 /// The age at which a partition reports an open transaction to the coordinator.
@@ -81,9 +85,12 @@ async fn watch(shard: Rc<Shard>) {
     coordinator.has_watched_transactions.set(false);
 }
 
-/// Requests the abort of a partition's transactions that have been open for a long time and that no coordinator will
+/// Aborts a partition's transactions that have been open for a long time and that no coordinator will
 /// end. Such a transaction arises when records arrive after their transaction has ended. Without the abort, it would
 /// block readers forever.
+///
+/// The leader writes the marker itself, and only if the producer has appended nothing since the coordinator was asked.
+/// A marker from the coordinator could be delayed, and would then abort the producer's next transaction.
 pub(crate) async fn abort_abandoned_transactions(
     shard: &Rc<Shard>,
     owned: &OwnedPartition,
@@ -93,10 +100,24 @@ pub(crate) async fn abort_abandoned_transactions(
     let us = i64::try_from(OPEN_TRANSACTION_REPORT_AGE.as_micros()).unwrap_or(i64::MAX);
     let before = Timestamp::new(now.get().saturating_sub(us));
     for session in partition.open_transactions(before) {
-        if shard.serves(owned) {
-            server_broker(shard)
-                .report_open_transaction(session, owned.name(), owned.number())
-                .await;
+        let end = partition.open_transaction_end(session);
+        let broker = server_broker(shard);
+        let is_hanging = shard.serves(owned)
+            && broker.is_transaction_hanging(session, owned.name(), owned.number()).await;
+        let is_unchanged = end.is_some() && end == partition.open_transaction_end(session);
+        if is_hanging && is_unchanged && shard.serves(owned) {
+            let marker = marker(session, 0, Outcome::Aborted, (partition.coordinator_epoch(), now));
+            tracing::warn!(log = owned.name(), partition = %owned.number(), "aborting a hanging transaction that no producer will end");
+            let append = Append {
+                log: owned.log(),
+                partition: owned.number(),
+                durability: None,
+                acks: Acks::Quorum,
+            };
+            // If the marker is rejected or lost, the next round finds the transaction again.
+            if let Some(appended) = append_here(shard, owned, append, &marker) {
+                time::timeout(LEADER_WAIT, appended).await.ok();
+            }
         }
     }
 }

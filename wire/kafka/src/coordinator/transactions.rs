@@ -31,6 +31,9 @@ use crate::messages::transactions::{
 };
 use crate::messages::{InitProducerIdRequest, InitProducerIdResponse};
 
+/// The coordinator epoch in a `WriteTxnMarkers` request that only checks whether the transaction is hanging.
+const CHECK_ONLY: i32 = i32::MIN;
+
 /// A callback for [`Groups::may_commit`](pyralog_groups::membership::Groups::may_commit).
 pub type MayCommit<'a> = &'a dyn Fn(&MemberRef, &[PartitionKey]) -> Result<(), CoordinatorError>;
 
@@ -95,22 +98,28 @@ impl Broker {
         })
     }
 
-    /// Requests an abort of a session's open transaction in a partition, unless the coordinator will end it anyway. The
-    /// request also makes a coordinator load its state if it has not yet done so.
-    pub async fn report_open_transaction(
+    /// Returns whether the coordinator confirms that no producer will end a session's open transaction in a partition.
+    /// The request also makes a coordinator load its state if it has not yet done so. A coordinator of release 0.2 aborts
+    /// the transaction itself.
+    pub async fn is_transaction_hanging(
         &self,
         session: SessionId,
         topic: &str,
         partition: PartitionId,
-    ) {
+    ) -> bool {
         let partition_indexes = vec![partition.get().cast_signed()];
         let topics = vec![WritableTxnMarkerTopic { name: topic.to_owned(), partition_indexes }];
         let producer_id = producer_id::from_session(session);
-        let markers = vec![WritableTxnMarker { producer_id, topics, ..Default::default() }];
-        let frame =
-            RequestHead::of(&api::WRITE_TXN_MARKERS).request(&WriteTxnMarkersRequest { markers });
-        // The result is ignored, because the request is repeated if the transaction stays open.
-        self.coordinate(frame.into()).await;
+        let coordinator_epoch = CHECK_ONLY;
+        let marker =
+            WritableTxnMarker { producer_id, topics, coordinator_epoch, ..Default::default() };
+        let head = RequestHead::of(&api::WRITE_TXN_MARKERS);
+        let frame = head.request(&WriteTxnMarkersRequest { markers: vec![marker] });
+        let Ok(response) = self.ask_coordinator(frame).await else { return false };
+        head.decode_response(response).is_ok_and(|it: WriteTxnMarkersResponse| {
+            let topics = it.markers.iter().flat_map(|it| &it.topics);
+            topics.flat_map(|it| &it.partitions).any(|it| it.error_code == error::NONE)
+        })
     }
 }
 
@@ -166,8 +175,15 @@ impl TransactionRequest<'_> {
     ) -> AddPartitionsToTxnResponse {
         let (mut partitions, mut results) = (Vec::new(), Vec::new());
         for topic in request.topics {
-            let log = self.broker.log_or(&topic.name, 0, error::of_coordinator).await;
+            let logs = self.broker.logs(vec![topic.name.clone()]).await;
             let found = topic.partitions.into_iter().map(|partition_index| {
+                // A transaction could never end if it included a partition that cannot receive its marker.
+                let log = logs.as_ref().map_err(error::of_coordinator).and_then(|logs| {
+                    let log = logs.first();
+                    let log =
+                        log.filter(|it| partition_index.cast_unsigned() < it.config.partitions);
+                    log.map(|it| it.id).ok_or(error::UNKNOWN_TOPIC_OR_PARTITION)
+                });
                 let key = partition_key(log, partition_index).map(|key| partitions.push(key));
                 AddPartitionsToTxnPartitionResult {
                     partition_index,
@@ -247,12 +263,17 @@ impl TransactionRequest<'_> {
     /// Handles `WriteTxnMarkers`, which always aborts.
     async fn abort_hanging(&self, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
         let mut answer = WriteTxnMarkersResponse::default();
-        for WritableTxnMarker { producer_id, topics: wanted, .. } in request.markers {
+        for WritableTxnMarker { producer_id, topics: wanted, coordinator_epoch, .. } in
+            request.markers
+        {
             let mut topics = Vec::new();
             for topic in wanted {
                 let (log, mut partitions) = (self.broker.log(&topic.name, 0).await, Vec::new());
                 for partition_index in topic.partition_indexes {
                     let error_code = match partition_key(log, partition_index) {
+                        Ok(key) if coordinator_epoch == CHECK_ONLY => error::code_of(
+                            self.transactions.confirm_hanging(producer_id, key).await,
+                        ),
                         Ok(key) => {
                             error::code_of(self.transactions.abort_hanging(producer_id, key).await)
                         }

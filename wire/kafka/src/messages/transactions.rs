@@ -69,7 +69,7 @@ messages! {
         _producer_epoch: i16 [0..],
         _transaction_result: bool [0..],
         topics: Vec<WritableTxnMarkerTopic> [0..],
-        _coordinator_epoch: i32 [0..],
+        coordinator_epoch: i32 [0..],
     }
 
     /// The partitions of one topic that get the marker.
