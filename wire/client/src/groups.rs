@@ -422,6 +422,7 @@ impl GroupMember {
         config.check()?;
         let (log, mut starts) = (self.log.clone(), BTreeMap::new());
         self.set_back.clear();
+        self.read_positions().await?; // A transaction may have changed them.
         for partition in config.partitions_of(&log.route) {
             let start = match (self.positions.get(&partition), config.from) {
                 (Some(next), _) if log.route.config.durability < Durability::Synced => {
@@ -504,6 +505,29 @@ impl GroupMember {
     pub async fn leave(mut self) -> Result<(), ClientError> {
         self.check().await?;
         self.write_reader(Reader { member: 0, ..self.me.clone() }).await
+    }
+
+    pub(crate) fn group_and_log(&self) -> (String, LogId) {
+        (self.group.clone(), self.me.log)
+    }
+
+    /// Checks that this member owns the group, and that no previous owner has committed offsets for `partitions` since
+    /// this member read them. Forgets those offsets, because a transaction is about to change them.
+    pub(crate) async fn check_for_transaction(
+        &mut self,
+        partitions: Vec<PartitionId>,
+    ) -> Result<(), ClientError> {
+        self.check().await?;
+        for partition in partitions {
+            let Some(&known) = self.positions.get(&partition) else { continue };
+            let subject = Subject::Position(self.me.log, partition);
+            if latest(&mut self.keys, &self.group, subject, decode_position).await? != Some(known) {
+                let problem = "another consumer has processed these records: abort, and create the consumer again";
+                return Err(ClientError::Transaction { problem });
+            }
+            self.positions.remove(&partition);
+        }
+        Ok(())
     }
 
     /// Checks that this member still owns the group.

@@ -22,6 +22,7 @@ use pyralog_wire::{ErrorCode, ErrorReply, Request, Response, Retry};
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::groups::GroupMember;
 use crate::partitioner::partition_of_key;
 use crate::record::Record;
 use crate::requests::{RetrySafety, RoutedLog, answer, is_transient};
@@ -157,7 +158,10 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            *is_in_doubt |= error.is_outcome_unknown();
+            // A connection that breaks, or a node that stops, does not prove that the request had no effect.
+            *is_in_doubt |= error.is_outcome_unknown()
+                || error.code() == Some(ErrorCode::ShuttingDown)
+                || !matches!(error, ClientError::Server(_) | ClientError::Connect { .. });
             failures += 1;
             let delay = backoff.delay(failures, &mut rng);
             // The logs of a snapshot are known to exist, but the coordinator's node may not have learned of them yet.
@@ -255,27 +259,25 @@ impl TransactionalProducer {
         Ok(())
     }
 
-    /// Sets a consumer group's offsets in `log`, if and when the transaction commits. Pass
-    /// [`Consumer::positions`](crate::Consumer::positions) of a consumer from [`Client::join_group`].
+    /// Sets the offsets of a member's consumer group, if and when the transaction commits. Pass
+    /// [`Consumer::positions`](crate::Consumer::positions) of the consumer from [`GroupMember::consumer`].
     ///
     /// # Errors
-    /// Fails with [`ErrorCode::GroupRefused`] if the group has members whose partitions the server assigns, and otherwise
-    /// like [`Self::send`].
+    /// Fails with [`ClientError::GroupTaken`] if another consumer has joined the group, with [`ErrorCode::GroupRefused`]
+    /// if the group has members whose partitions the server assigns, and otherwise like [`Self::send`].
     pub async fn send_offsets(
         &mut self,
-        group: &str,
-        log: &str,
+        member: &mut GroupMember,
         positions: impl IntoIterator<Item = (PartitionId, Offset)>,
     ) -> Result<(), ClientError> {
         self.start_step()?;
-        let log = self.route(log).await?.route.id;
-        let offsets = positions.into_iter().map(|(partition, offset)| PartitionOffset {
-            log,
-            partition,
-            offset,
-        });
-        let (group, offsets) = (group.to_owned(), offsets.collect());
+        let (group, log) = member.group_and_log();
+        let offset = |(partition, offset)| PartitionOffset { log, partition, offset };
+        let offsets: Vec<_> = positions.into_iter().map(offset).collect();
+        let partitions: Vec<_> = offsets.iter().map(|it| it.partition).collect();
         self.call(Transact { group, offsets, ..self.request(TransactionStep::Add) }).await?;
+        // The check must follow the request, which waits for other transactions of the group and then excludes them.
+        member.check_for_transaction(partitions).await?;
         self.state = State::Open;
         Ok(())
     }

@@ -28,6 +28,18 @@ impl Transactions {
         if !matches!(next.stage, Stage::Empty | Stage::Ongoing) {
             return Err(CoordinatorError::InvalidTransactionState);
         }
+        // A consumer that has taken over a group must see the outcome of its predecessor's transaction.
+        let is_contested = |pending: &PendingOffset| {
+            offsets.first().is_some_and(|it| {
+                it.group == pending.group && it.partition.0.0 == pending.partition.0.0
+            })
+        };
+        let is_rival = |(other, it): (&String, &Transaction)| {
+            other != id && it.offsets.iter().any(is_contested)
+        };
+        if !offsets.is_empty() && self.all.borrow().iter().any(is_rival) {
+            return Err(CoordinatorError::ConcurrentTransaction);
+        }
         next.begin(self.host.now_ms());
         next.add_partitions(partitions);
         next.add_offsets(offsets);

@@ -33,7 +33,8 @@ fn an_open_transaction_is_committed_after_its_coordinator_and_leader_have_stoppe
     let mut producer = client.transactional_producer("t", TransactionConfig::default()).unwrap();
     producer.begin().unwrap();
     producer.send("a", Record::new(b"before")).unwrap();
-    producer.send_offsets("g", "a", [(PartitionId::ZERO, Offset::new(1))]).unwrap();
+    let mut group = client.join_group("g", "a").unwrap();
+    producer.send_offsets(&mut group, [(PartitionId::ZERO, Offset::new(1))]).unwrap();
     producer.flush().unwrap();
     stop_coordinator(&mut servers);
     producer.send("a", Record::new(b"after")).unwrap();

@@ -60,10 +60,11 @@ fn records_and_offsets_take_effect_together_and_survive_a_restart() {
     client.create_log("a", log_config(1)).unwrap();
     let position = |client: &Client| client.join_group("g", "a").unwrap().positions();
     let mut producer = client.transactional_producer("t", TransactionConfig::default()).unwrap();
+    let mut group = client.join_group("g", "a").unwrap();
     for (value, next) in [("aborted", 1), ("committed", 2), ("open", 3)] {
         producer.begin().unwrap();
         producer.send("a", Record::new(value.as_bytes())).unwrap();
-        producer.send_offsets("g", "a", [(PartitionId::ZERO, Offset::new(next))]).unwrap();
+        producer.send_offsets(&mut group, [(PartitionId::ZERO, Offset::new(next))]).unwrap();
         producer.flush().unwrap();
         assert!(!values(&client, "a").contains(&value.to_owned()));
         match value {
@@ -131,10 +132,64 @@ fn offsets_are_rejected_while_the_group_has_members() {
     let (_server, client) = served();
     let member = client.group_consumer("g", "a", ConsumerConfig::default()).unwrap();
     assert_eq!(client.count_group_members("g").unwrap(), 1);
-    let sent = open(&client, "t", &[]).send_offsets("g", "a", [(PartitionId::ZERO, Offset::ZERO)]);
+    let mut group = client.join_group("g", "a").unwrap();
+    let sent =
+        open(&client, "t", &[]).send_offsets(&mut group, [(PartitionId::ZERO, Offset::ZERO)]);
     assert_eq!(sent.unwrap_err().code(), Some(ErrorCode::GroupRefused));
     member.leave().unwrap();
     assert_eq!(client.count_group_members("g").unwrap(), 0);
+}
+
+#[test]
+fn two_consumers_of_a_group_do_not_both_commit_the_same_input() {
+    let (_server, client) = served();
+    open(&client, "input", &["a"]).commit().unwrap();
+    let (start, end) = ([(PartitionId::ZERO, Offset::ZERO)], [(PartitionId::ZERO, Offset::new(1))]);
+    let join = || {
+        let mut member = client.join_group("g", "a").unwrap();
+        assert_eq!(member.consumer(ConsumerConfig::default()).unwrap().positions(), start);
+        member
+    };
+    let (mut old_member, mut old) = (join(), open(&client, "old", &["b"]));
+    old.send_offsets(&mut old_member, end).unwrap();
+    let (mut new_member, mut new) = (join(), open(&client, "new", &["b"]));
+    assert!(new.send_offsets(&mut new_member, end).is_err(), "the old transaction is open");
+    old.commit().unwrap();
+    let mut new = open(&client, "new", &["b"]);
+    let repeated = new.send_offsets(&mut new_member, end);
+    assert!(matches!(repeated, Err(ClientError::Transaction { .. })), "{repeated:?}");
+    new.abort().unwrap();
+    assert_eq!(new_member.consumer(ConsumerConfig::default()).unwrap().positions(), end);
+    old.begin().unwrap();
+    let fenced = old.send_offsets(&mut old_member, end);
+    assert!(matches!(fenced, Err(ClientError::GroupTaken { .. })), "{fenced:?}");
+    assert_eq!(values(&client, "b"), ["old"]);
+}
+
+#[test]
+fn a_negative_producer_id_cannot_append() {
+    let (server, client) = served();
+    let (log, partition) = (client.describe_log("a").unwrap().id, PartitionId::ZERO);
+    let connection = &mut Peer::connect(&server);
+    let own = transact(connection, step("t", TransactionStep::Begin, (-1, 0))).unwrap();
+    let append = AppendInTransaction { id: "t".to_owned(), producer: -1, log, partition };
+    assert!(connection.ask(append, &transactional_batch(b"x", own)).is_err());
+}
+
+#[test]
+fn the_leader_aborts_a_hanging_transaction_but_not_a_long_one() {
+    let (server, client) = served();
+    let mut long = open(&client, "long", &["b"]);
+    let (log, partition) = (client.describe_log("a").unwrap().id, PartitionId::ZERO);
+    let peer = &mut Peer::connect(&server);
+    let own = transact(peer, step("t", TransactionStep::Begin, (-1, 0))).unwrap();
+    let stray = AppendInTransaction { id: "t".to_owned(), producer: own.producer, log, partition };
+    peer.ask(stray, &transactional_batch(b"stray", own)).unwrap();
+    peer.ask(append(log, 0, None), &batch(&[b"plain"])).unwrap();
+    let mut consumer = client.consumer("a", ConsumerConfig::default()).unwrap();
+    consumer.next_timeout(Duration::from_mins(1)).unwrap();
+    long.commit().unwrap();
+    assert_eq!([values(&client, "a"), values(&client, "b")], [["plain"], ["long"]]);
 }
 
 fn step(id: &str, step: TransactionStep, (producer, epoch): (i64, i16)) -> Transact {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{BackgroundRuntime, Client};
+use super::{BackgroundRuntime, Client, GroupMember};
 use crate::{ClientError, LogSnapshot, Offset, PartitionId, Record, TransactionConfig};
 
 types! {
@@ -19,7 +19,20 @@ waits! { TransactionalProducer(&mut self) {
     begin() -> ();
     send(log: &str, record: Record<'_>) -> ();
     flush() -> ();
-    send_offsets(group: &str, log: &str, positions: impl IntoIterator<Item = (PartitionId, Offset)>) -> ();
     commit() -> ();
     abort() -> ();
 } }
+
+impl TransactionalProducer {
+    /// See [`crate::TransactionalProducer::send_offsets`].
+    ///
+    /// # Errors
+    /// Fails if the async method fails.
+    pub fn send_offsets(
+        &mut self,
+        member: &mut GroupMember,
+        positions: impl IntoIterator<Item = (PartitionId, Offset)>,
+    ) -> Result<(), ClientError> {
+        self.engine.wait(self.inner.send_offsets(&mut member.inner, positions))
+    }
+}
