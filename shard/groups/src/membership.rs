@@ -7,6 +7,7 @@
 mod assignors;
 mod classic;
 mod describe;
+mod late_commits;
 mod server_assigned;
 mod stored;
 
@@ -19,6 +20,8 @@ use crate::{CoordinatorError, PartitionKey};
 use classic::ClassicGroup;
 pub use classic::{Generation, JoinRequest, Protocol, RebalanceResult, Ticket};
 pub use describe::{GroupDescription, MemberDescription};
+pub use late_commits::CommitSource;
+use late_commits::LastCommits;
 pub(crate) use server_assigned::ServerAssignedGroup;
 pub use server_assigned::{Assignment, Heartbeat, JOIN_EPOCH, LEAVE_EPOCH};
 pub use stored::StoredGroups;
@@ -104,6 +107,7 @@ pub struct Groups {
     server_assigned: BTreeMap<String, ServerAssignedGroup>,
     /// The groups that have changed since the last [`Self::take_changes`].
     changed: BTreeSet<String>,
+    last_commits: BTreeMap<String, LastCommits>,
     last_ticket: Ticket,
     /// The responses for the next [`Self::take_responses`].
     responses: Vec<(Ticket, RebalanceResult)>,
@@ -112,7 +116,11 @@ pub struct Groups {
 impl Groups {
     /// Removes members that have timed out. Returns the next deadline, if there is one.
     pub fn expire(&mut self, now: Duration) -> Option<Duration> {
-        self.expire_classic(now).into_iter().chain(self.expire_server_assigned(now)).min()
+        let deadlines = [self.expire_classic(now), self.expire_server_assigned(now)];
+        self.last_commits.retain(|name, _| {
+            self.classic.contains_key(name) || self.server_assigned.contains_key(name)
+        });
+        deadlines.into_iter().flatten().min()
     }
 
     /// Returns whether a group of any kind has members.

@@ -190,7 +190,8 @@ impl Shares {
             self.write().await?;
         }
         let (answer, has_changed) = self.apply_exchange(request, &members.borrow(), now);
-        if has_changed {
+        // A repeated acknowledgement changes nothing, but the write of the first one may still be in flight.
+        if has_changed || request.acknowledged.iter().any(|(_, batches)| !batches.is_empty()) {
             self.lock_and_flush().await?;
         }
         Ok(answer)

@@ -259,11 +259,18 @@ impl Heartbeats {
             // interval, so that this task sends no extra heartbeats in between.
             match host.within(2 * self.interval, orders.recv()).await {
                 Some(Some(HeartbeatCommand { intent, positions, reply })) => {
+                    let is_rewound = |sent: &GroupPosition| {
+                        positions.get(&sent.partition).is_some_and(|next| *next < sent.next)
+                    };
+                    if self.request.positions.iter().any(is_rewound) {
+                        self.request.from = FetchFrom::Earliest; // Lets the server move the offsets back.
+                    }
                     self.request.positions = listed(&positions);
                     let answer = self.send_heartbeat(intent).await;
                     match &answer {
                         Err(error) if error.code() == Some(ErrorCode::MemberFenced) => {
                             (self.request.member, self.request.epoch) = (host.entropy().max(1), 0);
+                            self.request.from = FetchFrom::Earliest;
                         }
                         Err(_) => host.sleep(RETRY_PAUSE).await,
                         Ok(_) => {}
@@ -305,7 +312,7 @@ impl Heartbeats {
                 return Err(error);
             }
         };
-        (self.request.epoch, self.request.from) = (answer.epoch, FetchFrom::Earliest);
+        (self.request.epoch, self.request.from) = (answer.epoch, FetchFrom::Latest);
         self.interval = Duration::from_millis(answer.interval_ms.max(1).into());
         let mut positions: Positions =
             answer.positions.iter().map(|it| (it.partition, it.next)).collect();

@@ -34,7 +34,8 @@ impl Broker {
             if positions.is_ok_and(|log| broker.check_leader(log, PartitionId::ZERO).is_err()) {
                 return failure(frame, error::NOT_COORDINATOR).unwrap_or(Reply::Close);
             }
-            let client = if Destination::of(&frame) == Destination::Transactions {
+            let is_commit = frame.starts_with(&api::OFFSET_COMMIT.key.to_be_bytes());
+            let client = if is_commit || Destination::of(&frame) == Destination::Transactions {
                 &broker.connection.0
             } else {
                 broker.settings.client.as_bytes()

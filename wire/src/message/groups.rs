@@ -21,7 +21,10 @@ pub struct GroupHeartbeat {
     /// The member's next action.
     pub intent: MemberIntent,
     /// The start position of a new consumer group: earliest or latest. It applies only if the member is joining and
-    /// none of its assigned partitions has a committed offset.
+    /// the group has no committed offset in the log.
+    ///
+    /// After joining, a member sends latest unless it has moved a position back. The server then ignores `positions` if
+    /// one of them is below the member's last commit, because such a heartbeat was delayed in the network.
     pub from: FetchFrom,
     /// The human-readable name of the client program.
     pub client: String,

@@ -21,12 +21,16 @@ impl Connection {
         Self(format!("{address}@{opened_ms}").into())
     }
 
-    /// Returns whether the connection was opened before `time_ms`. A broker of an earlier release sends no timestamp,
-    /// so its connections count as new.
+    /// Returns the Unix time in milliseconds at which the connection was opened. A broker of an earlier release sends
+    /// no timestamp.
+    #[must_use]
+    pub fn opened_ms(&self) -> Option<i64> {
+        str::from_utf8(&self.0).ok()?.rsplit_once('@')?.1.parse().ok()
+    }
+
+    /// Returns whether the connection is known to have been opened before `time_ms`.
     fn is_older_than(&self, time_ms: i64) -> bool {
-        let opened =
-            str::from_utf8(&self.0).ok().and_then(|it| it.rsplit_once('@')?.1.parse().ok());
-        opened.is_some_and(|opened_ms: i64| opened_ms < time_ms)
+        self.opened_ms().is_some_and(|opened_ms| opened_ms < time_ms)
     }
 }
 

@@ -8,8 +8,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use pyralog_groups::membership::{Assignment, ClientInfo, Heartbeat, LEAVE_EPOCH, MemberRef};
+use pyralog_groups::membership::{
+    Assignment, ClientInfo, CommitSource, Heartbeat, LEAVE_EPOCH, MemberRef,
+};
 use pyralog_groups::offsets::{OffsetBatch, offset_key};
+use pyralog_groups::transactions::Transactions;
 use pyralog_groups::{CoordinatorError, PartitionKey, Rejection};
 use pyralog_log::ids::{Offset, PartitionId};
 use pyralog_wire::limits::MEMBER_BUSY_MS_MAX;
@@ -19,6 +22,7 @@ use pyralog_wire::message::{
 use pyralog_wire::{ErrorCode, ErrorReply};
 
 use super::ActiveCoordinator;
+use crate::service::busy;
 
 /// The number of committed offsets that one heartbeat looks up concurrently.
 const LOOKUPS_AT_ONCE: usize = 64;
@@ -27,6 +31,8 @@ const LOOKUPS_AT_ONCE: usize = 64;
 struct MemberRequest<'a> {
     coordinator: &'a ActiveCoordinator,
     request: GroupHeartbeat,
+    /// The partition count of the log.
+    partitions: u32,
 }
 
 impl ActiveCoordinator {
@@ -37,7 +43,7 @@ impl ActiveCoordinator {
         mut request: GroupHeartbeat,
     ) -> Result<GroupAssignment, ErrorReply> {
         if !self.shard.catalog.borrow().has_allocated_id(request.log) {
-            return Err(crate::service::busy("the node does not know this log yet"));
+            return Err(busy("the node does not know this log yet"));
         }
         let logs = self.host().logs(vec![request.name.clone()]).await?;
         let log = logs.iter().find(|log| log.id == request.log).ok_or(ErrorCode::UnknownLog)?;
@@ -47,7 +53,8 @@ impl ActiveCoordinator {
         if request.member == 0 {
             request.member = (self.host().random() >> 1).max(1);
         }
-        let member = MemberRequest { coordinator: self, request };
+        let member =
+            MemberRequest { coordinator: self, request, partitions: log.config.partitions };
         let answer = member.answer().await;
         if answer.as_ref().is_err_and(|refused| refused.is(ErrorCode::MemberFenced)) {
             // A member with a stale epoch is still in the group. It leaves now, so that the others need not wait for
@@ -84,18 +91,25 @@ impl MemberRequest<'_> {
 
     async fn commit(&self, epoch: i32, positions: &[GroupPosition]) -> Result<(), ErrorReply> {
         let ActiveCoordinator { shard, term, .. } = self.coordinator;
-        let partitions: Vec<_> = positions.iter().map(|it| self.key(it.partition)).collect();
+        let offsets: Vec<_> =
+            positions.iter().map(|it| (self.key(it.partition), it.next)).collect();
         let mut batch = OffsetBatch::new(shard.wall());
-        for (partition, position) in partitions.iter().zip(positions) {
+        for (partition, next) in &offsets {
             let key = offset_key(&self.request.group, *partition);
-            batch.push(&key, Some((position.next, ""))).map_err(|_full| ErrorCode::Internal)?;
+            batch.push(&key, Some((*next, ""))).map_err(|_full| ErrorCode::Internal)?;
         }
         let Some(records) = batch.finish() else { return Ok(()) };
+        let partitions: Vec<_> = offsets.iter().map(|(partition, _)| *partition).collect();
+        let is_advancing = self.request.epoch != 0 && self.request.from == FetchFrom::Latest;
+        let source = if is_advancing { CommitSource::Advancing } else { CommitSource::Rewinding };
         let member = self.member(epoch);
-        let allowed = self
-            .coordinator
-            .with_groups(|groups, context| groups.may_commit(&member, &partitions, context.now))?;
-        allowed.map_err(|error| self.explain((error, String::new())))?;
+        let is_in_order = self.coordinator.with_groups(|groups, context| {
+            groups.may_commit(&member, &partitions, context.now)?;
+            Ok(groups.record_commit(&member, &offsets, source))
+        })?;
+        if !is_in_order.map_err(|error| self.explain((error, String::new())))? {
+            return Ok(());
+        }
         let text = "the offsets cannot be committed now: try again";
         term.append(shard, records).await.map_err(|_error| ErrorReply::new(ErrorCode::Busy, text))
     }
@@ -128,47 +142,59 @@ impl MemberRequest<'_> {
         let mut known: BTreeMap<_, _> =
             held.filter(|it| assigned.binary_search(&it.0).is_ok()).collect();
         let is_new = |it: &PartitionKey| it.0 == self.request.log && !known.contains_key(it);
-        let committed =
-            self.committed(assigned.into_iter().filter(is_new).collect()).await.unwrap_or_default();
-        let is_new_group = self.request.epoch == 0 && committed.iter().all(|it| it.1.is_none());
-        let at = if is_new_group { self.request.from } else { FetchFrom::Earliest };
-        for (partition, mut next) in committed {
-            if next.is_none() {
-                next = self
-                    .coordinator
-                    .host()
-                    .find_offset(partition, at)
-                    .await
-                    .ok()
-                    .map(|it| it.offset);
+        let new: Vec<_> = assigned.into_iter().filter(is_new).collect();
+        if !new.is_empty() && self.request.epoch == 0 && self.request.from == FetchFrom::Latest {
+            let started = self.start_at_end(epoch).await;
+            started.map_err(|error| busy(&format!("the group cannot start yet ({error})")))?;
+        }
+        let is_pending = async |it: &Transactions| {
+            it.has_pending_offsets(|name| name == self.request.group).await
+        };
+        if !new.is_empty() && !self.coordinator.with_transactions(is_pending).await.unwrap_or(true)
+        {
+            for (partition, mut next) in self.committed(new).await.unwrap_or_default() {
+                if next.is_none() {
+                    next = self.find(partition, FetchFrom::Earliest).await.ok();
+                }
+                known.extend(next.map(|next| (partition, next)));
             }
-            known.extend(next.map(|next| (partition, next)));
         }
-        let positions =
-            known.into_iter().map(|(key, next)| GroupPosition { partition: key.1.into(), next });
-        let positions: Vec<_> = positions.collect();
-        if at == FetchFrom::Latest {
-            // Without this commit, the next reader would start at the oldest record.
-            self.commit(epoch, &positions).await?;
-        }
-        Ok(positions)
+        let position = |((_, number), next): (PartitionKey, _)| GroupPosition {
+            partition: number.into(),
+            next,
+        };
+        Ok(known.into_iter().map(position).collect())
     }
 
-    /// Returns the group's committed offset, if it has one, for each partition. Returns nothing while a transaction may
-    /// change the offsets.
+    /// Commits the end offsets of all partitions, if the group has no committed offset in any of them. A partition that
+    /// is added later has no committed offset, and is therefore read from its start.
+    async fn start_at_end(&self, epoch: i32) -> Result<(), ErrorReply> {
+        let all = || (0..self.partitions).map(PartitionId::new);
+        let committed = self.committed(all().map(|it| self.key(it)).collect()).await?;
+        if committed.iter().any(|(_, next)| next.is_some()) {
+            return Ok(());
+        }
+        let end = async |partition| {
+            let next = self.find(self.key(partition), FetchFrom::Latest).await?;
+            Ok::<_, ErrorReply>(GroupPosition { partition, next })
+        };
+        let ends: Vec<_> =
+            stream::iter(all()).map(end).buffered(LOOKUPS_AT_ONCE).try_collect().await?;
+        self.commit(epoch, &ends).await
+    }
+
+    async fn find(&self, partition: PartitionKey, at: FetchFrom) -> Result<Offset, ErrorReply> {
+        Ok(self.coordinator.host().find_offset(partition, at).await?.offset)
+    }
+
+    /// Returns the group's committed offset, if it has one, for each partition.
     async fn committed(
         &self,
         partitions: Vec<PartitionKey>,
     ) -> Result<Vec<(PartitionKey, Option<Offset>)>, ErrorReply> {
-        let (coordinator, group) = (self.coordinator, &self.request.group);
-        let is_pending = coordinator
-            .with_transactions(async |it| it.has_pending_offsets(|name| name == group).await);
-        if partitions.is_empty() || is_pending.await? {
-            return Ok(Vec::new());
-        }
-        let (host, log) = (coordinator.host(), coordinator.term.positions.log);
+        let (host, log) = (self.coordinator.host(), self.coordinator.term.positions.log);
         let look_up = async |partition| {
-            let committed = host.committed_offset(log, group, partition).await?;
+            let committed = host.committed_offset(log, &self.request.group, partition).await?;
             Ok((partition, committed.map(|it| it.next)))
         };
         stream::iter(partitions).map(look_up).buffered(LOOKUPS_AT_ONCE).try_collect().await

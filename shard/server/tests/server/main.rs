@@ -9,6 +9,7 @@ mod clients;
 mod conditional;
 mod durable;
 mod files;
+mod groups;
 mod kafka;
 mod node;
 mod permissions;

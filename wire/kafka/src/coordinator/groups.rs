@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pyralog_formats::ids::{Offset, Timestamp};
-use pyralog_groups::PartitionKey;
 use pyralog_groups::membership::{
-    ClientInfo, Context, GroupKind, Groups, JoinRequest, MemberRef, Protocol, RebalanceResult,
-    Ticket,
+    ClientInfo, CommitSource, Context, GroupKind, Groups, JoinRequest, MemberRef, Protocol,
+    RebalanceResult, Ticket,
 };
 use pyralog_groups::offsets::{OffsetBatch, offset_key};
+use pyralog_groups::transactions::Connection;
+use pyralog_groups::{CoordinatorError, PartitionKey};
 
 use super::describe;
 use crate::api::{self, RequestHead};
@@ -21,9 +22,9 @@ use crate::messages::groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, HeartbeatRequest,
     HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember,
     LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse, OffsetCommitRequest,
-    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
-    OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition,
-    OffsetDeleteResponseTopic, SyncGroupRequest, SyncGroupResponse,
+    OffsetCommitRequestPartition, OffsetCommitResponse, OffsetCommitResponsePartition,
+    OffsetCommitResponseTopic, OffsetDeleteRequest, OffsetDeleteResponse,
+    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic, SyncGroupRequest, SyncGroupResponse,
 };
 
 /// The way in which the caller must respond to a group request.
@@ -58,7 +59,8 @@ pub struct GroupRequest<'a> {
 
 impl GroupRequest<'_> {
     /// Executes a member's request or an administrative request. A join request may be followed by the client's
-    /// address, and a request to delete a group by the records that delete it.
+    /// address, a commit by its [`Connection`], and a request to delete a group by the records that
+    /// delete it.
     ///
     /// # Errors
     /// Fails if the frame is malformed or is not a group request.
@@ -66,7 +68,7 @@ impl GroupRequest<'_> {
         let (head, mut reader) = RequestHead::read(frame.clone())?;
         let now = self.context.now;
         Ok(match head.api.key {
-            8 => self.commit(head, &Field::read(&mut reader)?),
+            8 => self.commit(head, &Field::read(&mut reader)?, &Connection(reader.rest())),
             11 => self.join(head, Field::read(&mut reader)?, client(frame, reader)?),
             12 => {
                 let HeartbeatRequest { group_id, generation_id, member_id, group_instance_id } =
@@ -159,26 +161,48 @@ impl GroupRequest<'_> {
         answer
     }
 
-    fn commit(&mut self, head: RequestHead, request: &OffsetCommitRequest) -> GroupDecision {
+    /// Checks that the sender of a commit may change the offsets, and that the commit has not been overtaken.
+    fn admit_commit(
+        &mut self,
+        request: &OffsetCommitRequest,
+        connection: &Connection,
+    ) -> Result<(), CoordinatorError> {
         let OffsetCommitRequest { group_id, member_id, group_instance_id, topics, .. } = request;
-        let partitions = topics.iter().flat_map(|topic| {
-            topic.partitions.iter().flat_map(|it| self.partition(&topic.name, it.partition_index))
+        let offsets = topics.iter().flat_map(|topic| {
+            topic.partitions.iter().filter_map(|it| {
+                Some((self.partition(&topic.name, it.partition_index).ok()?, next_offset(it)))
+            })
         });
-        let partitions: Vec<_> = partitions.collect();
+        let offsets: Vec<_> = offsets.collect();
+        let partitions: Vec<_> = offsets.iter().map(|(partition, _)| *partition).collect();
         let member = member(
             group_id.clone(),
             member_id.clone(),
             group_instance_id.clone(),
             request.generation_id,
         );
-        let allowed = self.groups.may_commit(&member, &partitions, self.context.now);
+        self.groups.may_commit(&member, &partitions, self.context.now)?;
+        let source =
+            connection.opened_ms().map_or(CommitSource::Rewinding, CommitSource::Connection);
+        let is_in_order = self.groups.record_commit(&member, &offsets, source);
+        if is_in_order { Ok(()) } else { Err(CoordinatorError::Unavailable) }
+    }
+
+    fn commit(
+        &mut self,
+        head: RequestHead,
+        request: &OffsetCommitRequest,
+        connection: &Connection,
+    ) -> GroupDecision {
+        let OffsetCommitRequest { group_id, topics, .. } = request;
+        let allowed = self.admit_commit(request, connection);
         let (mut batch, mut stored) =
             (OffsetBatch::new(self.time), OffsetCommitResponse::default());
         for topic in topics {
             let partitions = topic.partitions.iter().map(|it| {
                 let partition_index = it.partition_index;
-                let next = Offset::new(it.committed_offset.max(0).unsigned_abs());
-                let offset = Some((next, it.committed_metadata.as_deref().unwrap_or_default()));
+                let offset =
+                    Some((next_offset(it), it.committed_metadata.as_deref().unwrap_or_default()));
                 let partition =
                     allowed.map_err(error::code).and(self.partition(&topic.name, partition_index));
                 let pushed = partition.map(|it| batch.push(&offset_key(group_id, it), offset));
@@ -247,7 +271,8 @@ impl GroupRequest<'_> {
     }
 
     fn partition(&self, topic: &str, index: i32) -> Result<PartitionKey, i16> {
-        let log = self.context.topics.find(topic).map(|(log, _)| log);
+        let found = self.context.topics.find(topic);
+        let log = found.filter(|(_, count)| index.cast_unsigned() < *count).map(|(log, _)| log);
         partition_key(log.ok_or(error::UNKNOWN_TOPIC_OR_PARTITION), index)
     }
 }
@@ -291,6 +316,10 @@ impl RebalanceEncoder {
 
 pub(super) fn member(group: String, id: String, instance: Option<String>, epoch: i32) -> MemberRef {
     MemberRef { group, id, instance, epoch }
+}
+
+fn next_offset(partition: &OffsetCommitRequestPartition) -> Offset {
+    Offset::new(partition.committed_offset.max(0).unsigned_abs())
 }
 
 /// Converts a timeout, which is negative if the request has none.

@@ -75,7 +75,7 @@ pub(in crate::records) async fn read(
             ));
         }
         ReadStart::Member(member) if member.log != log.id => return Err(log_replaced_error(&log)),
-        ReadStart::Member(member) => (member, FetchFrom::Earliest),
+        ReadStart::Member(member) => (member, FetchFrom::Latest),
         ReadStart::Start(Start::Earliest) if !leaves => (new, FetchFrom::Earliest),
         ReadStart::Start(Start::Latest) if !leaves => (new, FetchFrom::Latest),
         _ => {

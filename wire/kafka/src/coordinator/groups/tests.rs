@@ -52,13 +52,16 @@ pub(in crate::coordinator) struct CoordinatorHarness {
     commits: usize,
     /// The batches in the offsets log.
     log: Vec<u8>,
+    /// The connection that the broker appends to each request.
+    connection: Connection,
 }
 
 impl Default for CoordinatorHarness {
     fn default() -> Self {
         let topics = Logs(1, vec![("orders", 6)]);
-        let (groups, now, tickets, waiting, responses, commits, log) = Default::default();
-        Self { groups, now, topics, tickets, waiting, responses, commits, log }
+        let (groups, now, tickets, waiting, responses, commits, log, connection) =
+            Default::default();
+        Self { groups, now, topics, tickets, waiting, responses, commits, log, connection }
     }
 }
 
@@ -76,7 +79,7 @@ impl CoordinatorHarness {
         }
         let mut writer = Writer::new(frame, version, api.is_flexible(version));
         request.write(&mut writer);
-        self.send(writer.finish())
+        self.send([&writer.finish(), &self.connection.0[..]].concat())
     }
 
     fn send(&mut self, frame: Vec<u8>) -> Ticket {
@@ -196,7 +199,11 @@ impl CoordinatorHarness {
     }
 
     pub(in crate::coordinator) fn commit(&mut self, id: &str, generation_id: i32) -> i16 {
-        let partition = OffsetCommitRequestPartition { committed_offset: 9, ..Default::default() };
+        self.commit_offset(id, generation_id, 9)
+    }
+
+    fn commit_offset(&mut self, id: &str, generation_id: i32, committed_offset: i64) -> i16 {
+        let partition = OffsetCommitRequestPartition { committed_offset, ..Default::default() };
         let topic =
             OffsetCommitRequestTopic { name: "orders".to_owned(), partitions: vec![partition] };
         let request = OffsetCommitRequest {
@@ -290,6 +297,22 @@ fn members_share_partitions_and_those_of_before_commit_nothing() {
     assert_eq!(room.commit(&second, 1), error::ILLEGAL_GENERATION);
     assert_eq!(room.commit("stranger", 2), error::UNKNOWN_MEMBER_ID);
     assert_eq!(room.commit("", -1), error::UNKNOWN_MEMBER_ID, "others share the group");
+}
+
+#[test]
+fn a_commit_on_an_abandoned_connection_cannot_move_an_offset_back() {
+    let (mut room, [first, second]) = CoordinatorHarness::of_two();
+    let mut commit = |member: &str, opened_ms, offset| {
+        room.connection = Connection::new("client", opened_ms);
+        room.commit_offset(member, 2, offset)
+    };
+    assert_eq!([commit(&first, 1, 10), commit(&first, 2, 20), commit(&first, 2, 30)], [0; 3]);
+    assert_eq!(
+        [commit(&first, 1, 20), commit(&first, 1, 20)],
+        [error::COORDINATOR_NOT_AVAILABLE; 2]
+    );
+    assert_eq!([commit(&first, 2, 25), commit(&first, 3, 15)], [0; 2], "deliberate rewinds");
+    assert_eq!(commit(&second, 1, 5), 0, "another member has its own connections");
 }
 
 #[test]
