@@ -274,6 +274,23 @@ fn a_log_without_its_write_quorum_stops_no_backup_and_can_be_deleted() {
     run_on_node(first, &["log", "delete", "two", "--yes"]).text();
 }
 
+#[test]
+fn a_backup_of_a_restarted_survivor_has_every_record_or_fails() {
+    let (mut cluster, place) = (Cluster::three(), tempfile::tempdir().unwrap());
+    replicate(&cluster.nodes[0], "1\n2\n3\n");
+    cluster.nodes.drain(..).for_each(RunningTestServer::kill);
+    let survivor = cluster.serve(2);
+    eventually(|| {
+        survivor.run(&["log", "create", "b", "--timeout", "2s"]).stderr.contains("cut off")
+    });
+    let backup = survivor.run(&["backup", place.path().join("saved").to_str().unwrap()]);
+    if backup.code == 0 {
+        assert!(backup.text().contains("3 records"));
+    } else {
+        assert!(backup.failed(1).contains("cannot confirm as committed"));
+    }
+}
+
 /// Creates the log `a` with these lines, and waits until all three replicas have them.
 fn replicate(node: &RunningTestServer, lines: &str) {
     run_on_node(node, &["log", "create", "a", "--partitions", "1"]).text();
