@@ -6,8 +6,8 @@ pub use pyralog_formats::limits::Limit;
 use pyralog_formats::limits::declare_limits;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// Maximum number of values in one generation of an obelisk. An obelisk stores its value as a file length, so this
     /// is also the maximum file length in bytes. It is half of the ext4 limit with 4 KiB blocks (2^44 - 4096). At a
@@ -85,9 +85,3 @@ const _: () = assert!(STRIDE_MAX.is_power_of_two() && STRIDE_MIN.is_power_of_two
 const _: () = assert!(STRIDE_MIN >= 1 << 32, "a generation number must fit in a u32");
 const _: () = assert!(STRIDE_MAX < (1 << 44) - 4096, "a file must fit on ext4 with 4 KiB blocks");
 const _: () = assert!(BLOCK_DEFAULT <= BLOCK_MAX && BLOCK_MAX <= STRIDE_MAX / 1024);
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
-}

@@ -35,6 +35,16 @@ pub struct Limit {
 macro_rules! declare_limits {
     (@value Duration $name:ident) => { $name.as_millis() as u64 };
     (@value $type:ident $name:ident) => { $name as u64 };
+    // A crate with only one list gets the function that returns the list.
+    ($(#[$about:meta])+ pub fn $function:ident(); $($limits:tt)+) => {
+        $crate::declare_limits! { $(#[$about])+ list LISTED; $($limits)+ }
+
+        $(#[$about])+
+        #[must_use]
+        pub fn $function() -> Vec<$crate::limits::Limit> {
+            LISTED.to_vec()
+        }
+    };
     (
         $(#[$about:meta])+ $shown:vis list $list:ident;
         $($(#[doc = $doc:literal])+ $vis:vis const $name:ident: $type:ident = $value:expr, $unit:literal;)+

@@ -6,8 +6,8 @@ pub use pyralog_log::limits::Limit;
 use pyralog_log::limits::declare_limits;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// The number of threads that access the object store. One thread can handle TLS and checksums for a few hundred
     /// MB/s. The second thread keeps a large upload part from delaying small ones.
@@ -66,9 +66,3 @@ const _: () = assert!(
     "the signature must still be valid for the first retry"
 );
 const _: () = assert!(PART_BYTES as u64 * 10_000 >= pyralog_log::limits::SEGMENT_BYTES_MAX);
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
-}

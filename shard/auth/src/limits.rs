@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use pyralog_formats::limits::{Limit, declare_limits};
+use pyralog_formats::limits::declare_limits;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// Interval at which the certificate files are checked for changes. It is short enough that a new certificate takes
     /// effect before the operator runs the next command.
@@ -17,10 +17,4 @@ declare_limits! {
 
     /// Warnings start this many days before a certificate expires. The period is longer than an operator's holiday.
     pub const EXPIRY_WARNING_DAYS: u64 = 30, "days";
-}
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
 }

@@ -1,10 +1,10 @@
 //! The limits of the catalog, each with its unit and derivation.
 
-use pyralog_formats::limits::{Limit, declare_limits};
+use pyralog_formats::limits::declare_limits;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// The maximum number of logs in the catalog. Every core holds a replica in memory, at about 400 bytes per log.
     pub const LOGS_MAX: usize = 100_000, "logs";
@@ -15,10 +15,4 @@ declare_limits! {
 
     /// The maximum number of partitions of all logs. Each open partition uses file handles and buffers on its core.
     pub const PARTITIONS_TOTAL_MAX: u64 = 100_000, "partitions";
-}
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use pyralog_formats::limits::{Limit, declare_limits};
+use pyralog_formats::limits::declare_limits;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// Maximum number of non-empty groups on a core. Each needs a few hundred bytes, plus the memory for its members.
     pub const GROUPS_MAX: usize = 10_000, "groups";
@@ -63,10 +63,4 @@ declare_limits! {
 
     /// Maximum session timeout and maximum rebalance timeout of a group member, as in Kafka.
     pub const SESSION_MAX: Duration = Duration::from_mins(30), "ms";
-}
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
 }

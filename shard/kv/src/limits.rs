@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use pyralog_formats::limits::{Limit, declare_limits};
+use pyralog_formats::limits::declare_limits;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// Maximum length of a key, a hash field or a set member. It also limits the combined length of a consumer group
     /// name and a consumer name. Each of these is stored in a record key.
@@ -80,10 +80,4 @@ declare_limits! {
     /// Maximum time for which a request is retried while no partition leader can accept it. It is longer than a
     /// failover takes.
     pub const PATIENCE: Duration = Duration::from_secs(5), "ms";
-}
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
 }

@@ -1,10 +1,10 @@
 //! The limits of the schema registry, each with its unit and derivation.
 
-use pyralog_formats::limits::{Limit, declare_limits};
+use pyralog_formats::limits::declare_limits;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// Maximum size of a schema's text. Handwritten schemas have a few KiB, and generated ones up to several hundred.
     pub const SCHEMA_BYTES_MAX: usize = 1 << 20, "bytes";
@@ -28,10 +28,4 @@ declare_limits! {
     /// Maximum number of type pairs examined when two schemas are compared. Examining that many takes a few tenths of a
     /// second.
     pub const SCHEMA_STEPS_MAX: usize = 1_000_000, "pairs";
-}
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use pyralog_catalog::limits::{CATALOG_BYTES_MAX, PARTITIONS_TOTAL_MAX};
-use pyralog_log::limits::{self as log, Limit, declare_limits};
+use pyralog_log::limits::{self as log, declare_limits};
 use pyralog_replication::limits as replication;
 use pyralog_wire::limits as wire;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// The maximum number of cores in one process. The number of lanes between cores grows quadratically (65 536 for
     /// 256 cores). A host with more cores should run several nodes.
@@ -257,9 +257,3 @@ const _: () = {
 const _: () = assert!(CONNECTIONS_PER_SHARD <= CONNECTIONS_PER_SHARD_MAX);
 const _: () = assert!(wire::SEGMENT_BYTES_MIN >= log::SEGMENT_BYTES_MIN);
 const _: () = assert!(wire::SEGMENT_BYTES_MAX <= log::SEGMENT_BYTES_MAX);
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
-}

@@ -12,8 +12,8 @@ use pyralog_wire::limits::{IDS_PER_REQUEST_MAX, NUMBERS_PER_REQUEST_MAX};
 const SERVER_WINDOW_BATCHES: usize = 16;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// The maximum number of batches in flight per partition. A server remembers the offsets of 16 batches per producer
     /// session. With at most half that many in flight, the server always recognizes a resent batch.
@@ -240,9 +240,3 @@ const _: () = assert!(
     "the buffer must hold one batch that fills and one that is sent"
 );
 const _: () = assert!(BUFFER_BYTES_DEFAULT <= BUFFER_BYTES_MAX);
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
-}

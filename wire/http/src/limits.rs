@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use pyralog_formats::limits::{Limit, declare_limits};
+use pyralog_formats::limits::declare_limits;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// Maximum number of connections served at once. Two Prometheus servers, a health probe and a few users need fewer
     /// than ten connections; a hundred more would indicate a connection leak in a client. Further connections wait in
@@ -70,9 +70,3 @@ declare_limits! {
 const _: () = assert!(STOP_GRACE.as_millis() < ANSWER_MAX.as_millis());
 const _: () = assert!(WAIT_MAX.as_millis() < IDLE_MAX.as_millis());
 const _: () = assert!(BUSY_MAX.as_millis() < IDLE_MAX.as_millis());
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
-}

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use pyralog_formats::limits::{Limit, declare_limits};
+use pyralog_formats::limits::declare_limits;
 
 declare_limits! {
-    /// All limits, in the order in which they are printed.
-    list LISTED;
+    /// Returns all limits, in the order in which they are printed.
+    pub fn limits();
 
     /// Maximum size of a request. It fits several batches of the maximum size, for partitions that are written
     /// together.
@@ -50,10 +50,4 @@ declare_limits! {
     /// Maximum decompressed size of a batch from the source cluster of a migration. Brokers limit only the compressed
     /// size, by default to 1 MB.
     pub const SOURCE_BATCH_BYTES_MAX: usize = 256 << 20, "bytes";
-}
-
-/// Returns all limits, in the order in which they are printed.
-#[must_use]
-pub fn limits() -> Vec<Limit> {
-    LISTED.to_vec()
 }
