@@ -49,26 +49,17 @@ macro_rules! types {
 
 /// Defines methods that block on the async methods of the same names.
 macro_rules! waits {
-    ($type:ident(&mut $this:ident) { $(
+    ($type:ident(&mut $this:ident) $methods:tt) => { waits!(@impl $type $this (&mut Self) $methods); };
+    ($type:ident(&$this:ident) $methods:tt) => { waits!(@impl $type $this (&Self) $methods); };
+    ($type:ident($this:ident) $methods:tt) => { waits!(@impl $type $this (Self) $methods); };
+    (@impl $type:ident $this:ident ($receiver:ty) { $(
         $(#[$attribute:meta])*
         $name:ident($($argument:ident: $of:ty),*) -> $result:ty $(as $wrapped:ident)?;
     )* }) => {
         impl $type {$(
             #[doc = concat!("See [`crate::", stringify!($type), "::", stringify!($name), "`].\n\n# Errors\nFails if the async method fails.")]
             $(#[$attribute])*
-            pub fn $name(&mut $this, $($argument: $of),*) -> Result<$result, ClientError> {
-                waits!(@made $this, $this.engine.wait($this.inner.$name($($argument),*)) $(, $wrapped)?)
-            }
-        )*}
-    };
-    ($type:ident(&$this:ident) { $(
-        $(#[$attribute:meta])*
-        $name:ident($($argument:ident: $of:ty),*) -> $result:ty $(as $wrapped:ident)?;
-    )* }) => {
-        impl $type {$(
-            #[doc = concat!("See [`crate::", stringify!($type), "::", stringify!($name), "`].\n\n# Errors\nFails if the async method fails.")]
-            $(#[$attribute])*
-            pub fn $name(&$this, $($argument: $of),*) -> Result<$result, ClientError> {
+            pub fn $name($this: $receiver, $($argument: $of),*) -> Result<$result, ClientError> {
                 waits!(@made $this, $this.engine.wait($this.inner.$name($($argument),*)) $(, $wrapped)?)
             }
         )*}
@@ -82,12 +73,20 @@ macro_rules! waits {
 
 /// Defines methods that forward to the wrapped value without blocking.
 macro_rules! tells {
-    ($type:ident(&$this:ident) { $($name:ident() -> $result:ty;)* }) => {
+    ($type:ident(&mut $this:ident) { $($name:ident($($argument:ident: $of:ty),*) $(-> $result:ty)?;)* }) => {
+        impl $type {$(
+            #[doc = concat!("See [`crate::", stringify!($type), "::", stringify!($name), "`].")]
+            pub fn $name(&mut $this, $($argument: $of),*) $(-> $result)? {
+                $this.inner.$name($($argument),*)
+            }
+        )*}
+    };
+    ($type:ident(&$this:ident) { $($([$const:tt])? $name:ident($($argument:ident: $of:ty),*) -> $result:ty;)* }) => {
         impl $type {$(
             #[doc = concat!("See [`crate::", stringify!($type), "::", stringify!($name), "`].")]
             #[must_use]
-            pub fn $name(&$this) -> $result {
-                $this.inner.$name()
+            pub $($const)? fn $name(&$this, $($argument: $of),*) -> $result {
+                $this.inner.$name($($argument),*)
             }
         )*}
     };
@@ -178,6 +177,7 @@ waits! { Client(&self) {
 tells! { Client(&self) {
     server() -> ServerInfo;
     now() -> Timestamp;
+    verifier(password: &str) -> Box<Verifier>;
 } }
 
 impl Client {
@@ -204,12 +204,6 @@ impl Client {
         let engine = BackgroundRuntime::start()?;
         let inner = engine.wait(crate::Client::connect_with(addresses, config, security))?;
         Ok(Self { inner, engine })
-    }
-
-    /// See [`crate::Client::verifier`].
-    #[must_use]
-    pub fn verifier(&self, password: &str) -> Box<Verifier> {
-        self.inner.verifier(password)
     }
 
     /// See [`crate::Client::with_acks`].
@@ -255,6 +249,8 @@ tells! { Producer(&self) {
     first_failure() -> Option<&ClientError>;
     token() -> SessionToken;
     payload_delivered() -> u64;
+    [const] log() -> LogId;
+    [const] partitions() -> u32;
 } }
 
 /// The background thread sends batches while the calling thread fills the next ones.
@@ -320,18 +316,6 @@ impl Producer {
     pub fn close(mut self) -> Result<(), ClientError> {
         self.flush()
     }
-
-    /// See [`crate::Producer::log`].
-    #[must_use]
-    pub const fn log(&self) -> LogId {
-        self.inner.log()
-    }
-
-    /// See [`crate::Producer::partitions`].
-    #[must_use]
-    pub const fn partitions(&self) -> u32 {
-        self.inner.partitions()
-    }
 }
 
 tells! { Delivery(&self) {
@@ -357,30 +341,13 @@ waits! { StoredReader(&mut self) {
 } }
 tells! { StoredReader(&self) {
     position() -> Offset;
+    [const] log() -> (ClusterId, LogId);
 } }
-
-impl StoredReader {
-    /// See [`crate::StoredReader::log`].
-    #[must_use]
-    pub const fn log(&self) -> (ClusterId, LogId) {
-        self.inner.log()
-    }
-
-    /// See [`crate::StoredReader::keep_encrypted`].
-    pub fn keep_encrypted(&mut self) {
-        self.inner.keep_encrypted();
-    }
-
-    /// See [`crate::StoredReader::read_any_replica`].
-    pub fn read_any_replica(&mut self) {
-        self.inner.read_any_replica();
-    }
-
-    /// See [`crate::StoredReader::seek`].
-    pub fn seek(&mut self, to: Offset) {
-        self.inner.seek(to);
-    }
-}
+tells! { StoredReader(&mut self) {
+    keep_encrypted();
+    read_any_replica();
+    seek(to: Offset);
+} }
 
 waits! { Consumer(&mut self) {
     #[expect(clippy::should_implement_trait, reason = "matches the name of the async consumer's method")]
@@ -411,29 +378,20 @@ tells! { GroupMember(&self) {
     positions() -> Vec<(PartitionId, Offset)>;
     previous() -> Option<&str>;
     set_back() -> &[(PartitionId, Offset)];
+    [const] is_log_replaced() -> bool;
 } }
-
-impl GroupMember {
-    /// See [`crate::GroupMember::is_log_replaced`].
-    #[must_use]
-    pub const fn is_log_replaced(&self) -> bool {
-        self.inner.is_log_replaced()
-    }
-
-    /// See [`crate::GroupMember::leave`].
-    ///
-    /// # Errors
-    /// Fails if the async method fails.
-    pub fn leave(self) -> Result<(), ClientError> {
-        self.engine.wait(self.inner.leave())
-    }
-}
+waits! { GroupMember(self) {
+    leave() -> ();
+} }
 
 waits! { GroupConsumer(&mut self) {
     #[expect(clippy::should_implement_trait, reason = "matches the name of the async consumer's method")]
     next() -> FetchedBatch;
     commit() -> ();
     seek(partition: impl Into<PartitionId>, to: StartFrom) -> ();
+} }
+waits! { GroupConsumer(self) {
+    leave() -> ();
 } }
 tells! { GroupConsumer(&self) {
     positions() -> Vec<(PartitionId, Offset)>;
@@ -446,14 +404,6 @@ impl GroupConsumer {
     /// Returns the errors of the async method, or [`ClientError::Timeout`] if `after` elapses.
     pub fn next_timeout(&mut self, after: Duration) -> Result<FetchedBatch, ClientError> {
         self.engine.wait_timeout("next", after, self.inner.next())
-    }
-
-    /// See [`crate::GroupConsumer::leave`].
-    ///
-    /// # Errors
-    /// Fails if the async method fails.
-    pub fn leave(self) -> Result<(), ClientError> {
-        self.engine.wait(self.inner.leave())
     }
 }
 
@@ -516,14 +466,13 @@ impl IdSource {
 
 tells! { Counter(&self) {
     left() -> u64;
+    [const] lost() -> u64;
+} }
+tells! { Counter(&mut self) {
+    try_next() -> Option<u64>;
 } }
 
 impl Counter {
-    /// See [`crate::Counter::try_next`].
-    pub fn try_next(&mut self) -> Option<u64> {
-        self.inner.try_next()
-    }
-
     /// See [`crate::Counter::next`].
     ///
     /// # Errors
@@ -537,11 +486,5 @@ impl Counter {
             Some(number) => Ok(number),
             None => self.engine.wait(self.inner.next()),
         }
-    }
-
-    /// See [`crate::Counter::lost`].
-    #[must_use]
-    pub const fn lost(&self) -> u64 {
-        self.inner.lost()
     }
 }
