@@ -206,7 +206,7 @@ impl Part {
     fn stored(&self, spans: &[Span]) -> Result<Arc<dyn ExecutionPlan>> {
         let files = spans.iter().map(|span| self.states.path(*span)).collect();
         let records = spans.iter().map(|span| span.piece().len()).sum();
-        Ok(Arc::new(Stored::new(files, records, self.partial(Vec::new())?.schema())))
+        Ok(Arc::new(Stored::new(files, records, &self.partial(Vec::new())?.schema())))
     }
 
     /// What stands in the place of the aggregate.

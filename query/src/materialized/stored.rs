@@ -13,18 +13,15 @@ use datafusion::arrow::ipc::reader::FileReader;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_plan::execution_plan::{
-    Boundedness, EmissionType, ReplaceChildrenOptions,
-};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::execution_plan::ReplaceChildrenOptions;
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties,
-};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures_util::stream;
 
 use crate::error::{Gone, external};
+use crate::scan::{leaf_plan_methods, properties};
 
 /// A scan of states.
 #[derive(Debug)]
@@ -37,15 +34,9 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    pub(crate) fn new(files: Vec<PathBuf>, records: u64, schema: SchemaRef) -> Self {
-        let properties = PlanProperties::new(
-            EquivalenceProperties::new(schema),
-            Partitioning::UnknownPartitioning(1),
-            EmissionType::Incremental,
-            Boundedness::Bounded,
-        );
+    pub(crate) fn new(files: Vec<PathBuf>, records: u64, schema: &SchemaRef) -> Self {
         let metrics = ExecutionPlanMetricsSet::new();
-        Self { files, records, properties: Arc::new(properties), metrics }
+        Self { files, records, properties: properties(schema, 1), metrics }
     }
 }
 
@@ -68,35 +59,7 @@ impl ExecutionPlan for Stored {
         "States"
     }
 
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        Vec::new()
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn replace_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-        _: ReplaceChildrenOptions,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        if children.is_empty() { Ok(self) } else { internal_err!("states have no children") }
-    }
-
-    fn with_new_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        if children.is_empty() { Ok(self) } else { internal_err!("states have no children") }
-    }
+    leaf_plan_methods!("states have no children");
 
     fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let (schema, metrics) = (self.schema(), BaselineMetrics::new(&self.metrics, partition));
@@ -113,9 +76,5 @@ impl ExecutionPlan for Stored {
             metrics.record_output(rows.as_ref().map_or(0, RecordBatch::num_rows));
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::iter(rows))))
-    }
-
-    fn metrics(&self) -> Option<MetricsSet> {
-        Some(self.metrics.clone_inner())
     }
 }
