@@ -61,6 +61,12 @@ pub(crate) fn servers(settings: &Settings, args: &ClientArgs) -> Result<Vec<Stri
     servers.iter().try_for_each(|server| check_address(server)).map(|()| servers.clone())
 }
 
+/// Returns the value of `--timeout`, or else of the setting.
+pub(crate) fn timeout(settings: &Settings, args: &ClientArgs) -> Result<Duration, Failure> {
+    let Some(text) = &args.timeout else { return Ok(settings.timeout) };
+    parse_duration(text).map_err(|error| Failure::usage(format!("--timeout {text}: {error}")))
+}
+
 /// Connects like [`connect`], but uses only the given credentials.
 pub(crate) fn connect_as(
     session: &Session,
@@ -68,11 +74,7 @@ pub(crate) fn connect_as(
     credentials: Option<&Credentials>,
 ) -> Result<Connected, Failure> {
     let settings = session.settings()?;
-    let timeout = match &args.timeout {
-        Some(text) => parse_duration(text)
-            .map_err(|error| Failure::usage(format!("--timeout {text}: {error}")))?,
-        None => settings.timeout,
-    };
+    let timeout = timeout(&settings, args)?;
     if timeout.is_zero() {
         return Err(Failure::usage(
             "--timeout 0: the timeout must be greater than zero; even 1s is short",
@@ -168,7 +170,7 @@ fn is_transient_connect_error(error: &ClientError) -> bool {
         ClientError::Connect { source, .. } => source.kind() == io::ErrorKind::ConnectionRefused,
         // `InvalidData` means that the TLS handshake was rejected.
         ClientError::Disconnected { source, .. } => source.kind() != io::ErrorKind::InvalidData,
-        error => error.reply().is_some_and(|reply| reply.is(ErrorCode::ShuttingDown)),
+        error => error.code() == Some(ErrorCode::ShuttingDown),
     }
 }
 

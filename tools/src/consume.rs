@@ -25,7 +25,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use crate::args::{ConsumeArgs, OutputFormat};
 use crate::connect::{connect, explain};
 use crate::limits::WRITE_BYTES;
-use crate::output::{Output, Tone};
+use crate::output::Output;
+use crate::progress::interrupt::set_on_interrupt;
 use crate::session::Session;
 
 use format::{Formatter, OutRecord};
@@ -57,7 +58,8 @@ pub(crate) fn run(session: &Session, mut args: ConsumeArgs) -> Result<(), Failur
     let (consumer, member) = open(session.output, &client, &args, keys)?;
     let interrupted = Arc::default();
     if args.group.is_some() {
-        member::install_interrupt_handlers(&interrupted)?;
+        // The flag lets the loop commit the written offsets before it stops.
+        set_on_interrupt(&interrupted)?;
     }
     let unread_hint = match &args.group {
         Some(group) => {
@@ -123,7 +125,7 @@ fn warn_of_first_use(output: Output, client: &Client, args: &ConsumeArgs) -> Res
              key"
         }
     };
-    output.note(&format!("{} {what}", output.paint_note(Tone::Caution, "note:")));
+    output.caution("note:", what);
     Ok(())
 }
 
@@ -185,13 +187,13 @@ fn open(
     if member.positions().is_empty() {
         newest().and_then(|starts| member.commit(starts)).map_err(|error| explain(&error))?;
     } else if args.from.is_some() {
-        output.note(&format!(
-            "{} the group resumes from its committed offsets, because --from applies only to a \
+        let text = format!(
+            "the group resumes from its committed offsets, because --from applies only to a \
              group that has read nothing yet; `pyralog group reset {group} {} --to {start}` \
              resets the offsets",
-            output.paint_note(Tone::Caution, "note:"),
             args.log
-        ));
+        );
+        output.caution("note:", &text);
     }
     let consumer = member.consumer(config).map_err(|error| explain(&error))?;
     Ok((
@@ -334,7 +336,7 @@ impl ConsumeLoop {
             | ClientError::Corrupt { partition, offsets, .. } => {
                 self.damaged += 1;
                 self.gathered.insert(*partition, offsets.end);
-                self.note("skipped:", &error.to_string());
+                self.output.caution("skipped:", &error.to_string());
                 self.consumer.seek(*partition, StartFrom::Offset(offsets.end))
             }
             // Retention deleted records before the consumer group read them.
@@ -346,12 +348,12 @@ impl ConsumeLoop {
                 let text = format!(
                     "records {asked} to {low} (exclusive) of partition {partition} were deleted before the group read them"
                 );
-                self.note("skipped:", &text);
+                self.output.caution("skipped:", &text);
                 self.consumer.seek(*partition, StartFrom::Earliest)
             }
             ClientError::OutOfRange { .. } => {
                 if self.follow {
-                    self.note("not read:", &error.to_string()); // The final report may never be printed.
+                    self.output.caution("not read:", &error.to_string()); // The final report may never be printed.
                 }
                 self.unread.push(error.clone());
                 Ok(())
@@ -360,7 +362,7 @@ impl ConsumeLoop {
                 let text = "this consumer was removed from the group, because it was unresponsive or \
                      slow for too long, or the server restarted; it is rejoining, and some \
                      records may be delivered twice";
-                self.note("note:", text);
+                self.output.caution("note:", text);
                 Ok(())
             }
             _ => {
@@ -369,10 +371,6 @@ impl ConsumeLoop {
             }
         }
         .map_err(|error| explain(&error))
-    }
-
-    fn note(&self, what: &str, text: &str) {
-        self.output.note(&format!("{} {text}", self.output.paint_note(Tone::Caution, what)));
     }
 
     fn flush(&mut self) -> Result<(), Failure> {

@@ -101,18 +101,10 @@ fn inspect_and_print_partition(
 fn fail_on_corruption(found: &[&PartitionReport]) -> Result<(), Failure> {
     let ranges: usize = found.iter().map(|report| report.damages().len()).sum();
     let files: usize = found.iter().map(|report| report.invalid_file_count()).sum();
-    let counted = |count, one: &str, more: &str| match count {
-        0 => None,
-        1 => Some(format!("1 {one}")),
-        _ => Some(format!("{count} {more}")),
-    };
-    let wrong: Vec<String> = [
-        counted(ranges, "damaged range", "damaged ranges"),
-        counted(files, "invalid auxiliary file", "invalid auxiliary files"),
-    ]
-    .into_iter()
-    .flatten()
-    .collect();
+    let wrong = [(ranges, "damaged range"), (files, "invalid auxiliary file")];
+    let wrong: Vec<String> = (wrong.into_iter().filter(|(count, _)| *count > 0))
+        .map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" }))
+        .collect();
     if wrong.is_empty() {
         return Ok(());
     }

@@ -8,8 +8,6 @@ mod scrub;
 mod truncate;
 mod usage;
 
-use std::io::{BufRead, IsTerminal};
-
 use pyralog_client::blocking::Client;
 use pyralog_client::{
     ClientError, ErrorCode, Integrity, LogConfig, LogDescription, LogStorage, PartitionInfo,
@@ -183,19 +181,13 @@ fn refuse_internal(name: &str) -> Result<(), Failure> {
 
 /// Returns whether the error means that the server is too old to support the request.
 fn is_unknown_to_server(error: &ClientError) -> bool {
-    error.reply().is_some_and(|reply| reply.is(ErrorCode::UnknownKind))
+    error.code() == Some(ErrorCode::UnknownKind)
 }
 
 fn delete(session: &Session, args: &DeleteArgs) -> Result<(), Failure> {
     refuse_internal(&args.name)?;
     let output = session.output;
-    if !args.yes && (output.json() || !std::io::stdin().is_terminal()) {
-        return Err(Failure::usage(format!(
-            "deleting {} requires --yes in non-interactive mode",
-            args.name
-        ))
-        .hint("confirmation cannot be requested without a terminal or with --json"));
-    }
+    output.require_confirmable(&format!("deleting {}", args.name), args.yes)?;
     let connected = connect(session, &args.client)?;
     let log = match describe_available(&connected.client, &args.name) {
         Ok(log) => log,
@@ -234,16 +226,8 @@ fn print_delete_result(output: Output, name: &str, deleted: bool) -> Result<(), 
 
 /// Prompts the user to confirm deleting `what` by typing the log's name.
 fn confirmed(output: Output, name: &str, what: &str) -> Result<bool, Failure> {
-    output.note(&format!(
-        "This permanently deletes {what}. Type {} to confirm:",
-        output.paint_note(Tone::Strong, name)
-    ));
-    let mut answer = String::new();
-    std::io::stdin()
-        .lock()
-        .read_line(&mut answer)
-        .map_err(|error| Failure::failed(format!("cannot read the confirmation: {error}")))?;
-    Ok(answer.trim() == name)
+    let shown = output.paint_note(Tone::Strong, name);
+    output.confirm(&format!("This permanently deletes {what}. Type {shown} to confirm:"), name)
 }
 
 fn print(

@@ -1,9 +1,7 @@
 //! Reads the high-water marks of the id generator directly from a data directory, whether or not a server is running.
 
 use std::path::Path;
-use std::sync::mpsc;
 
-use pyralog_runtime::{MachineConfig, Pin};
 use pyralog_seq::obelisk_file::{names, peek};
 use pyralog_seq::scarab::EPOCH_UNIX_MS;
 use pyralog_shard::data_dir::SCARAB_FOLDER;
@@ -22,29 +20,9 @@ pub(crate) struct IdHighWaterMark {
 ///
 /// # Errors
 /// Returns a one-sentence message if the marks cannot be listed.
-#[expect(clippy::disallowed_types, reason = "an ordinary thread waits for the executor's result")]
 pub(crate) fn read(data: &Path) -> Result<Vec<IdHighWaterMark>, String> {
     let folder = data.join(SCARAB_FOLDER);
-    let config = MachineConfig {
-        shards: 1,
-        pin: Pin::None,
-        buffer_bytes: 4 << 20,
-        name: "marks".to_owned(),
-        ..MachineConfig::default()
-    };
-    let (answer, answered): (_, mpsc::Receiver<Result<Vec<IdHighWaterMark>, String>>) =
-        mpsc::sync_channel(1);
-    let machine = pyralog_runtime::start(&config, move |core| {
-        let (answer, folder) = (answer.clone(), folder.clone());
-        async move {
-            // The receiver below lives until the executor has stopped.
-            answer.send(collect(&folder).await).ok();
-            core.stopper().stop();
-        }
-    });
-    let machine = machine.map_err(|error| error.to_string())?;
-    machine.join().map_err(|error| error.to_string())?;
-    answered.try_recv().map_err(|_| "the executor ended early".to_owned())?
+    crate::machine::run_on_executor("marks", move || async move { collect(&folder).await })
 }
 
 async fn collect(folder: &Path) -> Result<Vec<IdHighWaterMark>, String> {

@@ -20,12 +20,12 @@ use pyralog_formats::quantity::counted;
 use pyralog_kafka::source::{Source, SourceError, Topology};
 use pyralog_text::exit::{Failure, Status};
 use serde_json::json;
-use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::args::{MigrateCommand, MigrateKafkaArgs};
 use crate::connect::{check_address, connect};
 use crate::output::{Output, Tone, plain};
 use crate::progress::Progress;
+use crate::progress::interrupt::set_on_interrupt;
 use crate::session::Session;
 use crate::stopwatch::pause;
 use copy::{MigrationContext, MigrationProgress, assign_to_workers};
@@ -77,12 +77,8 @@ fn kafka(session: &Session, args: &MigrateKafkaArgs) -> Result<(), Failure> {
     let (client, output) = (&connected.client, session.output);
     let timeout = connected.config.request_timeout;
     let stop = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
-        // A second signal terminates the process immediately, which is safe.
-        signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))
-            .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&stop)))
-            .map_err(|error| Failure::failed(format!("cannot handle signals: {error}")))?;
-    }
+    // A second signal terminates the process immediately, which is safe.
+    set_on_interrupt(&stop)?;
     let (mut source, topology) = connect_to_any_broker(args, timeout)?;
     if let Some(unknown) = args.topics.iter().find(|name| !topology.topics.contains_key(*name)) {
         return Err(Failure::usage(format!("Kafka has no topic {}", plain(unknown))));

@@ -4,7 +4,7 @@ mod node;
 
 use std::fmt::Write as _;
 
-use pyralog_client::{ClientError, CounterConfig, CounterInfo, CounterMode, ErrorCode};
+use pyralog_client::{CounterConfig, CounterInfo, CounterMode, ErrorCode};
 use pyralog_formats::quantity::{bytes_human, count_human, duration_exact};
 use pyralog_text::exit::Failure;
 use serde_json::{Value, json};
@@ -43,12 +43,12 @@ fn create(session: &Session, args: &CounterCreateArgs) -> Result<(), Failure> {
     // Creating a counter is idempotent. This lookup only serves to report whether the counter is new.
     let is_there = match connected.client.describe_counter(&args.name) {
         Ok(_) => true,
-        Err(error) if has_error_code(&error, ErrorCode::UnknownCounter) => false,
+        Err(error) if error.code() == Some(ErrorCode::UnknownCounter) => false,
         Err(error) => return Err(explain(&error)),
     };
     let counter = match connected.client.create_counter(&args.name, config) {
         Ok(counter) => counter,
-        Err(error) if has_error_code(&error, ErrorCode::CounterExists) => {
+        Err(error) if error.code() == Some(ErrorCode::CounterExists) => {
             return Err(
                 explain(&error).hint(format!("`pyralog obelisk stat {}` shows it", args.name))
             );
@@ -102,7 +102,7 @@ fn warn(output: Output, mode: CounterMode) {
         }
         _ => return,
     };
-    output.note(&format!("{} {caution}", output.paint_note(Tone::Caution, "warning:")));
+    output.caution("warning:", caution);
 }
 
 fn list(session: &Session, args: &CounterListArgs) -> Result<(), Failure> {
@@ -251,10 +251,6 @@ fn counter_json(counter: &CounterInfo) -> Value {
         "disk_bytes": counter.disk_bytes,
         "problem": Some(&counter.problem).filter(|problem| !problem.is_empty()),
     })
-}
-
-fn has_error_code(error: &ClientError, code: ErrorCode) -> bool {
-    error.reply().is_some_and(|reply| reply.is(code))
 }
 
 #[cfg(test)]

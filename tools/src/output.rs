@@ -137,6 +137,36 @@ impl Output {
         writeln!(io::stderr().lock(), "{}", wrapped(&visible(text), self.note_width)).ok();
     }
 
+    /// Writes `text` to standard error after a highlighted `label`, such as `note:`.
+    pub(crate) fn caution(self, label: &str, text: &str) {
+        self.note(&format!("{} {text}", self.paint_note(Tone::Caution, label)));
+    }
+
+    /// Checks that the user can be asked to confirm `action`, unless `--yes` has already confirmed it.
+    ///
+    /// # Errors
+    /// Fails with a usage error if standard input is not a terminal, or with `--json`.
+    pub(crate) fn require_confirmable(self, action: &str, yes: bool) -> Result<(), Failure> {
+        if yes || (!self.json() && io::stdin().is_terminal()) {
+            return Ok(());
+        }
+        Err(Failure::usage(format!("{action} requires --yes in non-interactive mode"))
+            .hint("confirmation cannot be requested without a terminal or with --json"))
+    }
+
+    /// Writes `prompt` to standard error, and returns whether the user then types `expected`.
+    ///
+    /// # Errors
+    /// Fails if standard input cannot be read.
+    pub(crate) fn confirm(self, prompt: &str, expected: &str) -> Result<bool, Failure> {
+        self.note(prompt);
+        let mut answer = String::new();
+        io::stdin()
+            .read_line(&mut answer)
+            .map_err(|error| Failure::failed(format!("cannot read the confirmation: {error}")))?;
+        Ok(answer.trim() == expected)
+    }
+
     /// Writes a table with a header, aligned columns and right-aligned numbers. Text wraps if the terminal is too
     /// narrow.
     ///

@@ -14,7 +14,6 @@ mod source;
 mod summary;
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
@@ -26,12 +25,12 @@ use pyralog_http::json_record::InRecord;
 use pyralog_http::lines::Lines;
 use pyralog_log::ids::Timestamp;
 use pyralog_text::exit::{Failure, Status};
-use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::args::{Compression, InputFormat, ProduceArgs};
 use crate::connect::{connect, explain};
 use crate::output::Output;
 use crate::progress::Progress;
+use crate::progress::interrupt::set_on_interrupt;
 use crate::session::Session;
 use crate::stopwatch::{Stopwatch, pause};
 
@@ -84,7 +83,7 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
         pace: args.rate.map(Pace::new),
         progress: Progress::start(session.output, "produce", total_bytes, args.quiet),
         watch: Stopwatch::start(),
-        shared: install_signal_handlers()?,
+        shared: InputSharedState::default(),
         is_interrupted: false,
         sent: 0,
         keyless: 0,
@@ -92,6 +91,7 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
         remarks: Vec::new(),
         shown: 0,
     };
+    set_on_interrupt(&work.shared.interrupted)?;
     let outcome = sources.into_iter().try_for_each(|source| work.send_source(source, &layout));
     work.finish(outcome)
 }
@@ -126,21 +126,6 @@ fn producer_config(args: &ProduceArgs) -> Result<ProducerConfig, Failure> {
     };
     config.check().map_err(|error| explain(&error))?;
     Ok(config)
-}
-
-/// Installs signal handlers. The first Ctrl-C or SIGTERM requests a graceful stop, and the second terminates the
-/// process.
-fn install_signal_handlers() -> Result<InputSharedState, Failure> {
-    let shared = InputSharedState::default();
-    for signal in [SIGINT, SIGTERM] {
-        let (status, flag) = (Status::Interrupted as i32, &shared.interrupted);
-        // The shutdown handler terminates the process if the flag is set. Register it first, so that on the first
-        // signal it runs before the flag is set.
-        signal_hook::flag::register_conditional_shutdown(signal, status, Arc::clone(flag))
-            .and_then(|_| signal_hook::flag::register(signal, Arc::clone(flag)))
-            .map_err(|error| Failure::failed(format!("cannot handle signals: {error}")))?;
-    }
-    Ok(shared)
 }
 
 fn unreadable(name: &str, error: &io::Error) -> Failure {

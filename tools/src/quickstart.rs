@@ -22,11 +22,11 @@ use pyralog_client::blocking::Client;
 use pyralog_client::{ClientConfig, LogConfig, ShardStats};
 use pyralog_shard::{DataConfig, Server, ServerConfig};
 use pyralog_text::exit::{Failure, Status};
-use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::args::QuickstartArgs;
 use crate::connect::explain;
 use crate::output::{Output, Tone};
+use crate::progress::interrupt::set_on_interrupt;
 use crate::session::Session;
 use crate::stopwatch::Stopwatch;
 
@@ -202,16 +202,7 @@ fn batch_bytes(client: &Client) -> Result<u64, Failure> {
 /// The second signal terminates the process.
 fn install_tour_signal_handlers() -> Result<Arc<AtomicBool>, Failure> {
     let flag = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
-        // The conditional shutdown must be registered first, so that it sees the flag still unset on the first signal.
-        signal_hook::flag::register_conditional_shutdown(
-            signal,
-            Status::Interrupted as i32,
-            Arc::clone(&flag),
-        )
-        .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&flag)))
-        .map_err(|error| Failure::failed(format!("cannot handle signals: {error}")))?;
-    }
+    set_on_interrupt(&flag)?;
     Ok(flag)
 }
 

@@ -21,7 +21,7 @@ pub(crate) fn run(session: &Session, args: &StatusArgs) -> Result<(), Failure> {
     let health = match connected.client.health() {
         Ok(health) => Some(health),
         // Servers of earlier releases do not support the health request.
-        Err(error) if error.reply().is_some_and(|reply| reply.is(ErrorCode::UnknownKind)) => None,
+        Err(error) if error.code() == Some(ErrorCode::UnknownKind) => None,
         Err(error) => return Err(explain(&error)),
     };
     let server = connected.client.server();

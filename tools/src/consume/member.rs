@@ -1,18 +1,14 @@
 //! Offset commits for `consume --group`. An offset is committed only after its records were written to the output.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use pyralog_client::blocking::GroupMember;
 use pyralog_client::{ClientError, Offset, PartitionId};
-use pyralog_text::exit::{Failure, Status};
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::flag;
+use pyralog_text::exit::Failure;
 
 use crate::connect::explain;
-use crate::output::{Output, Tone};
+use crate::output::Output;
 use crate::stopwatch::Stopwatch;
 
 /// Interval between offset commits. After a crash, at most the records of one interval are redelivered, plus those that
@@ -34,9 +30,7 @@ impl OffsetCommitter {
     /// Wraps a member that has joined its consumer group. Prints a note if the log was replaced, if this member took
     /// the group over from another consumer, or if the group's offsets were set back.
     pub(super) fn new(inner: GroupMember, log: &str, output: Output) -> Self {
-        let note = |text: &str| {
-            output.note(&format!("{} {text}", output.paint_note(Tone::Caution, "note:")));
-        };
+        let note = |text: &str| output.caution("note:", text);
         if inner.is_log_replaced() {
             note(
                 "the log was deleted and recreated since the group last read it, so the group \
@@ -76,10 +70,10 @@ impl OffsetCommitter {
         let was_behind = std::mem::replace(&mut self.is_behind, committed.is_err());
         match committed {
             Err(error) if !error.is_unavailable() => return Err(explain(&error)),
-            Err(error) if !was_behind => self.output.note(&format!(
-                "{} cannot commit the group's offsets, retrying: {error}",
-                self.output.paint_note(Tone::Caution, "note:")
-            )),
+            Err(error) if !was_behind => {
+                let text = format!("cannot commit the group's offsets, retrying: {error}");
+                self.output.caution("note:", &text);
+            }
             _ => {}
         }
         Ok(())
@@ -97,17 +91,4 @@ pub(super) fn uncommitted(error: &ClientError) -> Failure {
     let failure = explain(error);
     let text = format!("the last offsets were not committed: {}", failure.message());
     Failure::new(failure.status(), text).hint("the next run will output some records again")
-}
-
-/// Installs signal handlers. The first Ctrl-C or SIGTERM sets `interrupted`, so that the written offsets can be
-/// committed. The second terminates the process.
-pub(super) fn install_interrupt_handlers(interrupted: &Arc<AtomicBool>) -> Result<(), Failure> {
-    let failed = |error| Failure::failed(format!("cannot handle signals: {error}"));
-    for signal in [SIGINT, SIGTERM] {
-        let again = Arc::clone(interrupted);
-        flag::register_conditional_shutdown(signal, Status::Interrupted as i32, again)
-            .map_err(failed)?;
-        flag::register(signal, Arc::clone(interrupted)).map_err(failed)?;
-    }
-    Ok(())
 }

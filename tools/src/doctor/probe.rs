@@ -1,13 +1,12 @@
 //! Measures write latency in the data directory, using the same file API as the server.
 
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use pyralog_runtime::buffer::BufferMut;
 use pyralog_runtime::file::{DirectFile, Sync};
-use pyralog_runtime::{IoError, MachineConfig, Pin, time};
+use pyralog_runtime::{IoError, time};
 
 use crate::limits::{DOCTOR_PROBE_MS_MAX, DOCTOR_PROBE_SAMPLES_MAX};
 use crate::stopwatch::new_latency_histogram;
@@ -34,36 +33,16 @@ pub(super) struct WriteProbe {
 ///
 /// # Errors
 /// Fails if an executor cannot start, or the file cannot be created or written with direct I/O.
-#[expect(clippy::disallowed_types, reason = "an ordinary thread waits for the executor's result")]
 pub(super) fn write_probe(directory: &Path) -> Result<WriteProbe, String> {
     let name = format!(".pyralog-doctor-{}", std::process::id());
     let path = directory.join(name);
-    let config = MachineConfig {
-        shards: 1,
-        pin: Pin::None,
-        buffer_bytes: 4 << 20,
-        name: "doctor".to_owned(),
-        ..MachineConfig::default()
-    };
-    let (answer, answered): (_, mpsc::Receiver<Result<Histogram<u64>, String>>) =
-        mpsc::sync_channel(1);
     let file = path.clone();
-    let machine = pyralog_runtime::start(&config, move |core| {
-        let (answer, file) = (answer.clone(), file.clone());
-        async move {
-            let measured = measure(file).await.map_err(|error| error.to_string());
-            // The receiver below lives until the executor has stopped.
-            answer.send(measured).ok();
-            core.stopper().stop();
-        }
-    });
-    let machine = machine.map_err(|error| error.to_string())?;
-    let joined = machine.join().map_err(|error| error.to_string());
+    let work = move || async move { measure(file).await.map_err(|error| error.to_string()) };
+    let times = crate::machine::run_on_executor("doctor", work);
     // Remove the file even if the measurement failed partway. An error is ignored, because the file may not exist in
     // that case.
     std::fs::remove_file(&path).ok();
-    joined?;
-    let times = answered.try_recv().map_err(|_| "the executor ended early".to_owned())??;
+    let times = times?;
     let at = |quantile| Duration::from_nanos(times.value_at_quantile(quantile));
     Ok(WriteProbe {
         p50: at(0.5),

@@ -42,6 +42,15 @@ pub(super) enum MetadataFileState<T> {
 }
 
 impl<T> MetadataFileState<T> {
+    /// Converts the result of decoding a file, which is `Ok(None)` if the file does not exist.
+    fn of(decoded: Result<Option<T>, impl std::fmt::Display>) -> Self {
+        match decoded {
+            Ok(None) => Self::Missing,
+            Ok(Some(content)) => Self::Sound(content),
+            Err(error) => Self::Unusable(error.to_string()),
+        }
+    }
+
     pub(super) const fn valid_content(&self) -> Option<&T> {
         match self {
             Self::Sound(value) => Some(value),
@@ -124,28 +133,14 @@ pub(super) fn inspect_partition(
     let found = segments(&files);
     let mut report = PartitionReport {
         dir: dir.to_owned(),
-        checkpoint: match facts.checkpoint() {
-            Ok(None) => MetadataFileState::Missing,
-            Ok(Some(found)) => MetadataFileState::Sound(found),
-            Err(error) => MetadataFileState::Unusable(error.to_string()),
-        },
-        known: match facts.damages() {
-            Ok(_) if damaged.is_none() => MetadataFileState::Missing,
-            Ok(found) => MetadataFileState::Sound(found.to_vec()),
-            Err(error) => MetadataFileState::Unusable(error.to_string()),
-        },
+        checkpoint: MetadataFileState::of(facts.checkpoint()),
+        known: MetadataFileState::of(
+            facts.damages().map(|found| damaged.is_some().then(|| found.to_vec())),
+        ),
         segments: Vec::new(),
         quarantined: list(&dir.join(QUARANTINE_NAME))?,
-        manifest: match facts.manifest() {
-            Ok(None) => MetadataFileState::Missing,
-            Ok(Some(found)) => MetadataFileState::Sound(found.clone()),
-            Err(error) => MetadataFileState::Unusable(error.to_string()),
-        },
-        tree: match tree.as_deref().map(read_published) {
-            None => MetadataFileState::Missing,
-            Some(Ok(found)) => MetadataFileState::Sound(found),
-            Some(Err(error)) => MetadataFileState::Unusable(error.to_string()),
-        },
+        manifest: MetadataFileState::of(facts.manifest().map(Option::<&Manifest>::cloned)),
+        tree: MetadataFileState::of(tree.as_deref().map(read_published).transpose()),
         front: match (only, found.first()) {
             (None, Some(first)) => facts.missing_front(first.base),
             _ => None,
@@ -287,14 +282,9 @@ fn read_index(
     base: Offset,
     header: Option<&SegmentHeader>,
 ) -> Result<MetadataFileState<Index>, Failure> {
-    let Some(bytes) = read_small_file(&dir.join(index_name(base)))? else {
-        return Ok(MetadataFileState::Missing);
-    };
+    let bytes = read_small_file(&dir.join(index_name(base)))?;
     let generation = header.map_or(0, |header| header.generation);
-    Ok(match Index::decode(&bytes, generation, base) {
-        Ok(index) => MetadataFileState::Sound(index),
-        Err(error) => MetadataFileState::Unusable(error.to_string()),
-    })
+    Ok(MetadataFileState::of(bytes.map(|it| Index::decode(&it, generation, base)).transpose()))
 }
 
 /// Returns the state of the offset index, comparing it with the scan result if the segment was scanned.

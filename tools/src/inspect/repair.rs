@@ -1,6 +1,5 @@
 //! `inspect --repair`: runs a recovery with a full scan on partitions that no server is using.
 
-use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use pyralog_formats::quantity::bytes_human;
@@ -29,10 +28,7 @@ struct RepairCandidate {
 /// Prints the planned repair steps, prompts for confirmation, and performs the repair.
 pub(super) fn run(output: Output, subject: &InspectTarget, yes: bool) -> Result<(), Failure> {
     let (data, only) = locate_data_dir(subject)?;
-    if !yes && (output.json() || !std::io::stdin().is_terminal()) {
-        return Err(Failure::usage("--repair requires --yes in non-interactive mode")
-            .hint("confirmation cannot be requested without a terminal or with --json"));
-    }
+    output.require_confirmable("--repair", yes)?;
     let patients = examine(&data, only.as_deref())?;
     let mut work = 0;
     for patient in &patients {
@@ -47,7 +43,7 @@ pub(super) fn run(output: Output, subject: &InspectTarget, yes: bool) -> Result<
         }
         return output.line("nothing to repair");
     }
-    if !yes && !confirmed(output)? {
+    if !yes && !output.confirm("Type `repair` to do this:", "repair")? {
         return Err(Failure::failed("nothing was written"));
     }
     let ill: Vec<RepairCandidate> =
@@ -169,16 +165,6 @@ fn remove_keys(report: &PartitionReport) -> Result<(), Failure> {
 
 fn partition_label(entry: &LogEntry, partition: PartitionId) -> String {
     format!("{} partition {partition}", entry.name)
-}
-
-fn confirmed(output: Output) -> Result<bool, Failure> {
-    output.note("Type `repair` to do this:");
-    let mut answer = String::new();
-    std::io::stdin()
-        .lock()
-        .read_line(&mut answer)
-        .map_err(|error| Failure::failed(format!("cannot read the confirmation: {error}")))?;
-    Ok(answer.trim() == "repair")
 }
 
 fn print(output: Output, ill: &[RepairCandidate], repaired: &[Repaired]) -> Result<(), Failure> {

@@ -92,12 +92,12 @@ fn add_partitions(
     })?;
     let is_used = before.partitions.iter().any(|partition| partition.end.get() > 0);
     if is_used && log.config.partitions > before.config.partitions {
-        output.note(&format!(
-            "{} many keys now map to a different partition, so a reader may see the new records \
+        output.caution(
+            "note:",
+            "many keys now map to a different partition, so a reader may see the new records \
              of a key before that key's older records. Running producers and consumers use the \
              new partitions within 10 seconds.",
-            output.paint_note(Tone::Caution, "note:")
-        ));
+        );
     }
     Ok(log)
 }

@@ -67,7 +67,7 @@ pub(super) fn run(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
 }
 
 fn exists(error: &ClientError) -> bool {
-    error.reply().is_some_and(|reply| reply.is(ErrorCode::LogExists))
+    error.code() == Some(ErrorCode::LogExists)
 }
 
 /// Builds the log options from the flags and from the `logs.*` settings that are set on this client. Except for

@@ -45,7 +45,7 @@ pub(super) fn run(session: &Session, args: &GetArgs) -> Result<(), Failure> {
 
 fn unreadable(error: &ClientError, log: &str) -> Failure {
     let failure = explain(error);
-    if error.reply().is_some_and(|reply| reply.is(ErrorCode::KeysNotIndexed)) {
+    if error.code() == Some(ErrorCode::KeysNotIndexed) {
         return failure
             .hint(format!("`pyralog log alter {log} --key-index on` enables the key index"));
     }

@@ -1,7 +1,5 @@
 //! `pyralog log truncate`: removes the oldest records of a partition.
 
-use std::io::IsTerminal;
-
 use pyralog_client::{LogDescription, Offset, PartitionId};
 use pyralog_text::exit::Failure;
 use serde_json::json;
@@ -20,12 +18,7 @@ use crate::session::Session;
 pub(super) fn run(session: &Session, args: &TruncateArgs) -> Result<(), Failure> {
     let (output, name) = (session.output, &args.name);
     refuse_internal(name)?;
-    if !args.yes && (output.json() || !std::io::stdin().is_terminal()) {
-        return Err(Failure::usage(format!(
-            "truncating {name} requires --yes in non-interactive mode"
-        ))
-        .hint("confirmation cannot be requested without a terminal or with --json"));
-    }
+    output.require_confirmable(&format!("truncating {name}"), args.yes)?;
     let connected = connect(session, &args.client)?;
     let log = connected.client.describe_log(name).map_err(|error| explain(&error))?;
     let partition = partition_of(&log, args)?;

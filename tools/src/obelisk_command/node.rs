@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pyralog_formats::quantity::{count_human, parse_duration};
+use pyralog_formats::quantity::count_human;
 use pyralog_text::exit::{Failure, Status};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -67,11 +67,7 @@ pub(super) fn run(session: &Session, args: &CounterStatArgs) -> Result<(), Failu
                 .hint("--data-dir DIR reads the high-water mark from disk"));
         }
     };
-    let timeout = match &args.client.timeout {
-        Some(text) => parse_duration(text)
-            .map_err(|error| Failure::usage(format!("--timeout {text}: {error}")))?,
-        None => settings.timeout,
-    };
+    let timeout = crate::connect::timeout(&settings, &args.client)?;
     let credentials = Credentials::find(&servers(&settings, &args.client)?)?;
     let body = get(&address, timeout, credentials).map_err(|problem| {
         Failure::new(Status::Unavailable, format!("no status from http://{address}/: {problem}"))

@@ -67,7 +67,7 @@ impl Summary<'_> {
             self.args.log
         ))?;
         for note in notes {
-            output.note(&format!("{} {note}", output.paint_note(Tone::Caution, "note:")));
+            output.caution("note:", &note);
         }
         Ok(())
     }

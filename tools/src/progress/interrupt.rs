@@ -1,6 +1,8 @@
-//! Ctrl-C handling for commands that need no cleanup: they print a hint and exit.
+//! Ctrl-C handling. A command either prints a hint and exits, or polls a flag and cleans up.
 
 use std::io::Write;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use pyralog_text::exit::{Failure, Status};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -17,8 +19,7 @@ pub(crate) fn exit_with_hint_on_interrupt(
     output: Output,
     next: impl Into<String>,
 ) -> Result<(), Failure> {
-    let failed = |error| Failure::failed(format!("cannot handle signals: {error}"));
-    let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(failed)?;
+    let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(|error| failed(&error))?;
     let failure = Failure::new(Status::Interrupted, "stopped").hint(next);
     let watch = move || {
         if signals.forever().next().is_some() {
@@ -30,6 +31,30 @@ pub(crate) fn exit_with_hint_on_interrupt(
             std::process::exit(Status::Interrupted as i32);
         }
     };
-    std::thread::Builder::new().name("signals".to_owned()).spawn(watch).map_err(failed)?;
+    std::thread::Builder::new()
+        .name("signals".to_owned())
+        .spawn(watch)
+        .map_err(|error| failed(&error))?;
     Ok(())
+}
+
+/// Installs signal handlers. The first Ctrl-C or SIGTERM sets `flag`, so that the command can stop gracefully. The
+/// second terminates the process.
+///
+/// # Errors
+/// Fails if the signal handlers cannot be installed.
+pub(crate) fn set_on_interrupt(flag: &Arc<AtomicBool>) -> Result<(), Failure> {
+    let status = Status::Interrupted as i32;
+    for signal in [SIGINT, SIGTERM] {
+        // The shutdown handler terminates the process if the flag is set. Register it first, so that on the first
+        // signal it runs before the flag is set.
+        signal_hook::flag::register_conditional_shutdown(signal, status, Arc::clone(flag))
+            .and_then(|_| signal_hook::flag::register(signal, Arc::clone(flag)))
+            .map_err(|error| failed(&error))?;
+    }
+    Ok(())
+}
+
+fn failed(error: &std::io::Error) -> Failure {
+    Failure::failed(format!("cannot handle signals: {error}"))
 }
