@@ -305,14 +305,8 @@ pub(crate) fn check_address(server: &str) -> Result<(), Failure> {
     Err(Failure::usage(format!("server {server:?}: expected host:port, such as 127.0.0.1:7400")))
 }
 
-impl From<DurabilityArg> for pyralog_client::Durability {
-    fn from(level: DurabilityArg) -> Self {
-        match level {
-            DurabilityArg::Synced => Self::Synced,
-            DurabilityArg::Written => Self::Written,
-            DurabilityArg::Memory => Self::Memory,
-        }
-    }
+pyralog_text::convert_variants! {
+    DurabilityArg => pyralog_client::Durability: Synced, Written, Memory
 }
 
 #[cfg(test)]

@@ -91,41 +91,7 @@ pub enum Proofs {
     Signed,
 }
 
-impl From<Proofs> for Integrity {
-    fn from(proofs: Proofs) -> Self {
-        match proofs {
-            Proofs::None => Self::None,
-            Proofs::Hash => Self::Hash,
-            Proofs::Signed => Self::Signed,
-        }
-    }
-}
-
-impl From<DurabilityLevel> for Durability {
-    fn from(level: DurabilityLevel) -> Self {
-        match level {
-            DurabilityLevel::Memory => Self::Memory,
-            DurabilityLevel::Written => Self::Written,
-            DurabilityLevel::Synced => Self::Synced,
-        }
-    }
-}
-
-impl From<Storage> for LogStorage {
-    fn from(storage: Storage) -> Self {
-        match storage {
-            Storage::Durable => Self::Durable,
-            Storage::Memory => Self::Memory,
-        }
-    }
-}
-
-impl From<Compression> for Codec {
-    fn from(compression: Compression) -> Self {
-        match compression {
-            Compression::None => Self::None,
-            Compression::Lz4 => Self::Lz4,
-            Compression::Zstd => Self::Zstd,
-        }
-    }
-}
+pyralog_text::convert_variants! { Proofs => Integrity: None, Hash, Signed }
+pyralog_text::convert_variants! { DurabilityLevel => Durability: Memory, Written, Synced }
+pyralog_text::convert_variants! { Storage => LogStorage: Durable, Memory }
+pyralog_text::convert_variants! { Compression => Codec: None, Lz4, Zstd }

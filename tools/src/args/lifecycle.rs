@@ -50,15 +50,7 @@ pub(crate) enum IntegrityArg {
     Signed,
 }
 
-impl From<IntegrityArg> for Integrity {
-    fn from(arg: IntegrityArg) -> Self {
-        match arg {
-            IntegrityArg::None => Self::None,
-            IntegrityArg::Hash => Self::Hash,
-            IntegrityArg::Signed => Self::Signed,
-        }
-    }
-}
+pyralog_text::convert_variants! { IntegrityArg => Integrity: None, Hash, Signed }
 
 impl LifecycleArgs {
     /// Returns `changes` with the lifecycle fields set from these arguments.

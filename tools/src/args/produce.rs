@@ -48,15 +48,7 @@ pub(crate) enum AcksArg {
     All,
 }
 
-impl From<AcksArg> for Acks {
-    fn from(acks: AcksArg) -> Self {
-        match acks {
-            AcksArg::Leader => Self::Leader,
-            AcksArg::Quorum => Self::Quorum,
-            AcksArg::All => Self::All,
-        }
-    }
-}
+pyralog_text::convert_variants! { AcksArg => Acks: Leader, Quorum, All }
 
 /// Arguments of `produce`.
 #[derive(Args, Debug)]

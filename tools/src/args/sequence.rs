@@ -103,16 +103,8 @@ pub(crate) enum CounterModeArg {
     Memory,
 }
 
-impl From<CounterModeArg> for CounterMode {
-    fn from(mode: CounterModeArg) -> Self {
-        match mode {
-            CounterModeArg::Reserve => Self::Reserve,
-            CounterModeArg::Always => Self::Always,
-            CounterModeArg::Group => Self::Group,
-            CounterModeArg::UnsafeInterval => Self::UnsafeInterval,
-            CounterModeArg::Memory => Self::Memory,
-        }
-    }
+pyralog_text::convert_variants! {
+    CounterModeArg => CounterMode: Reserve, Always, Group, UnsafeInterval, Memory
 }
 
 /// Arguments of `obelisk create`.

@@ -12,3 +12,17 @@ use std::io::Read;
 
 /// The unread remainder of an input.
 pub type Stream = Box<dyn Read + Send>;
+
+/// Implements `From` for the enum of a flag's values, whose variants have the same names as those of a library's enum.
+#[macro_export]
+macro_rules! convert_variants {
+    ($from:ident => $to:ty: $($variant:ident),+) => {
+        impl From<$from> for $to {
+            fn from(value: $from) -> Self {
+                match value {
+                    $($from::$variant => Self::$variant,)+
+                }
+            }
+        }
+    };
+}
