@@ -75,19 +75,9 @@ pub(crate) struct Recorder {
     window: Range<u64>,
     /// The kind of latency that the per-second series shows.
     shown: LatencyKind,
-    histograms: BTreeMap<LatencyKind, Histogram<u64>>,
-    /// The latencies and totals for each part of the window, used for a ramp.
-    parts: Vec<(Histogram<u64>, Totals)>,
-    totals: Totals,
-    /// The number of scheduled records in each second of the window.
-    offered: Vec<u64>,
     slice: SecondSlice,
     current: Histogram<u64>,
-    slices: Vec<SecondSlice>,
-    /// The time of the last completion within the window.
-    last_ns: u64,
-    /// The records and bytes that catch-up consumers fetched, regardless of which latency the series shows.
-    read: (u64, u64),
+    recorded: Recorded,
 }
 
 /// Returns an empty histogram of nanoseconds.
@@ -101,19 +91,12 @@ impl Recorder {
     pub(crate) fn new(window: Range<u64>, shown: LatencyKind, parts: u32) -> Self {
         let seconds =
             usize::try_from((window.end - window.start).div_ceil(1_000_000_000)).unwrap_or(0);
-        Self {
-            window,
-            shown,
-            histograms: BTreeMap::new(),
+        let recorded = Recorded {
             parts: (0..parts).map(|_| (histogram(), Totals::default())).collect(),
-            totals: Totals::default(),
             offered: vec![0; seconds],
-            slice: SecondSlice::default(),
-            current: histogram(),
-            slices: Vec::new(),
-            last_ns: 0,
-            read: (0, 0),
-        }
+            ..Recorded::default()
+        };
+        Self { window, shown, slice: SecondSlice::default(), current: histogram(), recorded }
     }
 
     /// Returns the measurement window.
@@ -126,9 +109,9 @@ impl Recorder {
         if !self.window.contains(&due_ns) {
             return;
         }
-        self.totals.offered_records += records;
+        self.recorded.totals.offered_records += records;
         let second = self.second(due_ns);
-        if let Some(offered) = self.offered.get_mut(second) {
+        if let Some(offered) = self.recorded.offered.get_mut(second) {
             *offered += records;
         }
         if let Some(part) = self.part(due_ns) {
@@ -150,24 +133,28 @@ impl Recorder {
             }
         }
         if kind == LatencyKind::Fetch && self.window.contains(&done.end_ns) {
-            self.read.0 += done.records;
-            self.read.1 += done.bytes;
+            self.recorded.read.0 += done.records;
+            self.recorded.read.1 += done.bytes;
         }
         if kind == self.shown && self.window.contains(&done.end_ns) {
             self.roll(done.end_ns);
-            self.totals.records += done.records;
-            self.totals.bytes += done.bytes;
+            self.recorded.totals.records += done.records;
+            self.recorded.totals.bytes += done.bytes;
             self.slice.counts.records += done.records;
             self.slice.counts.bytes += done.bytes;
             self.current.saturating_record_n(latency.max(1), done.records);
-            self.last_ns = done.end_ns;
+            self.recorded.last_ns = done.end_ns;
         }
     }
 
     /// Records a latency `times` times, without changing any totals.
     pub(crate) fn latency(&mut self, kind: LatencyKind, ns: u64, times: u64) {
         // A histogram's smallest value is 1, so record zero as 1.
-        self.histograms.entry(kind).or_insert_with(histogram).saturating_record_n(ns.max(1), times);
+        self.recorded
+            .histograms
+            .entry(kind)
+            .or_insert_with(histogram)
+            .saturating_record_n(ns.max(1), times);
     }
 
     /// Counts failed records under an error code.
@@ -176,21 +163,21 @@ impl Recorder {
             return;
         }
         self.slice.counts.errors += records;
-        match self.totals.errors.get_mut(code) {
+        match self.recorded.totals.errors.get_mut(code) {
             Some(count) => *count += records,
-            None => drop(self.totals.errors.insert(code.to_owned(), records)),
+            None => drop(self.recorded.totals.errors.insert(code.to_owned(), records)),
         }
     }
 
     /// Counts a wait of the load generator for a full buffer.
     pub(crate) fn waited(&mut self, due_ns: u64) {
-        self.totals.waits += u64::from(self.window.contains(&due_ns));
+        self.recorded.totals.waits += u64::from(self.window.contains(&due_ns));
     }
 
     /// Adds the client's own counts of batches and retries.
     pub(crate) fn client(&mut self, batches: u64, retries: u64) {
-        self.totals.batches += batches;
-        self.totals.retries += retries;
+        self.recorded.totals.batches += batches;
+        self.recorded.totals.retries += retries;
     }
 
     /// Completes all seconds before `now_ns`.
@@ -202,13 +189,13 @@ impl Recorder {
         let mut finished = std::mem::take(&mut self.slice);
         finished.latency = latency_of(&self.current);
         self.current.reset();
-        self.slices.push(finished);
+        self.recorded.slices.push(finished);
         self.slice.second = second;
     }
 
     /// Takes the seconds that were completed since the last call.
     pub(crate) fn take_slices(&mut self) -> Vec<SecondSlice> {
-        std::mem::take(&mut self.slices)
+        std::mem::take(&mut self.recorded.slices)
     }
 
     /// Returns the finished recording, including the last seconds.
@@ -218,17 +205,9 @@ impl Recorder {
         // If the window ends within a second, that partial second is the last slice.
         if self.slice.counts != Second::default() {
             self.slice.latency = latency_of(&self.current);
-            self.slices.push(self.slice);
+            self.recorded.slices.push(self.slice);
         }
-        Recorded {
-            histograms: self.histograms,
-            parts: self.parts,
-            totals: self.totals,
-            offered: self.offered,
-            slices: self.slices,
-            last_ns: self.last_ns,
-            read: self.read,
-        }
+        self.recorded
     }
 
     fn second(&self, ns: u64) -> usize {
@@ -237,10 +216,10 @@ impl Recorder {
 
     fn part(&mut self, due_ns: u64) -> Option<&mut (Histogram<u64>, Totals)> {
         let length = self.window.end - self.window.start;
-        let count = self.parts.len() as u64;
+        let count = self.recorded.parts.len() as u64;
         let part =
             u128::from(due_ns - self.window.start) * u128::from(count) / u128::from(length.max(1));
-        self.parts.get_mut(usize::try_from(part).unwrap_or(usize::MAX))
+        self.recorded.parts.get_mut(usize::try_from(part).unwrap_or(usize::MAX))
     }
 }
 
@@ -248,7 +227,7 @@ impl Recorder {
 #[derive(Default)]
 pub(crate) struct Recorded {
     histograms: BTreeMap<LatencyKind, Histogram<u64>>,
-    /// The latencies and totals for each part of the window. See [`Recorder`].
+    /// The latencies and totals for each part of the window, used for a ramp.
     pub(crate) parts: Vec<(Histogram<u64>, Totals)>,
     /// The totals of the measurement window.
     pub(crate) totals: Totals,
@@ -258,7 +237,7 @@ pub(crate) struct Recorded {
     pub(crate) slices: Vec<SecondSlice>,
     /// The time of the last completion within the window.
     pub(crate) last_ns: u64,
-    /// The records and bytes that catch-up consumers fetched.
+    /// The records and bytes that catch-up consumers fetched, regardless of which latency the series shows.
     pub(crate) read: (u64, u64),
 }
 

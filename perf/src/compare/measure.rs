@@ -103,17 +103,10 @@ impl Measure {
     /// Returns the kind of the measure, which determines the better direction.
     #[must_use]
     pub fn kind(&self) -> MeasureKind {
-        let of_latency = |name: CeilingName| name.unit() == Unit::Nanoseconds;
         match self {
             Self::Latency { .. } => MeasureKind::Latency,
-            Self::Share(name) => {
-                if of_latency(*name) {
-                    MeasureKind::Latency
-                } else {
-                    MeasureKind::Rate
-                }
-            }
-            Self::RecordRate | Self::ByteRate => MeasureKind::Rate,
+            Self::Share(name) if name.unit() == Unit::Nanoseconds => MeasureKind::Latency,
+            Self::Share(_) | Self::RecordRate | Self::ByteRate => MeasureKind::Rate,
             Self::ServerCpu | Self::ServerMemory => MeasureKind::Used,
         }
     }

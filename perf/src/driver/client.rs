@@ -53,17 +53,12 @@ impl Target for ClientTarget {
     type Delivery = Ack;
 
     fn try_send(&mut self, record: Outgoing<'_>) -> Result<AcceptedRecord<Ack>, SendRejection> {
-        if record.tracked {
-            self.0
-                .try_send(record.into())
-                .map(|delivery| Some(taken(delivery)))
-                .map_err(|error| not_taken(&error))
+        let sent = if record.tracked {
+            self.0.try_send(record.into()).map(|delivery| Some(taken(delivery)))
         } else {
-            self.0
-                .try_send_detached(record.into())
-                .map(|()| None)
-                .map_err(|error| not_taken(&error))
-        }
+            self.0.try_send_detached(record.into()).map(|()| None)
+        };
+        sent.map_err(|error| not_taken(&error))
     }
 
     fn counters(&self) -> Counters {
@@ -76,19 +71,12 @@ impl Target for ClientTarget {
     }
 
     async fn send(&mut self, record: Outgoing<'_>) -> Result<AcceptedRecord<Ack>, SendRejection> {
-        if record.tracked {
-            self.0
-                .send(record.into())
-                .await
-                .map(|delivery| Some(taken(delivery)))
-                .map_err(|error| not_taken(&error))
+        let sent = if record.tracked {
+            self.0.send(record.into()).await.map(|delivery| Some(taken(delivery)))
         } else {
-            self.0
-                .send_detached(record.into())
-                .await
-                .map(|()| None)
-                .map_err(|error| not_taken(&error))
-        }
+            self.0.send_detached(record.into()).await.map(|()| None)
+        };
+        sent.map_err(|error| not_taken(&error))
     }
 }
 

@@ -37,43 +37,24 @@ struct Names {
     paced_ack: &'static str,
 }
 
+macro_rules! names {
+    ($level:literal) => {
+        Names {
+            rate: concat!("ingest, ", $level),
+            ack: concat!("ack p99, ", $level),
+            core: concat!("core, ", $level),
+            threads: concat!("all threads, ", $level),
+            read: concat!("disk reads, ", $level),
+            paced_core: concat!("core, paced, ", $level),
+            paced_ack: concat!("ack p99, paced, ", $level),
+        }
+    };
+}
+
 const LEVELS: [(Proofs, Names); 3] = [
-    (
-        Proofs::None,
-        Names {
-            rate: "ingest, none",
-            ack: "ack p99, none",
-            core: "core, none",
-            threads: "all threads, none",
-            read: "disk reads, none",
-            paced_core: "core, paced, none",
-            paced_ack: "ack p99, paced, none",
-        },
-    ),
-    (
-        Proofs::Hash,
-        Names {
-            rate: "ingest, hash",
-            ack: "ack p99, hash",
-            core: "core, hash",
-            threads: "all threads, hash",
-            read: "disk reads, hash",
-            paced_core: "core, paced, hash",
-            paced_ack: "ack p99, paced, hash",
-        },
-    ),
-    (
-        Proofs::Signed,
-        Names {
-            rate: "ingest, signed",
-            ack: "ack p99, signed",
-            core: "core, signed",
-            threads: "all threads, signed",
-            read: "disk reads, signed",
-            paced_core: "core, paced, signed",
-            paced_ack: "ack p99, paced, signed",
-        },
-    ),
+    (Proofs::None, names!("none")),
+    (Proofs::Hash, names!("hash")),
+    (Proofs::Signed, names!("signed")),
 ];
 const LAG: &str = "lag when the load ends";
 const CAUGHT_UP: &str = "all of it hashed after";
