@@ -49,7 +49,8 @@ const SEGMENT_BYTES: u64 = 128 << 20;
 /// records read back differ from the records sent (exit code 4).
 pub(crate) fn run(session: &Session, args: &QuickstartArgs) -> Result<(), Failure> {
     let output = session.output;
-    let interrupted = install_tour_signal_handlers()?;
+    let interrupted = Arc::new(AtomicBool::new(false));
+    set_on_interrupt(&interrupted)?;
     let scratch = ScratchDir::make(args)?;
     let show = TourProgress { output, interrupted };
     show.print_tour_header(args, scratch.path())?;
@@ -198,14 +199,6 @@ fn batch_bytes(client: &Client) -> Result<u64, Failure> {
     Ok(log.partitions.iter().map(|partition| partition.bytes).sum())
 }
 
-/// Installs the signal handlers. The first signal sets the returned flag, which makes the quickstart stop and clean up.
-/// The second signal terminates the process.
-fn install_tour_signal_handlers() -> Result<Arc<AtomicBool>, Failure> {
-    let flag = Arc::new(AtomicBool::new(false));
-    set_on_interrupt(&flag)?;
-    Ok(flag)
-}
-
 /// The progress output of the tour and its interrupt flag.
 #[derive(Debug)]
 struct TourProgress {
@@ -236,7 +229,7 @@ impl TourProgress {
     /// Returns an error if a signal has interrupted the tour.
     fn check(&self) -> Result<(), Failure> {
         if self.interrupted.load(Ordering::Relaxed) {
-            return Err(Failure::new(Status::Interrupted, "interrupted; everything is cleaned up"));
+            return Err(Failure::interrupted());
         }
         Ok(())
     }

@@ -42,7 +42,7 @@ pub(crate) struct HostResources {
 pub(crate) fn check(settings: &Settings, machine: HostResources) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Err(refused) = settings.server.validate() {
-        error(&mut findings, refused.to_string());
+        findings.push(error(refused.to_string()));
     }
     ports(settings, machine, &mut findings);
     memory(settings, machine, &mut findings);
@@ -53,34 +53,28 @@ pub(crate) fn check(settings: &Settings, machine: HostResources) -> Vec<Finding>
     findings
 }
 
-fn error(findings: &mut Vec<Finding>, message: String) {
-    findings.push(Finding { severity: Severity::Error, message });
+fn error(message: impl Into<String>) -> Finding {
+    Finding { severity: Severity::Error, message: message.into() }
 }
 
-fn warning(findings: &mut Vec<Finding>, message: String) {
-    findings.push(Finding { severity: Severity::Warning, message });
+fn warning(message: impl Into<String>) -> Finding {
+    Finding { severity: Severity::Warning, message: message.into() }
 }
 
 fn ports(settings: &Settings, machine: HostResources, findings: &mut Vec<Finding>) {
     let server = &settings.server;
     if machine.processors != 0 && server.shards > machine.processors {
-        warning(
-            findings,
-            format!(
-                "server.shards is {} but there are only {} CPUs: shards that share a CPU wait for \
-                 each other",
-                server.shards, machine.processors
-            ),
-        );
+        findings.push(warning(format!(
+            "server.shards is {} but there are only {} CPUs: shards that share a CPU wait for \
+             each other",
+            server.shards, machine.processors
+        )));
     }
     if server.listen.port() != 0 && server.http.is_some_and(|http| http == server.listen) {
-        error(
-            findings,
-            format!(
-                "http.listen and server.listen are both {}: choose different addresses",
-                server.listen
-            ),
-        );
+        findings.push(error(format!(
+            "http.listen and server.listen are both {}: choose different addresses",
+            server.listen
+        )));
     }
 }
 
@@ -109,17 +103,14 @@ fn memory(settings: &Settings, machine: HostResources, findings: &mut Vec<Findin
     );
     let machine_has = bytes_human(total_bytes);
     if sum > total_bytes {
-        error(findings, format!("{parts} exceed this host's {machine_has} of memory"));
+        findings.push(error(format!("{parts} exceed this host's {machine_has} of memory")));
     } else if sum > total_bytes / 4 * 3 {
-        warning(findings, format!("{parts} use most of this host's {machine_has} of memory"));
+        findings.push(warning(format!("{parts} use most of this host's {machine_has} of memory")));
     } else if records == 0 && sum.saturating_add(budget.memory_log_bytes_max) > total_bytes {
-        warning(
-            findings,
-            format!(
-                "memory.memory_log_bytes_max and {parts} exceed this host's {machine_has} of \
-                 memory"
-            ),
-        );
+        findings.push(warning(format!(
+            "memory.memory_log_bytes_max and {parts} exceed this host's {machine_has} of \
+             memory"
+        )));
     }
 }
 
@@ -127,29 +118,23 @@ fn files(settings: &Settings, machine: HostResources, findings: &mut Vec<Finding
     let on_disk = matches!(settings.server.data, DataConfig::Dir(_));
     let segment_bytes = settings.log_defaults.segment_bytes;
     if on_disk && machine.file_bytes_max != 0 && segment_bytes > machine.file_bytes_max {
-        error(
-            findings,
-            format!(
-                "logs.segment_bytes {} exceeds the file size limit {} of this process: raise \
-                 `ulimit -f` or choose smaller segments",
-                size_exact(segment_bytes),
-                size_exact(machine.file_bytes_max)
-            ),
-        );
+        findings.push(error(format!(
+            "logs.segment_bytes {} exceeds the file size limit {} of this process: raise \
+             `ulimit -f` or choose smaller segments",
+            size_exact(segment_bytes),
+            size_exact(machine.file_bytes_max)
+        )));
     }
     if on_disk && machine.file_bytes_max != 0 && machine.file_bytes_max < STRIDE_MIN {
-        error(
-            findings,
-            format!(
-                "the file size limit {} of this process is below {}: ids and counters need larger \
-                 sparse files, and records cannot be appended without ids: raise `ulimit -f`",
-                size_exact(machine.file_bytes_max),
-                size_exact(STRIDE_MIN)
-            ),
-        );
+        findings.push(error(format!(
+            "the file size limit {} of this process is below {}: ids and counters need larger \
+             sparse files, and records cannot be appended without ids: raise `ulimit -f`",
+            size_exact(machine.file_bytes_max),
+            size_exact(STRIDE_MIN)
+        )));
     }
     if on_disk && settings.max_memory_set {
-        warning(findings, "server.max_memory has no effect without server.memory_only".to_owned());
+        findings.push(warning("server.max_memory has no effect without server.memory_only"));
     }
 }
 
@@ -157,40 +142,32 @@ fn ids(settings: &Settings, findings: &mut Vec<Finding>) {
     let server = &settings.server;
     let in_memory = matches!(server.data, DataConfig::MemoryOnly { .. });
     if server.ids.slots != SlotSet::ALL && server.cluster_id.is_none() {
-        warning(
-            findings,
+        findings.push(warning(
             "ids.slots leaves some id slots to other servers, but server.cluster_id is 0: set the \
-             same cluster id on all of these servers, or clients will refuse to mix ids from them"
-                .to_owned(),
-        );
+             same cluster id on all of these servers, or clients will refuse to mix ids from them",
+        ));
     }
     if in_memory && server.cluster_id.is_some() {
-        warning(
-            findings,
+        findings.push(warning(
             "server.cluster_id is set with server.memory_only: issued ids are not remembered \
              across restarts, so they repeat if the clock goes back; leave it at 0, so that each \
-             start forms a new cluster"
-                .to_owned(),
-        );
+             start forms a new cluster",
+        ));
     }
     if server.ids.accept_clock {
-        warning(
-            findings,
+        findings.push(warning(
             "ids.accept_clock trusts any clock, even one that has jumped years ahead: turn it off \
-             after this start"
-                .to_owned(),
-        );
+             after this start",
+        ));
     }
 }
 
 fn tier(settings: &Settings, findings: &mut Vec<Finding>) {
     if settings.server.tier.as_ref().is_some_and(|tier| tier.accept_copy) {
-        warning(
-            findings,
+        findings.push(warning(
             "tier.accept_copy lets any copy of the data directory take over the original's \
-             objects in the object store: turn it off after this start"
-                .to_owned(),
-        );
+             objects in the object store: turn it off after this start",
+        ));
     }
 }
 
@@ -200,13 +177,10 @@ pub(crate) fn check_exposure(settings: &Settings) -> Vec<Finding> {
     let listeners = [("server.listen", Some(server.listen)), ("http.listen", server.http)];
     for (name, address) in listeners {
         if let Some(address) = address.filter(|address| !address.ip().is_loopback()) {
-            warning(
-                &mut findings,
-                format!(
-                    "{name} {address} is reachable from other machines: make sure that the \
-                     server has accounts and TLS"
-                ),
-            );
+            findings.push(warning(format!(
+                "{name} {address} is reachable from other machines: make sure that the \
+                 server has accounts and TLS"
+            )));
         }
     }
     findings
