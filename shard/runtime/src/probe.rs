@@ -29,10 +29,6 @@ pub fn kernel() -> Kernel {
 pub struct UringFeatures {
     /// Names of the operations that a core needs but the kernel lacks. Empty if all are supported.
     pub operations_missing: Vec<&'static str>,
-    /// Whether completions are never dropped (Linux 5.5).
-    pub no_drop: bool,
-    /// Whether sockets are polled inside the kernel rather than by a worker (Linux 5.7).
-    pub fast_poll: bool,
     /// Whether the kernel's `io_uring` workers are threads of this process (since Linux 5.12). On older kernels, the
     /// workers cannot see `/proc/self`, through which data files are opened.
     pub native_workers: bool,
@@ -96,12 +92,7 @@ pub fn io_uring_features() -> std::io::Result<UringFeatures> {
     let missing = NEEDED.iter().filter(|(_, code)| !probe.is_supported(*code));
     let operations_missing: Vec<_> = missing.map(|(name, _)| *name).collect();
     let parameters = ring.params();
-    Ok(UringFeatures {
-        operations_missing,
-        no_drop: parameters.is_feature_nodrop(),
-        fast_poll: parameters.is_feature_fast_poll(),
-        native_workers: parameters.is_feature_native_workers(),
-    })
+    Ok(UringFeatures { operations_missing, native_workers: parameters.is_feature_native_workers() })
 }
 
 /// Returns an error message if cores cannot run on this kernel.
@@ -211,12 +202,7 @@ mod tests {
     use rustix::io::Errno;
 
     fn features() -> UringFeatures {
-        UringFeatures {
-            operations_missing: Vec::new(),
-            no_drop: true,
-            fast_poll: true,
-            native_workers: true,
-        }
+        UringFeatures { operations_missing: Vec::new(), native_workers: true }
     }
 
     #[test]

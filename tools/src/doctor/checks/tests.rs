@@ -26,12 +26,7 @@ fn kafka_at(listen: &str, advertised: &str) -> KafkaConfig {
 fn good() -> SystemFacts {
     SystemFacts {
         kernel: Kernel { release: "6.18.44-generic".to_owned(), machine: "x86_64".to_owned() },
-        uring: Ok(UringFeatures {
-            operations_missing: vec![],
-            no_drop: true,
-            fast_poll: true,
-            native_workers: true,
-        }),
+        uring: Ok(UringFeatures { operations_missing: vec![], native_workers: true }),
         memlock: UNLIMITED,
         memlock_needed: 192 << 20,
         file_size: UNLIMITED,
