@@ -6,8 +6,9 @@
 //!
 //! Without a limit, each partition would reserve all that it could. Partitions therefore share a budget through
 //! [`BudgetReservation::try_share`]: each may hold at most `SHARE` times the remaining free bytes. A single partition gets 8/9 of
-//! the budget, and two get 8/17 each. Some always remains for the next partition, with no need to count partitions
-//! (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
+//! the budget, and two get 8/17 each. Part of the budget therefore always remains for the next partition, and the
+//! partitions need not be counted (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet
+//! switches", 1998).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -55,7 +56,7 @@ impl Budget {
     }
 
     /// Reserves `bytes`, or returns `None` if not enough are free. If nothing is reserved, any amount is granted. A
-    /// request that exceeds the whole budget therefore waits and then runs alone, instead of never succeeding.
+    /// request that exceeds the whole budget therefore waits until the budget is unused, instead of failing forever.
     #[must_use]
     pub fn try_take(&self, bytes: u64) -> Option<BudgetReservation> {
         let held = self.inner.held.get();
@@ -117,9 +118,9 @@ impl BudgetReservation {
 }
 
 impl BudgetReservation {
-    /// Reserves `bytes` more if enough stays free for the budget's other users, and returns whether it did. Every
-    /// reservation may grow to at least `least` bytes. An empty reservation is granted any amount, so a request that
-    /// exceeds a user's share is delayed instead of never succeeding.
+    /// Grows the reservation by `bytes` if that leaves enough free for the budget's other users, and returns whether it
+    /// did. A reservation may always grow to a total of `least` bytes. An empty reservation is granted any amount, so a
+    /// request that exceeds a user's share is only delayed instead of failing forever.
     #[must_use]
     pub fn try_share(&mut self, bytes: u64, least: u64) -> bool {
         let shares = self.may_share(bytes, least);

@@ -1,10 +1,10 @@
 //! The recovery checkpoint, which lets a restart skip a full scan, and the list of corrupt ranges.
 //!
 //! A recovery checkpoint is advisory, with one guarantee: everything that it reports as synced *was* synced, because it
-//! is written after the sync. It stores the closed segments with their ends, the position in the newest segment
-//! at which a scan must start, the producer sessions, and the position at which the last recovery began its
-//! incarnation. If the checkpoint is missing or invalid, recovery scans everything. The list of corrupt ranges is a
-//! separate file, because the list must survive when a checkpoint is discarded.
+//! is written after the sync. It stores the closed segments with their ends, and the producer sessions. It also stores
+//! two positions: where a scan of the newest segment must start, and where the current incarnation began. If the
+//! checkpoint is missing or invalid, recovery scans everything. The list of corrupt ranges is a separate file, because
+//! the list must survive when a checkpoint is discarded.
 
 use crate::ids::{LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
@@ -74,8 +74,8 @@ impl Checkpoint {
     }
 
     /// Returns the producer sessions as they were at the offset where the recovery scan starts. Later batches are
-    /// excluded, because they may have been rolled back for lack of disk space, and other batches may now have their
-    /// offsets. The scan finds the batches that are really in the log.
+    /// excluded, because they may have been rolled back for lack of disk space, and their offsets reused. The scan then
+    /// adds the later batches that are really in the log.
     pub(crate) fn sessions_at_start(&self) -> Sessions {
         let mut sessions = self.sessions.clone();
         sessions.roll_back(self.start.offset);

@@ -4,13 +4,13 @@
 //! the dirty part, and `filter` decides which records of a batch to keep. `partition_file::compaction` reads, writes
 //! and swaps the segments.
 //!
-//! A run processes the closed segments, starting with the first. The part that no run has processed yet is *dirty*.
-//! Each pass fills the map with as many keys of the dirty part as fit in memory. It then scans all segments up to the
-//! last offset that it mapped, and removes every record for which the map has a newer offset. If the map filled up
-//! before the end of the dirty part, the next pass continues from there. Memory use is therefore independent of the
-//! number of keys, and each extra pass costs one more read of the segments. Kafka's log cleaner works the same way.
-//! Sorting all keys on disk was rejected because, for any key count that fits in a core's memory, sorting needs more
-//! I/O than a second pass.
+//! A compaction run processes the closed segments, starting with the first. The part of the log that no run has
+//! processed yet is *dirty*. Each pass fills the map with as many keys of the dirty part as fit in memory. It then
+//! scans all segments up to the last offset that it mapped, and removes every record for which the map has a newer
+//! offset. If the map filled up before the end of the dirty part, the next pass continues from there. Memory use is
+//! therefore independent of the number of keys, and each extra pass costs one more read of the segments. Kafka's log
+//! cleaner works the same way. Sorting all keys on disk was rejected because, for any key count that fits in a core's
+//! memory, sorting needs more I/O than a second pass.
 
 pub(crate) mod filter;
 pub(crate) mod map;
@@ -35,10 +35,10 @@ const VERSION_WITHOUT_COUNT: u32 = 1;
 /// The compaction settings of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionPolicy {
-    /// The minimum time after its append before a record can be compacted.
+    /// The minimum age of a record, counted from its append, before it can be compacted.
     pub lag: Duration,
-    /// The minimum time for which a tombstone is retained after it is appended. The next compaction run after this time
-    /// removes the tombstone, at the latest after twice this time.
+    /// The minimum time for which a tombstone is retained after it is appended. The first compaction run after this
+    /// period removes the tombstone. That happens at the latest after twice this period.
     pub tombstones: Duration,
     /// The minimum percentage of bytes that must be dirty for a run to start.
     pub dirty_percent: u32,

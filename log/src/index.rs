@@ -1,10 +1,11 @@
 //! The sparse index of a segment, which locates batches by offset and by time.
 //!
 //! The index has one entry per [`INDEX_INTERVAL_BYTES`] of the stream, so a read scans batch headers over at most that
-//! many bytes. Producers set create times, so these need not increase. Each entry therefore stores the largest create
-//! time of all batches *before* the entry. These maxima never decrease, so the first batch that reaches a given
-//! timestamp lies between the last entry below that timestamp and the next entry. Both appends and recovery update the
-//! index. The index file is advisory, and is rebuilt from the segment if it is missing or invalid.
+//! many bytes. Create times are set by producers and need not increase. Each entry therefore stores the largest create
+//! time of all batches *before* the entry, which never decreases. To find the first batch that reaches a given
+//! timestamp, a search scans from the last entry whose stored time is below that timestamp to the next entry. Both
+//! appends and recovery update the index. The index file is advisory, and is rebuilt from the segment if it is missing
+//! or invalid.
 
 pub(crate) mod key_table;
 pub mod pphm;
@@ -162,8 +163,8 @@ impl Index {
 
     /// Truncates the index by removing every batch at or after `offset`. The segment now ends at `position`.
     ///
-    /// The largest create time is not lowered. If it is too large, the only cost is one unnecessary scan in a search by
-    /// timestamp.
+    /// Truncation does not lower the largest create time. If that value is now too large, the only cost is one
+    /// unnecessary scan in a search by timestamp.
     pub fn truncate_at(&mut self, offset: Offset, position: FilePosition) {
         let kept = self.entries.partition_point(|entry| entry.offset < offset);
         self.entries.truncate(kept);

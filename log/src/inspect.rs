@@ -2,7 +2,7 @@
 //!
 //! Recovery needs a core, the lock on the data directory, and write access. `pyralog inspect` has none of these,
 //! because it runs next to a server, on a copy, or on a read-only disk. This module therefore runs the scan of
-//! [`recovery`](crate::recovery) without its I/O layer. [`PartitionMetadataFiles`] holds the contents of the small
+//! [`recovery`](crate::recovery) without its I/O layer. [`PartitionMetadataFiles`] holds the contents of the metadata
 //! files. [`SegmentScan`] requests the next bytes of a segment, and the caller supplies them from any source. The
 //! decision table is the same as in recovery, so the report shows exactly what a full recovery would quarantine and
 //! truncate.
@@ -25,7 +25,7 @@ use crate::recovery::{
 };
 use crate::segment::{FilePosition, SegmentHeader};
 
-/// The decoded small files of a partition's directory: the recovery checkpoint, the list of corrupt ranges and the
+/// The decoded metadata files of a partition's directory: the recovery checkpoint, the list of corrupt ranges and the
 /// manifest.
 #[derive(Debug)]
 pub struct PartitionMetadataFiles {
@@ -71,7 +71,7 @@ pub struct SegmentFileInfo {
 }
 
 impl PartitionMetadataFiles {
-    /// Decodes the small files. Pass `None` for a file that is missing.
+    /// Decodes the metadata files. Pass `None` for a file that is missing.
     #[must_use]
     pub fn read(
         checkpoint: Option<&[u8]>,
@@ -324,8 +324,8 @@ pub enum SegmentScanItem {
 #[derive(Debug)]
 pub struct SegmentScan {
     survey: SegmentScanReport,
-    /// The recovery scan, or `None` if the file's current data cannot be distinguished from data left by an earlier
-    /// use.
+    /// The recovery scan. `None` if the file's current data cannot be distinguished from stale data that remains from
+    /// before the file was recycled.
     scan: Option<Scan>,
     events: Vec<ScanEvent>,
 }

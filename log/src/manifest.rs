@@ -1,10 +1,10 @@
 //! The manifest of a partition. It stores the log's start offset, any segment swap in progress, and the list of
 //! segments in the object store.
 //!
-//! The manifest is the only small file that is not advisory: it is authoritative regardless of the other files in the
-//! directory. If a partition has no manifest, no records have ever been removed from its start. The file is replaced as
-//! a whole. It holds two copies of its contents in separate blocks, so that one bad sector loses nothing. If neither
-//! copy is intact, the partition does not open.
+//! Unlike the other metadata files, the manifest is not advisory: it is authoritative regardless of the other files in
+//! the directory. If a partition has no manifest, no records have ever been removed from its start. The file is
+//! replaced as a whole. It holds two copies of its contents in separate blocks, so that one bad sector loses nothing.
+//! If neither copy is intact, the partition does not open.
 //!
 //! ```text
 //!   | copy, zeros to a multiple of 4096 | the same again |
@@ -14,16 +14,16 @@
 //! store. The files are deleted only after the manifest is durable. Recovery deletes any files that the manifest marks
 //! as deleted, so a crash at any point is safe.
 //!
-//! A replicated partition writes format version 2, which adds the state that the replicas agreed on: the epochs, and
-//! the truncation of records that only this replica had. A version 2 file holds two states of the manifest, and the
-//! newer one applies:
+//! A replicated partition writes format version 2. That version adds the state that the replicas agreed on: the epochs,
+//! and any pending truncation of records that only this replica had. A version 2 file holds two successive states of
+//! the manifest, and the newer one applies:
 //!
 //! ```text
 //!   | copy | the same again | older copy | the same again |
 //! ```
 //!
-//! A replica updates its manifest by overwriting the older state in place, because many replicas change their manifests
-//! at once after a failover. This takes one synchronous write instead of two syncs and a rename.
+//! A replica updates its manifest by overwriting the older state in place, which takes one synchronous write instead of
+//! two syncs and a rename. The saving matters because many replicas change their manifests at once after a failover.
 
 use crate::ids::{Epoch, LogId, Offset, PartitionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
@@ -73,8 +73,8 @@ pub struct ReplicaState {
     /// The number of changes made to the manifest. Of the two states in the file, the newer state has the higher
     /// number.
     pub changes: u64,
-    /// The highest sealed epoch. The replica accepts no records from the leader of this or any earlier epoch, and does
-    /// not lead these epochs.
+    /// The highest sealed epoch. The replica does not lead this epoch or any earlier one, and accepts no records from
+    /// their leaders.
     pub sealed: Epoch,
     /// Every record below this offset is committed. The replica may have known a higher commit point before it
     /// restarted.
@@ -106,14 +106,14 @@ pub struct EpochStart {
 pub struct PendingTruncation {
     /// The new end offset of the log.
     pub at: Offset,
-    /// The incarnation that truncated the log. It is stored so that, even without a recovery checkpoint, the next
-    /// incarnation gets a higher number than every stale commit mark after the truncation point.
+    /// The incarnation that truncated the log. Storing it ensures that the next incarnation gets a higher number than
+    /// any stale commit mark after the truncation point, even if the recovery checkpoint is lost.
     pub incarnation: Incarnation,
 }
 
-/// A segment swap, in which one new segment replaces all segments that start in `first..end`. The new segment has
-/// `generation`, and its file is named [`SWAP_NAME`] until it is swapped in. The swap takes effect as soon as the
-/// manifest contains it.
+/// A segment swap, in which one new segment replaces all segments that start in `first..end`. `generation` is the
+/// generation of the new segment, whose file is named [`SWAP_NAME`] until it is swapped in. The swap takes effect as
+/// soon as the manifest contains it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentSwap {
     /// The base offset of the first replaced segment, which is also the base offset of the new segment.

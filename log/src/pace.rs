@@ -12,7 +12,7 @@ use pyralog_runtime::time::{self, Monotonic};
 /// The burst allowed after an idle period, expressed as time at the full rate.
 const BURST: Duration = Duration::from_millis(100);
 
-/// A token bucket. Invariant: at the time `paid_at`, the bucket has refilled all bytes that were taken so far.
+/// A token bucket. Invariant: `paid_at` is the time by which all bytes taken so far will have been refilled.
 #[derive(Clone, Copy, Debug)]
 struct TokenBucket {
     bytes_per_second: u64,
@@ -80,7 +80,7 @@ mod tests {
                 for (at, bytes) in &used[first..] {
                     sum += bytes;
                     let micros = at.since(used[first].0).as_micros();
-                    // The last request may exceed the remaining tokens, and is paid for afterwards.
+                    // The last request may exceed the remaining tokens. Later requests wait longer to compensate.
                     assert!(
                         u128::from(sum - bytes) <= micros + 100_000 + 65_535,
                         "{sum} in {micros}"

@@ -6,7 +6,7 @@
 //! sync therefore serves all appends that arrived during the previous sync, and no timer is needed.
 //!
 //! An append costs one CRC pass over the incoming bytes and one copy into the write group's buffer. For each batch,
-//! sealing checksums 120 bytes, and adding the header to the commit mark's checksum takes 128 more. Nothing is
+//! sealing computes a checksum over 120 header bytes, and the commit mark's checksum covers all 128. Nothing is
 //! allocated per batch, except when the queues or the index grow.
 //!
 //! Three offsets advance in order: `synced <= written <= end`. The log's durability level selects one of them as the
@@ -14,10 +14,10 @@
 //! corresponds to the request's durability level. If there are other replicas, it also waits for the commit point.
 //!
 //! A failed write poisons the partition: pending appends fail, and nothing more is acknowledged. The exception is a
-//! full disk, the only failure that leaves the file in a known state: the write group is incomplete and has not been
-//! acknowledged. The group's appends are then rejected, offsets and producer sessions are rolled back, and the next
-//! append tries again. If part of the group was already acknowledged at `memory` durability, the group is instead kept
-//! and written again.
+//! full disk, the only failure that leaves the file in a known state: the write group is incomplete. Normally none of
+//! that group has been acknowledged. Its appends are then rejected, offsets and producer sessions are rolled back, and
+//! the next append retries the disk. If part of the group was already acknowledged at `memory` durability, the group is
+//! instead kept and written again.
 //!
 //! An in-memory log uses the same state machine without a file. A full write group moves to the tail, which evicts its
 //! oldest records.
@@ -363,8 +363,8 @@ impl PartitionStateMachine {
     pub(crate) fn visible(&self) -> Offset {
         let committed = self.committed();
         match self.transactions.stop() {
-            // The leader may already know the outcome and have removed the transaction's records, so `stop` can be
-            // below `low`.
+            // `stop` can be below `low`, because the leader may already know the transaction's outcome and have deleted
+            // its records.
             Some(stop) => committed.min(stop.max(self.low)),
             None => committed,
         }

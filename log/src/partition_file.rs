@@ -93,7 +93,8 @@ struct PartitionFiles {
     compacting: Turns,
     /// Held while this replica changes its role.
     entering: Turns,
-    /// Formerly active segments, tracked while a task still holds their writer's file handle.
+    /// The segments that were previously active. Each is tracked for as long as a task still holds its file open for
+    /// writing.
     rolled: RefCell<Vec<(Offset, Weak<SegmentFile>)>>,
 }
 
@@ -312,8 +313,8 @@ impl Partition {
         self.shell.machine.borrow().transactions().coordinator_epoch()
     }
 
-    /// Returns whether a committed transaction may have records that readers cannot see yet, usually because they follow
-    /// the first record of an open transaction.
+    /// Returns whether a committed transaction may have records that readers cannot see yet. The usual cause is that
+    /// readers stop at the first record of an earlier transaction that is still open.
     #[must_use]
     pub fn hides_commit(&self) -> bool {
         let machine = self.shell.machine.borrow();
@@ -428,7 +429,7 @@ impl Partition {
         shell.deliver();
         shell.finish().await;
         let Some(files) = &shell.files else { return Ok(()) };
-        // Delete the metadata files before the segments, so that recovery of a half-deleted directory accepts the
+        // Delete the metadata files before the segments. If the deletion is interrupted, recovery then accepts the
         // remaining segments.
         for name in [TREE_STATE_NAME, MANIFEST_NAME, CHECKPOINT_NAME, DAMAGED_NAME] {
             segment_file::remove_if_exists(&files.dir.join(name)).await?;

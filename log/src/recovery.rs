@@ -25,7 +25,7 @@
 //! | nothing, torn | no | yes | any | [`RecoveryAction::LoseRest`] |
 //!
 //! The `scan` state machine walks through a segment. The `adoption` state machine rewrites the records that the scan
-//! found but that were never promised. `recovery_file` performs the I/O for both.
+//! found but that are not known to have been synced. `recovery_file` performs the I/O for both.
 
 use std::fmt;
 use std::ops::Range;
@@ -76,8 +76,7 @@ pub enum RecoveryAction {
     /// Some unsynced writes are missing, although later ones are present. Truncate the log at the first missing write,
     /// and report the dropped records.
     CutHole,
-    /// The bytes are left over from an earlier truncation, after which the partition continued in the next segment.
-    /// Ignore them.
+    /// The bytes are left over from an earlier truncation, and the log continues in the next segment. Ignore them.
     Leftover,
     /// Synced batches are corrupt. Quarantine exactly those batches and keep the rest of the write group.
     SkipBatches,
@@ -135,8 +134,8 @@ pub enum SegmentHeaderState {
     /// The header is valid and names this partition, but has no base offset, as in a prepared file. The write that
     /// added the base offset was lost.
     Unnamed,
-    /// The header is valid but names another log, partition or base offset. It was not written under this file name, so
-    /// the writes of the real header were lost.
+    /// The header is valid but names another log, partition or base offset. This header was written for a different
+    /// file name, so the writes of the correct header must have been lost.
     Foreign,
     /// The header is valid and names this partition and base offset, but its generation differs from the one that the
     /// recovery checkpoint lists for this closed segment. Either an operator restored an older file, or the write of
@@ -155,8 +154,8 @@ impl SegmentHeaderState {
 /// The action that recovery takes for a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SegmentFileAction {
-    /// Scan the file. Use the generation from the recovery checkpoint if it lists this closed segment, and otherwise
-    /// the one in the header.
+    /// Scan the file. If the recovery checkpoint lists the file as a closed segment, use the generation from the
+    /// checkpoint. Otherwise use the generation in the header.
     Scan,
     /// Rewrite the header, then scan the file. Use the generation from the recovery checkpoint if it has one, and
     /// otherwise the one in the header.
@@ -168,8 +167,9 @@ pub enum SegmentFileAction {
 
 /// Returns the action for a segment file. `remembered` is set if the checkpoint records the file's generation.
 ///
-/// The file name alone makes a file a segment of its partition, and a file gets that name only after its header is
-/// written. A header that contradicts the name is therefore corrupt, and never means that the segment is empty.
+/// Only the file name determines whether a file is a segment of its partition. A file gets that name only after its
+/// header is written. A header that contradicts the name is therefore corrupt, and never means that the segment is
+/// empty.
 #[must_use]
 pub const fn decide_file(header: SegmentHeaderState, remembered: bool) -> SegmentFileAction {
     match (header, remembered) {
@@ -196,7 +196,7 @@ pub enum RecoveryExtent {
     Everything,
 }
 
-/// The files that recovery finds for the new segment of an interrupted swap.
+/// The names under which recovery finds the new segment of an interrupted swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SwapFilesState {
     /// Whether the new segment exists under its temporary name.
@@ -262,7 +262,7 @@ pub struct TailTruncation {
     /// The next offset to be issued.
     pub offset: Offset,
     /// The highest offset in any commit mark after the truncation point, or `offset` if there is no such mark. The
-    /// records from `offset` up to this offset were written, but were dropped because earlier records are missing.
+    /// records in `offset..dropped_below` were written, but were dropped because earlier records are missing.
     pub dropped_below: Offset,
 }
 

@@ -83,7 +83,7 @@ struct Recovery<'a> {
     known_damages: usize,
     sessions: Sessions,
     transactions: Transactions,
-    /// Batches below this offset are not replayed into the producer sessions, because their sessions may have been
+    /// Recovery does not rebuild producer sessions from batches below this offset, because those sessions may have been
     /// evicted in favour of newer ones.
     sessions_known: Offset,
     append_time: Timestamp,
@@ -109,8 +109,8 @@ async fn try_open(
     file::create_dir_all(recycle).await?;
     let mut recovery = Recovery::begin(config, dir, recycle).await?;
     if was_there && recovery.checkpoint.is_none() {
-        // An earlier run created the directory, but may have ended or failed before the directory's name was durable.
-        // If that run wrote a checkpoint, it had already synced the name.
+        // An earlier run of the process created the directory, but may have ended or failed before the directory entry
+        // was durable. A checkpoint would prove that the entry was synced, but there is none, so sync it now.
         resync::sync_parent_directory(dir).await?;
     }
     recovery.account_for_missing_front();
@@ -513,7 +513,8 @@ impl<'a> Recovery<'a> {
     fn newest_scan_input(&self, found: ListedSegment, header: &SegmentHeader) -> ScanInput {
         let mut whole = self.full_scan_input(found, header);
         if let Some(cut) = self.manifest.cut() {
-            // The segment ends at the truncation point as if another segment followed. All earlier records were synced.
+            // Scan the segment as if another segment started at the truncation point. All records before that point
+            // were synced.
             (whole.last, whole.promised) = (false, cut.at);
         }
         match &self.checkpoint {
@@ -568,7 +569,7 @@ impl<'a> Recovery<'a> {
 }
 
 /// Returns the highest end offset in any sealed batch header of a file whose generation is unknown. The file's content
-/// cannot be trusted, but offsets that may have been issued must not be issued again.
+/// cannot be trusted, but the result is needed so that no offset is ever issued twice.
 async fn highest_offset(file: &DirectFile, found: ListedSegment) -> Result<Offset, OpenError> {
     let plausible = found.len / 64 * RECORDS_PER_BATCH_MAX as u64;
     let bound = found.base.checked_add(plausible).unwrap_or(Offset::MAX);

@@ -32,8 +32,8 @@ pub trait RemoteStore {
         self.get_into(key, range, Vec::new())
     }
 
-    /// Reads like [`Self::get`], but reuses `memory` if the store can, to avoid the page faults of a new allocation.
-    /// The content of `memory` is ignored.
+    /// Reads like [`Self::get`], but reuses `memory` as the buffer if the store can, to avoid the page faults of a new
+    /// allocation. The content of `memory` is ignored.
     fn get_into<'a>(
         &'a self,
         key: &'a str,

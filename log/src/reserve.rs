@@ -3,9 +3,9 @@
 //! Opening a partition writes a commit mark, an index, and a new checkpoint next to the old one. Deleting data also
 //! requires writes. On a full disk these writes would fail, and the operator could not read, truncate or delete
 //! anything to free space. A server therefore keeps a reserve: a file of zeros, whose space neither appends nor new
-//! partitions may use. If opening an existing partition or deleting data finds the disk full, the reserve is deleted.
-//! It is recreated as soon as space is available. The alternative is to open partitions without writing, but a running
-//! partition would then have to be able to perform every step of opening later.
+//! partitions may use. If the disk is full when the server opens an existing partition or deletes data, the server
+//! deletes the reserve. The reserve is recreated as soon as space is available. The alternative is to open partitions
+//! without writing, but a running partition would then have to be able to perform the skipped steps later.
 
 use std::path::Path;
 
@@ -45,14 +45,14 @@ async fn extend(path: &Path, is_there: bool, len: u64) -> Result<(), IoError> {
     reserved
 }
 
-/// Deletes the reserve and all recycled files, for an operation that will free more space. Returns whether any file was
-/// deleted.
+/// Deletes the reserve and all recycled files, to make room for an operation that will itself free more space. Returns
+/// whether any file was deleted.
 pub async fn release(recycle: &Path) -> bool {
     let has_given = segment_file::delete_recycled_files(recycle).await;
     has_given | file::remove_file(recycle.join(RESERVE_NAME)).await.is_ok()
 }
 
-/// Deletes recycled files if the disk has little free space, because other programs need it.
+/// Deletes recycled files if the disk has little free space, because other programs need that space.
 pub async fn trim(recycle: &Path) {
     segment_file::trim(recycle).await;
 }
@@ -70,8 +70,8 @@ pub async fn space_for_new_partitions(recycle: &Path, wanted: u64) -> Result<u64
     Ok(free)
 }
 
-/// Frees disk space for opening the partition in `dir` by deleting the recycled files and the reserve. If earlier
-/// `tries` did not free enough, it also deletes the indexes, which can be rebuilt.
+/// Frees disk space for opening the partition in `dir`, by deleting the recycled files and the reserve. `tries` is the
+/// number of earlier attempts. If it is not zero, the indexes are deleted too, because they can be rebuilt.
 pub(crate) async fn free_space_for_opening(recycle: &Path, dir: &Path, tries: usize) {
     release(recycle).await;
     if tries == 0 {

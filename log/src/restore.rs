@@ -1,10 +1,10 @@
 //! Restores a partition's directory from saved batches.
 //!
-//! Batches keep every byte, including their offsets, epochs, timestamps and ids. They are written to new segments of
-//! the log's configured size. A gap in the offsets starts a new segment, and the first recovery reports the gap as
-//! corrupt, as it does for a missing file. No index or recovery checkpoint is written. The caller must then open the
-//! partition once. Opening scans everything, creates the indexes and the checkpoint, and restores the producer
-//! sessions. That scan also verifies every written byte.
+//! Batches are restored unchanged, including their offsets, epochs, timestamps and ids. They are written to new
+//! segments of the log's configured size. A gap in the offsets starts a new segment, and the first recovery reports the
+//! gap as corrupt, as it does for a missing file. No index or recovery checkpoint is written, so the caller must open
+//! the partition once afterwards. Opening scans everything, creates the indexes and the checkpoint, and restores the
+//! producer sessions. That scan also verifies every written byte.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -146,8 +146,8 @@ impl PartitionRestore {
             if is_full || (begun && self.next < from) {
                 self.end_segment().await?;
             }
-            // If compaction ran after part of the log was copied, this batch's gap may cover offsets that are already
-            // restored.
+            // If compaction ran after part of the log was copied, the offset gap before this batch may include offsets
+            // that are already restored.
             let overlaps = begun && from < self.next;
             if self.writer.is_none() {
                 self.begin_segment(if overlaps { self.next } else { from }).await?;
@@ -155,8 +155,8 @@ impl PartitionRestore {
             if let Some((writer, _)) = &mut self.writer {
                 if overlaps || is_transactional_data(&header) {
                     let mut sealed = bytes.to_vec();
-                    // Clear the transactional flag, because the commit marker may be after the copied range. The batch
-                    // was visible to readers, so its transaction committed.
+                    // Clear the transactional flag, because the transaction's commit marker may lie beyond the copied
+                    // range. This is safe: the batch was visible to readers, so its transaction has committed.
                     release(&mut sealed, &header, BatchAudience::Clients)?;
                     let gap = if overlaps { base.since(self.next) } else { header.gap_before };
                     seal_behind_gap(&mut sealed, header.owner, gap);

@@ -34,8 +34,8 @@ const INITIALISE_AFTER: u64 = 64 << 10;
 /// ten thousand small partitions use little disk space.
 const RESERVE_AFTER: u64 = 32 << 10;
 
-/// The number of bytes directly ahead of the writer that are not initialised. The gap keeps the writer from immediately
-/// having to wait for the background task.
+/// The size in bytes of the gap between the writer and the blocks that are initialised next. The gap keeps the writer
+/// from immediately having to wait for the background task.
 const INITIALISE_GAP: u64 = 64 << 10;
 
 /// An open segment file, which belongs to one core.
@@ -145,9 +145,9 @@ impl SegmentFile {
         }
     }
 
-    /// Returns the blocks to initialise now, if that would benefit a writer of small write groups at `position`.
-    /// `position` must be after all writes in flight. The caller must then call [`Self::initialise`], because no write
-    /// group can be written to those blocks until that call completes.
+    /// Returns the blocks to initialise now, if initialising would benefit a writer of small write groups at
+    /// `position`. `position` must be after all writes in flight. If blocks are returned, the caller must call
+    /// [`Self::initialise`], because no write group can be written to those blocks until that call completes.
     pub(crate) fn begin_initialise(&self, position: FilePosition) -> Option<Range<u64>> {
         let used = position.since(FilePosition::STREAM_START);
         if self.initialising.get().is_some() || used < INITIALISE_AFTER {

@@ -3,9 +3,9 @@
 //! A producer numbers its records within a session. The partition accepts the batch that continues the sequence. If a
 //! batch repeats one of the last [`SESSION_WINDOW_BATCHES`] batches, the partition treats it as a duplicate and returns
 //! the original offsets. Any other batch is rejected with a reason. The session table is derived from the batch
-//! headers, so recovery can rebuild it from the log. [`Sessions::restore`] tolerates seeing a batch twice, and
-//! [`Sessions::roll_back`] removes batches that are no longer in the log, so recovery can start from a checkpoint taken
-//! at any time.
+//! headers, so recovery can rebuild it from the log. Recovery can start from a checkpoint taken at any time:
+//! [`Sessions::restore`] tolerates seeing a batch twice, and [`Sessions::roll_back`] removes batches that are no longer
+//! in the log.
 
 use std::fmt;
 
@@ -16,7 +16,8 @@ use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::{SESSION_WINDOW_BATCHES, SESSIONS_MAX};
 
-/// The number of sessions evicted at once. This spreads the cost of one eviction over the same number of new sessions.
+/// The number of sessions evicted at once. Evicting in bulk amortizes the cost of an eviction over this many new
+/// sessions.
 const SESSIONS_EVICTED_AT_ONCE: usize = SESSIONS_MAX / 16;
 
 /// The encoded size of a session without its window, in bytes.
@@ -88,7 +89,8 @@ struct WindowBatch {
     base_offset: Offset,
     append_time: Timestamp,
     count: u32,
-    /// Identifies the [content](Sessions::note_content) of a transactional batch; 0 if it is unknown. Checkpoints do not store it.
+    /// A fingerprint of the [content](Sessions::note_content) of a transactional batch, or 0 if it is unknown. Recovery
+    /// checkpoints do not store it.
     fingerprint: u32,
 }
 
@@ -227,9 +229,9 @@ impl Sessions {
 
     /// Stores a fingerprint of a transactional batch that was just [recorded](Self::record).
     ///
-    /// The first batch after an abort may be a delayed batch of the aborted transaction, so a retry of that batch must
-    /// have the same [`checksum`]. For any other batch only the length must match, because `KafkaJS` sets new
-    /// timestamps in a retry.
+    /// The first batch after an abort may be a delayed batch of the aborted transaction. Another batch therefore counts
+    /// as its retry only if it has the same [`checksum`]. For any other batch, only the length must match, because
+    /// `KafkaJS` sets new timestamps in a retry.
     pub(crate) fn note_content(&mut self, header: &BatchHeader) {
         if header.flags.contains(Flags::TRANSACTIONAL)
             && let Some(state) = header.session.and_then(|it| self.table.get_mut(&it.id))
@@ -300,7 +302,7 @@ impl Sessions {
         sessions
     }
 
-    /// Copies sessions from another replica's table if this table lacks them, until this table is full.
+    /// Copies the sessions that this table lacks from another replica's table. Stops when this table is full.
     pub(crate) fn adopt(&mut self, others: &Self) {
         let mut unknown: Vec<_> =
             others.table.iter().filter(|(id, _)| !self.table.contains_key(*id)).collect();
@@ -415,7 +417,8 @@ impl SessionState {
 
 /// Returns a checksum that is the same for every transmission of the same batch.
 fn checksum(header: &BatchHeader) -> u32 {
-    // Each retry is encrypted with a different nonce, so the CRC of an encrypted body changes.
+    // Do not use the CRC of an encrypted body. It changes with each retry, because each retry is encrypted with a
+    // different nonce.
     let body =
         if header.body_kind == BodyKind::Encrypted { header.body_len } else { header.body_crc };
     let times = [header.base_create_time, header.max_create_time].map(|it| it.get().to_le_bytes());

@@ -2,9 +2,9 @@
 //! the tail holds all records.
 //!
 //! The tail keeps a large write group by sharing the buffer that was written to disk, which needs no copy. Sharing a
-//! small group would pin a whole buffer for a few bytes, so a small group is copied into a chunk with its neighbours.
-//! Many tiny groups therefore waste little memory. Groups are evicted oldest first, and a chunk is freed with its last
-//! group. The memory budget counts allocated capacity, not used bytes.
+//! small group would pin a whole buffer for a few bytes, so small groups are copied together into larger buffers called
+//! chunks. Many tiny groups therefore waste little memory. Groups are evicted oldest first, and a chunk is freed when
+//! its last group is evicted. The memory budget counts allocated capacity, not used bytes.
 
 use std::collections::VecDeque;
 
@@ -303,7 +303,8 @@ impl Tail {
             Body::Chunk(number, _) => Some(number),
             Body::Own(..) => None,
         });
-        // If no group is stored in a chunk, the chunk that is being filled is freed too.
+        // If none of the remaining groups is stored in a chunk, free all chunks, including the one that is being
+        // filled.
         let oldest = oldest.unwrap_or(self.first_chunk + self.chunks.len() as u64);
         while self.first_chunk < oldest
             && let Some(chunk) = self.chunks.pop_front()

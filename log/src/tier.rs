@@ -1,9 +1,9 @@
 //! Tiered storage for one core: the object store, a cache of its blocks, and transfer counters.
 //!
 //! A closed segment is uploaded as two objects: an exact copy of the segment file up to its end, and its index. The
-//! partition's manifest lists the objects. An object is never trusted just because it exists in the store. Object names
-//! include the segment's generation. If the same offsets are written again, by a later incarnation or by another node
-//! that believes it owns them, they therefore go to different objects.
+//! partition's manifest lists the objects. An object is never trusted just because it exists in the store. The same
+//! offsets may be written again, by a later incarnation or by another node that believes it owns them. Object names
+//! include the segment's generation, so such writes go to different objects.
 
 mod agreed;
 mod cache;

@@ -14,7 +14,7 @@ use crate::ids::{Offset, SessionId, Timestamp};
 use crate::layout::{Builder, Fields, FormatError};
 use crate::limits::TRANSACTION_PIECES_MAX;
 
-/// The encoded sizes, in bytes, of an offset range, of an open transaction without its ranges, and of a `TransactionStep`.
+/// The encoded sizes in bytes of an offset range, an open transaction (without its ranges), and a `TransactionStep`.
 const PIECE_BYTES: usize = 16;
 const OPEN_BYTES: usize = 24;
 const STEP_BYTES: usize = 36;
@@ -58,17 +58,18 @@ pub(crate) struct Transactions {
     end: Offset,
     /// The first offset that an undecided transaction hides from readers.
     stop: Option<Offset>,
-    /// An upper bound on the offset after the last record of a committed transaction. Recovery checkpoints omit it, and restore it as `end`.
+    /// An upper bound on the end offset of all committed transactions' records. Recovery checkpoints do not store this
+    /// value, so recovery sets it to `end`.
     commit_end: Offset,
     /// The highest coordinator epoch seen in a marker.
     coordinator: u32,
-    /// The producer sessions whose open transaction accepts no more records. Only the leader has this set, and recovery
-    /// checkpoints omit it.
+    /// The producer sessions whose open transaction accepts no more records. Only the leader tracks these sessions, and
+    /// recovery checkpoints do not store them.
     contested: BTreeSet<SessionId>,
 }
 
 impl Transactions {
-    /// Records a batch if it is transactional and not yet recorded.
+    /// Adds a batch to the transaction state, if the batch is transactional and has not been added yet.
     #[inline]
     pub(crate) fn note(&mut self, header: &BatchHeader) {
         if header.flags.contains(Flags::TRANSACTIONAL) {
@@ -128,7 +129,8 @@ impl Transactions {
         };
         let open = self.open.remove(&session);
         if let Some(open) = open.filter(|_| outcome == Outcome::Aborted) {
-            // Readers skip the marker too. Including it lets consecutive aborted ranges merge.
+            // Add the marker to the aborted ranges. Readers skip it anyway, and including it lets consecutive aborted
+            // ranges merge.
             for piece in open.pieces.into_iter().chain([offsets]) {
                 add(&mut self.aborted, piece);
             }
@@ -160,7 +162,7 @@ impl Transactions {
         self.coordinator
     }
 
-    /// Returns whether a producer session has transactional records that no marker follows.
+    /// Returns whether a producer session has transactional records that are not yet followed by a transaction marker.
     pub(crate) fn is_open(&self, session: SessionId) -> bool {
         self.open_end(session).is_some()
     }
@@ -239,8 +241,8 @@ impl Transactions {
         }
     }
 
-    /// Returns whether the partition tracks the maximum number of offset ranges. It then accepts no more transactions
-    /// until compaction or retention removes aborted ones.
+    /// Returns whether the number of tracked offset ranges has reached its limit. If so, the partition accepts no more
+    /// transactions until compaction or retention removes aborted records.
     pub(crate) fn is_full(&self) -> bool {
         let open = self.open.values().map(|open| open.pieces.len()).sum::<usize>();
         self.aborted.len() + open + self.recent.len() >= TRANSACTION_PIECES_MAX

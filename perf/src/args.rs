@@ -107,7 +107,7 @@ pub struct RunArgs {
     /// Print the scenario with all its keys as TOML instead of running it
     #[arg(long)]
     pub print: bool,
-    /// Also measure the machine's ceilings, and show results as a percentage of them
+    /// Also measure the machine's hardware limits (ceilings), and show results as a percentage of them
     #[arg(long)]
     pub ceilings: bool,
     /// Overrides for the scenario's keys.

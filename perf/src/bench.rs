@@ -90,8 +90,8 @@ impl BenchHost {
         self.server_cpus.clone().unwrap_or_else(|| self.all_cpus[..wanted].to_vec())
     }
 
-    /// Assigns the load generator the CPUs that a server with `shards` executors leaves free, or all CPUs if none are
-    /// free.
+    /// Assigns CPUs to the load generator. It gets the CPUs that a server with `shards` executors leaves free, or all
+    /// CPUs if none are free.
     pub(crate) fn assign_load_cpus(&mut self, shards: u32) {
         if self.load_given {
             return;
@@ -119,7 +119,7 @@ impl BenchHost {
         &self.all_cpus
     }
 
-    /// Returns an interruption if a signal was received.
+    /// Fails with `Failure::interrupted` if a signal was received.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if self.interrupted.load(Ordering::Relaxed) { Err(Failure::interrupted()) } else { Ok(()) }
     }
@@ -129,8 +129,8 @@ impl BenchHost {
         self.serve_on(scenario, self.server_cpus(scenario.shards))
     }
 
-    /// Starts a server that may use all CPUs, unless the server's CPUs were specified. The server's cores use the first
-    /// CPUs as usual, and its other threads share the rest with the load generator.
+    /// Starts a server on all CPUs, or on the CPUs that the user specified for the server. The server's cores use the
+    /// first CPUs as usual, and its other threads share the rest with the load generator.
     pub(crate) fn serve_on_all(&self, scenario: &Scenario) -> Result<Server, Failure> {
         let cpus = self.server_cpus.clone().unwrap_or_else(|| self.all_cpus.clone());
         self.serve_on(scenario, cpus)
@@ -260,7 +260,7 @@ fn repeat(
     Ok(runs)
 }
 
-/// Builds the result file, and computes each run's share of the ceilings.
+/// Builds the result file, and computes the fraction of each hardware ceiling that each run reached.
 pub(crate) fn file(
     began_us: i64,
     ceilings: Vec<Ceiling>,

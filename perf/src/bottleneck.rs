@@ -1,4 +1,5 @@
-//! Describes a scenario's bottleneck in one sentence, by comparing resource usage with the ceilings.
+//! Describes a scenario's bottleneck in one sentence, by comparing resource usage with the measured hardware limits
+//! (ceilings).
 //!
 //! There are three kinds of conclusion. First, a resource is saturated: a server thread, a measured hardware ceiling,
 //! or the load generator. A saturated load generator invalidates the measurement. Second, nothing is saturated, because
@@ -20,8 +21,8 @@ use crate::words;
 /// gaps between batches.
 const AT_LIMIT: f64 = 0.85;
 
-/// The saturation threshold for a load generator thread. Such a thread only sends its scheduled load, so it has less
-/// reason to be busy than the server.
+/// The utilization at which a load generator thread counts as saturated. Such a thread only sends its scheduled load,
+/// so it has less reason to be busy than the server.
 const GENERATOR_AT_LIMIT: f64 = 0.95;
 
 /// The number of ceilings that the bottleneck summary mentions, most utilized first. The others appear only in the

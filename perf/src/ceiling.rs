@@ -69,7 +69,7 @@ const SLICE_LEAST: Duration = Duration::from_millis(5);
 const OVERHEAD: Duration = Duration::from_millis(15);
 /// The factor by which a warm-up sample is shorter than a regular sample.
 const WARM_UP: u32 = 5;
-/// The time beyond its slice after which a sample is considered hung.
+/// A sample is considered hung once it has exceeded its measurement time by this much.
 const SAMPLE_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// The options of a ceiling measurement.
@@ -174,7 +174,7 @@ impl Plan {
 struct Sample {
     /// The measured value, in the unit of the ceiling.
     value: f64,
-    /// The value for a variant of the measurement, which is shown in the detail text.
+    /// The secondary value: the result of a variant of the measurement. It is shown in the detail text.
     beside: Option<f64>,
     /// All latencies recorded in the sample.
     latencies: Option<Histogram<u64>>,

@@ -1,8 +1,9 @@
 //! Load drivers, which send records to the server and wait for its responses. They use either the client library or raw
 //! frames.
 //!
-//! [`producer`] is the loop that workloads and tests share. It passes arrivals to a [`Target`] when they are due or, in
-//! a closed loop, when an earlier arrival has completed. [`acks`] waits for the acknowledgements.
+//! [`producer`] is the send loop that workloads and tests share. In an open loop, it passes each arrival to a
+//! [`Target`] when the arrival is due. In a closed loop, it does so when an earlier arrival has completed. [`acks`]
+//! waits for the acknowledgements.
 
 pub(crate) mod acks;
 pub(crate) mod client;

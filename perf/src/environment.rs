@@ -158,8 +158,8 @@ fn mount_of(mounts: &str, directory: &Path) -> Option<Mount> {
     found.map(|(_, mount)| mount)
 }
 
-/// Returns the commit of this build, from `PYRALOG_COMMIT` at build time or else from the sources' current state. A "+"
-/// marks modified sources.
+/// Returns the commit of this build. Uses `PYRALOG_COMMIT` if it was set at build time, and otherwise the current state
+/// of the source tree. A "+" marks modified sources.
 fn commit() -> Option<String> {
     if let Some(said) = option_env!("PYRALOG_COMMIT") {
         return Some(said.to_owned());

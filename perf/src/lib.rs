@@ -14,7 +14,7 @@
 //! ```
 //!
 //! The decision logic is pure and is tested in isolation: when records are due (`schedule`), what they contain
-//! (`payload`), when a latency starts (`recorder`), and whether a run is valid (`run::judge`).
+//! (`payload`), when a latency starts (`recorder`), and whether a run is valid (`run::validity`).
 #![forbid(unsafe_code)]
 
 pub mod args;

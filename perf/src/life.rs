@@ -37,7 +37,7 @@ impl Bench<'_> {
         (whole / self.divide).max(1)
     }
 
-    /// Scales a measurement duration by `divide`, to no less than 100 ms.
+    /// Divides a measurement duration by `divide`. The result is at least 100 ms.
     fn span(&self, whole: Duration) -> Duration {
         (whole / u32::try_from(self.divide).unwrap_or(u32::MAX)).max(Duration::from_millis(100))
     }

@@ -54,16 +54,16 @@ pub const STEPS_MAX: u32 = 64;
 /// The number of steps into which a ramp is divided for the curve of latency against rate.
 pub const RAMP_STEPS: u32 = 10;
 
-/// The time after the end of a run in which scheduled arrivals may still be sent and acknowledged. Arrivals that are
-/// still outstanding afterwards count as errors. This time is longer than a server restart, but short enough to wait
-/// for.
+/// The time after the end of a run during which scheduled arrivals may still be sent and acknowledged. Arrivals that
+/// are still outstanding afterwards count as errors. This time is longer than a server restart, but short enough for a
+/// user to wait.
 pub const DRAIN_MAX: Duration = Duration::from_secs(30);
 
 /// The drain time for one step of a search. A step with a larger backlog has already failed.
 pub const STEP_DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// The maximum lateness (99th percentile) that the load generator itself may cause. If a tenth of the median latency is
-/// larger than this, that tenth is the limit instead.
+/// The maximum lateness (99th percentile) that the load generator itself may cause. The effective limit is this value
+/// or a tenth of the median latency, whichever is larger.
 pub const LATENESS_MAX: Duration = Duration::from_millis(1);
 
 /// The CPU utilization at which a load generator thread counts as saturated.
@@ -76,7 +76,7 @@ pub const KEPT_UP_MIN: f64 = 0.95;
 /// not always in the L1 cache.
 pub const POOL_BYTES: usize = 4 << 20;
 
-/// The bytes that a producer sends before it yields to the client's tasks.
+/// The number of bytes that a producer sends before it yields to the client's tasks.
 pub const TURN_BYTES: u64 = 256 << 10;
 
 /// The number of arrivals that a producer sends before it yields, unless it reaches [`TURN_BYTES`] first.

@@ -1,4 +1,5 @@
-//! Live progress on standard error: one line that is redrawn on a terminal, or otherwise one line per second.
+//! Shows live progress on standard error. On a terminal, one line is redrawn. Otherwise, a new line is printed every
+//! second.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _, stderr};
@@ -7,7 +8,7 @@ use pyralog_formats::quantity::{bytes, many, ns_human, to_f64};
 
 use crate::result::{Latency, Second};
 
-/// The delay, in nanoseconds, after the end of each second by which all threads have reported that second's statistics.
+/// The time, in nanoseconds, that all threads need to report a second's statistics after that second has ended.
 const SETTLE_NS: u64 = 250_000_000;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

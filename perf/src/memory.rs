@@ -57,7 +57,7 @@ fn of(scenario: &Scenario, shown: &str) -> Option<MemoryBudget> {
         scenario.storage == Storage::Durable && scenario.durability == DurabilityLevel::Memory;
     let unwritten = match bytes("memory.unwritten_bytes_max").filter(|_| is_lazy) {
         Some(0) => unwritten_share(memory::limit_bytes(), scenario.shards as usize) * shards,
-        // A build without this setting uses no memory for unwritten records.
+        // If the server's build lacks this setting, it uses no memory for unwritten records.
         set => set.unwrap_or(0).saturating_mul(shards),
     };
     let records = match scenario.storage {

@@ -1,7 +1,8 @@
 //! Renders results as one self-contained HTML page that needs neither network access nor scripts.
 //!
-//! Each result has its own tables. Each scenario has charts of latency by percentile, with one line per result, and of
-//! throughput and latency over time. Result files are untrusted input, so all text from them is escaped.
+//! Each result has its own tables. Each scenario has a chart of latency by percentile, with one line per result. It
+//! also has charts of throughput and latency over time. Result files are untrusted input, so all text from them is
+//! escaped.
 
 mod plot;
 
@@ -82,7 +83,8 @@ pub fn html(files: &[ResultFile]) -> String {
     )
 }
 
-/// Renders the section of one result without its charts, starting with the date in its heading.
+/// Renders the section of one result, without its charts. The output starts inside the section's heading, with the
+/// date.
 fn result(file: &ResultFile) -> String {
     let mut notes = Vec::new();
     if file.environment.profile != "release" {

@@ -9,7 +9,7 @@ use crate::scenario::{Keys, Payload, Scenario, Sizes, Workload};
 /// The size of a key in bytes. A key is an index in hexadecimal digits.
 pub(crate) const KEY_BYTES: usize = 16;
 
-/// The period in bytes of a compressible pool's pattern, which is within the window of every codec.
+/// The period of a compressible pool's pattern, in bytes. It is short enough to fit in the window of every codec.
 const BLOCK_BYTES: usize = 512;
 
 /// The record generator of one producer.

@@ -2,8 +2,8 @@
 //! nothing, and their recordings are merged at the end. Each completed second is also passed to the live display.
 //!
 //! Latency is recorded for arrivals that were *scheduled* within the measurement window, however late they complete.
-//! Rates count the records that *completed* within the window. A server stall therefore shows in both: the delayed
-//! records have a high latency, and the stalled seconds have a low rate.
+//! Rates count the records that *completed* within the window. A server stall therefore affects both latency and rate:
+//! the delayed records have a high latency, and the stalled seconds have a low rate.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -169,7 +169,7 @@ impl Recorder {
         }
     }
 
-    /// Counts a wait of the load generator for a full buffer.
+    /// Counts one occasion on which the load generator had to wait because a buffer was full.
     pub(crate) fn waited(&mut self, due_ns: u64) {
         self.recorded.totals.waits += u64::from(self.window.contains(&due_ns));
     }
@@ -202,7 +202,7 @@ impl Recorder {
     pub(crate) fn finish(mut self) -> Recorded {
         let end = self.window.end;
         self.roll(end);
-        // If the window ends within a second, that partial second is the last slice.
+        // If the window ends partway through a second, that partial second becomes the last slice.
         if self.slice.counts != Second::default() {
             self.slice.latency = latency_of(&self.current);
             self.recorded.slices.push(self.slice);

@@ -142,8 +142,8 @@ pub struct Run {
     pub facts: Vec<(String, String)>,
     /// The index of this repetition, from 0. `bench compare` pairs runs with equal indexes.
     pub repetition: u32,
-    /// True if latency counts from an arrival's scheduled start (open loop), and false if it counts from the request
-    /// (closed loop).
+    /// True in an open loop, where latency counts from an arrival's scheduled start. False in a closed loop, where
+    /// latency counts from the time that the request is sent.
     pub open_loop: bool,
     /// The reason why the run is invalid, if it is. For example, the load generator fell behind its schedule or the
     /// server failed.
@@ -152,10 +152,10 @@ pub struct Run {
     pub measured_seconds: f64,
     /// The counts within the measurement window.
     pub totals: Totals,
-    /// The latency distributions by name: "ack" (scheduled start to acknowledgement), "service" (request to
-    /// acknowledgement), "end-to-end" (scheduled start to consumer), "fetch", "lookup" (scheduled start to the record)
-    /// and "generator-late" (scheduled start to submission to the client, for delays that the load generator itself
-    /// caused).
+    /// The latency distributions by name. "ack" is the time from the scheduled start to the acknowledgement, and
+    /// "service" from the request to the acknowledgement. "end-to-end" is from the scheduled start to the consumer, and
+    /// "lookup" from the scheduled start to the record. "generator-late" is from the scheduled start to the submission
+    /// to the client, for delays that the load generator itself caused. "fetch" is the latency of fetches.
     pub latency: BTreeMap<String, Latency>,
     /// One entry per second of the measurement window.
     pub series: Vec<Second>,
@@ -167,15 +167,15 @@ pub struct Run {
     pub server: Option<ResourceUsage>,
     /// The server's configured memory budget, if the benchmark started the server.
     pub memory: Option<MemoryBudget>,
-    /// The fraction of all CPU time, from 0 to 1, in which this virtual machine had work but its host ran other guests
-    /// ("steal" in `top`). `None` if it is unknown, as in results from before 2026-12-19.
+    /// The fraction of all CPU time, from 0 to 1, during which this virtual machine had work but its host ran other
+    /// guests ("steal" in `top`). `None` if the fraction is unknown, as in results from before 2026-12-19.
     pub steal: Option<f64>,
     /// The run's result relative to the ceilings measured in the same invocation.
     pub shares: Vec<Share>,
 }
 
-/// The counts of a run. An operation that is counted in `errors`, `retries` or `waits` also has a latency sample only
-/// if it eventually succeeded.
+/// The counts of a run. An operation that is counted in `errors`, `retries` or `waits` contributes a latency sample
+/// only if it eventually succeeded.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Totals {
@@ -300,8 +300,8 @@ impl MemoryBudget {
 }
 
 impl Run {
-    /// Returns the name of the run's primary latency. The per-second series shows this latency, and the rates count the
-    /// same records that it measures.
+    /// Returns the name of the run's primary latency. The per-second series shows this latency, and the run's rates
+    /// refer to the same records as this latency.
     #[must_use]
     pub fn main_latency(&self) -> Option<&str> {
         let has = |name: &&str| self.latency.contains_key(*name);
@@ -327,8 +327,8 @@ impl Run {
 pub struct Share {
     /// The ceiling that the result is compared with.
     pub ceiling: CeilingName,
-    /// The ratio result / ceiling. For a rate, 1 is the highest possible value. For a latency, 1 is the lowest possible
-    /// value.
+    /// The ratio result / ceiling. If the result is a rate, the ratio is at most 1. If the result is a latency, the
+    /// ratio is at least 1.
     pub ratio: f64,
 }
 

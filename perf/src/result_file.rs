@@ -155,7 +155,7 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<ResultFile, ReadError> {
 /// Returns the first inconsistency in `file`, if there is one.
 fn problem(file: &ResultFile) -> Option<String> {
     if file.runs.len() > RUNS_MAX {
-        return Some(format!("{} runs, at most {RUNS_MAX}", file.runs.len()));
+        return Some(format!("the file has {} runs, but the limit is {RUNS_MAX}", file.runs.len()));
     }
     let mut seen = BTreeSet::new();
     for ceiling in &file.ceilings {
@@ -187,10 +187,16 @@ fn run_problem(run: &Run) -> Option<String> {
         return Some(format!("{} measured seconds", run.measured_seconds));
     }
     if run.series.len() > SERIES_MAX {
-        return Some(format!("{} seconds, at most {SERIES_MAX}", run.series.len()));
+        return Some(format!(
+            "the series has {} seconds, but the limit is {SERIES_MAX}",
+            run.series.len()
+        ));
     }
     if run.steps.len() > STEPS_MAX {
-        return Some(format!("{} steps, at most {STEPS_MAX}", run.steps.len()));
+        return Some(format!(
+            "the run has {} steps, but the limit is {STEPS_MAX}",
+            run.steps.len()
+        ));
     }
     for used in [Some(&run.generator), run.server.as_ref()].into_iter().flatten() {
         if !finite(used.cpu_seconds) || !finite(used.busiest_thread) {
@@ -217,7 +223,10 @@ fn run_problem(run: &Run) -> Option<String> {
 
 fn latency_problem(latency: &Latency) -> Option<String> {
     if latency.buckets.len() > BUCKETS_MAX {
-        return Some(format!("{} buckets, at most {BUCKETS_MAX}", latency.buckets.len()));
+        return Some(format!(
+            "the histogram has {} buckets, but the limit is {BUCKETS_MAX}",
+            latency.buckets.len()
+        ));
     }
     if !latency.buckets.is_sorted_by(|a, b| a.0 < b.0) {
         return Some("its buckets are not in ascending order".to_owned());

@@ -61,8 +61,8 @@ impl RunTarget {
 /// Runs one repetition of a scenario and removes its log.
 ///
 /// # Errors
-/// Fails if the server cannot be reached or the run is interrupted. An invalid run is not an error, but a result that
-/// is marked as invalid.
+/// Fails if the server cannot be reached or the run is interrupted. An invalid run is not an error: it returns a result
+/// that is marked as invalid.
 pub(crate) fn scenario(
     scenario: &Scenario,
     repetition: u32,
@@ -159,7 +159,7 @@ fn fill(scenario: &Scenario, setting: &RunTarget) -> Result<(), Failure> {
     setting.check()
 }
 
-/// Runs increasing constant rates until the server falls behind or exceeds the latency limit.
+/// Runs a series of increasing constant rates, until the server falls behind or exceeds the latency limit.
 fn search(
     scenario: &Scenario,
     setting: &RunTarget,

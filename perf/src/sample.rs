@@ -12,7 +12,8 @@ use crate::result::{
 /// The duration of every run, in seconds.
 const SECONDS: u32 = 20;
 
-/// A latency distribution in which most values are near `typical`, and one in `rare` is up to `tail` times as large.
+/// A latency distribution in which most values are near `typical`. One value in every `rare` values is up to `tail`
+/// times as large.
 #[derive(Clone, Copy)]
 struct Shape {
     typical: f64,

@@ -86,7 +86,7 @@ pub struct Scenario {
     /// The maximum number of batches in flight per partition. In an open-loop `lookup` workload, the maximum number of
     /// lookups in flight per producer.
     pub in_flight: u32,
-    /// The unacknowledged bytes at which a producer blocks its caller.
+    /// The number of unacknowledged bytes at which a producer blocks its caller.
     #[serde(with = "text::bytes")]
     pub buffer_bytes: u64,
     /// The codec with which the client compresses batches.
@@ -103,7 +103,7 @@ pub struct Scenario {
     /// The duration of the measurement, or of each step in a search.
     #[serde(with = "text::duration")]
     pub measure: Duration,
-    /// The bytes sent after which the measurement ends early, or 0 for no limit.
+    /// The number of bytes to send before the measurement ends early, or 0 for no limit.
     #[serde(with = "text::bytes")]
     pub measure_bytes: u64,
     /// The number of runs, each on a new log.

@@ -54,7 +54,7 @@ enum Rule {
     Even { every_ns: f64, phase: f64 },
     /// The intervals are exponentially distributed.
     Random { mean_ns: f64 },
-    /// `arrivals` simultaneous arrivals occur at the end of every period.
+    /// At the end of every period, a burst of `arrivals` arrivals is due at the same instant.
     Burst { arrivals: u64, period_ns: f64 },
     /// The rate, in arrivals per nanosecond, changes linearly from `from` to `to`.
     Ramp { from: f64, to: f64, over_ns: f64, phase: f64 },
@@ -141,7 +141,7 @@ impl Stream {
                 rounded(to_f64(self.count / arrivals + 1) * period_ns)
             }
             Rule::Ramp { from, to, over_ns, phase } => {
-                // The number of arrivals until t is from*t + (to-from)*t^2/(2*over). Solve that for t.
+                // The number of arrivals up to time t is from*t + (to-from)*t^2/(2*over). Solve this equation for t.
                 let (number, slope) = (number + phase, (to - from) / over_ns);
                 let until_end = f64::midpoint(from, to) * over_ns;
                 if number >= until_end {

@@ -1,9 +1,10 @@
-//! `pyralog bench seq`: measures the cost of ids and counters, against disk and ping baselines from the same minute.
+//! `pyralog bench seq`: measures the cost of ids and counters, and compares it with disk and ping baselines that are
+//! measured in the same minute.
 //!
-//! Figures are measured in rounds, each subject right after its baseline, so that drift in the host's performance
-//! affects both. The first part runs on a core without a server. It measures issuing numbers from memory, and compares
-//! the durable modes with plain `ftruncate` and `fdatasync` on a thread. The second part connects to a dedicated
-//! server, and compares id requests with pings that are sent in the same way.
+//! Figures are measured in rounds. Each figure is measured right after its baseline, so that drift in the host's
+//! performance affects both. The first part runs on a core without a server. It measures the cost of issuing numbers
+//! from memory, and compares the durable modes with plain `ftruncate` and `fdatasync` calls on a thread. The second
+//! part connects to a dedicated server, and compares id requests with pings that are sent in the same way.
 
 mod local;
 mod served;

@@ -56,8 +56,8 @@ pub(crate) struct Server {
     _directory: TempDir,
 }
 
-/// Chooses the directory for data: the given one, or else the system's temporary directory, or else the current
-/// directory. An in-memory file system requires `allow_tmpfs`.
+/// Chooses the directory for the server's data. In order of preference: the given directory, the system's temporary
+/// directory, and the current directory. An in-memory file system requires `allow_tmpfs`.
 ///
 /// # Errors
 /// Fails if the directory is on an in-memory file system that is not allowed, or if it cannot be created.

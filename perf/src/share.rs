@@ -41,9 +41,9 @@ fn compared(run: &Run, scenario: &Scenario) -> Option<(&'static [CeilingName], f
         },
         Workload::Append if !run.open_loop => match (scenario.storage, scenario.durability) {
             (Storage::Memory, _) => &[TcpReceive],
-            // Include the synced ceilings: if a sync costs the device more than the write, unsynced write rates are not
-            // the limit. Both kinds of block can apply: a growing log writes to fresh blocks, and a log at its
-            // retention limit reuses the blocks of deleted segments.
+            // Include the ceilings for synced writes. If a sync costs the device more than the write itself, these
+            // ceilings limit the run. The ceilings for both fresh and reused blocks can apply: a growing log writes to
+            // fresh blocks, and a log at its retention limit reuses the blocks of deleted segments.
             (Storage::Durable, DurabilityLevel::Synced) => {
                 &[TcpReceive, DiskWriteFresh, DiskWriteSynced, DiskWriteSyncedFresh]
             }

@@ -21,7 +21,7 @@ use std::cmp::Ordering;
 
 use serde::Serialize;
 
-/// The minimum number of pairs for a verdict. Four pairs all agree by chance in one case out of eight.
+/// The minimum number of pairs for a verdict. With only four pairs, all would agree by chance in one case out of eight.
 pub const PAIRS_MIN: usize = 5;
 
 /// The maximum number of pairs that are analysed. The time of the exact test grows with the cube of their number.
@@ -108,8 +108,8 @@ impl Paired {
     }
 }
 
-/// Returns the significance level for `pairs` pairs, which is normally 0.05. If there are too few pairs to ever reach
-/// 0.05, the level is the p-value for the case that all pairs agree.
+/// Returns the significance level for `pairs` pairs, which is normally 0.05. With very few pairs, even unanimous pairs
+/// give a p-value above 0.05. That p-value is then used as the level.
 #[must_use]
 pub fn level(pairs: usize) -> f64 {
     LEVEL.max(2.0 * 0.5_f64.powi(i32::try_from(pairs).unwrap_or(i32::MAX)))

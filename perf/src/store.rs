@@ -56,7 +56,7 @@ fn compact_run(run: &mut Run) {
 /// Merges the buckets into one for each of [`QUANTILES`]. The total count and those quantiles are unchanged.
 fn thinned(latency: &Latency) -> Latency {
     let mut ends: Vec<u64> = QUANTILES.iter().map(|quantile| latency.at(*quantile)).collect();
-    // `at` never returns more than the maximum value, but the last bucket may end above it.
+    // Also add the last bucket's upper bound. It may be above the maximum value, which is the most that `at` returns.
     ends.extend(latency.buckets.last().map(|(value, _)| *value));
     ends.dedup();
     let mut buckets: Vec<(u64, u64)> = Vec::with_capacity(ends.len());

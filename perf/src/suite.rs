@@ -19,7 +19,7 @@ use crate::scenario::{Arrivals, Scenario, built_in};
 use crate::server::pin;
 use crate::summary;
 
-/// The part of the two minutes that is spent on the ceilings.
+/// The part of the suite's two minutes that is spent on measuring the ceilings.
 pub(crate) const CEILINGS: Duration = Duration::from_secs(20);
 
 /// The short form of a scenario, with its warm-up and measurement times in seconds.

@@ -89,7 +89,7 @@ pub(crate) fn compare(args: &CompareArgs, form: OutputFormat) -> Result<(), Fail
 pub(crate) fn report(args: &ReportArgs, form: OutputFormat) -> Result<(), Failure> {
     if args.files.len() > page::FILES_MAX {
         let most = page::FILES_MAX;
-        return Err(Failure::usage(format!("a page shows at most {most} results")));
+        return Err(Failure::usage(format!("an HTML report can show at most {most} results")));
     }
     let files: Vec<ResultFile> =
         args.files.iter().map(|path| read(path)).collect::<Result<_, _>>()?;

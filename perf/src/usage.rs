@@ -72,7 +72,7 @@ impl Snapshot {
 pub(crate) struct Ticks {
     /// The total time in all CPU states.
     all: u64,
-    /// The time in which a task was runnable but the hypervisor ran other guests ("steal" in `top`).
+    /// The time during which a task was runnable but the hypervisor ran other guests ("steal" in `top`).
     steal: u64,
 }
 

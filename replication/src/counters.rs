@@ -42,8 +42,8 @@ pub enum Command {
         counters: BTreeMap<String, CounterReservation>,
     },
     /// Reserves the numbers from `from` to `to`, if `from` is the counter's current value. If `to` is below `from`, the
-    /// command instead releases the unused rest of a reservation: the node has not issued and will not issue any number
-    /// from `to` on. This command must be proposed only once.
+    /// command instead releases the unused rest of a reservation. The node then guarantees that it has not issued, and
+    /// will not issue, any number at or above `to`. This command must be proposed only once.
     Reserve {
         /// The name of the counter.
         name: String,
@@ -141,7 +141,7 @@ impl Counters {
     /// Applies a command.
     ///
     /// # Errors
-    /// Fails if the bytes are not a command that this release supports. The state is unchanged, and this node must
+    /// Fails if the bytes are not a command that this release supports. The state is then unchanged, and this node must
     /// stop, because the other nodes have applied the command.
     pub fn apply(&mut self, command: &[u8]) -> Result<Outcome, Malformed> {
         match decode(command)? {

@@ -2,8 +2,8 @@
 //!
 //! Every partition of the Raft group has an epoch, and each epoch has one leader. A new epoch starts with a command
 //! that contains the epoch's number. The command takes effect only if that number directly follows the current epoch.
-//! If two nodes both believe that they are the coordinator, only one can start the epoch, so no epoch has two leaders.
-//! An epoch's records are not part of this state: the leader sends them directly to the replicas.
+//! Even if two nodes both believe that they are the coordinator, only one of them can start the epoch, so no epoch has
+//! two leaders. An epoch's records are not part of this state: the leader sends them directly to the replicas.
 //!
 //! An epoch has a list of quorum sets, usually with one entry. When the replicas or their write quorum change, the
 //! previous sets stay in the list until the new replicas have every committed record. A write quorum of any set in the
@@ -25,8 +25,9 @@ use crate::raft::encoding::{Encoded, decode, encode, encode_variants};
 use objects::Objects;
 
 /// The number of epochs that are skipped when a Raft group is recovered after losing its majority. A surviving replica
-/// may have followed epochs that its node's Raft member never received, and would reject a new epoch that is lower. At
-/// the fastest sustained failover rate, one every five seconds, this number covers several days.
+/// may have followed epochs that the Raft member on the same node never learned about. That replica would reject a new
+/// epoch with a lower number. At the fastest sustained failover rate, one every five seconds, this number covers
+/// several days.
 const RECOVERY_EPOCHS: u64 = 1 << 16;
 
 /// The leader and the quorum sets of one epoch of a partition.
@@ -41,8 +42,8 @@ pub struct Leadership {
     /// The quorum sets that may hold committed records, with the newest last. There is at least one. Once the epoch is
     /// established, only the newest set applies.
     pub quorums: Vec<Quorum>,
-    /// The offset below which records were removed, if the leader did not know of the removal when the epoch started.
-    /// Otherwise zero.
+    /// The offset below which records were removed. It is set only if the leader had missed that removal when the epoch
+    /// started, and is zero otherwise.
     pub low: Offset,
 }
 
@@ -135,7 +136,7 @@ impl Epochs {
     /// Applies a command.
     ///
     /// # Errors
-    /// Fails if the bytes are not a command that this release supports. The state is unchanged, and this node must
+    /// Fails if the bytes are not a command that this release supports. The state is then unchanged, and this node must
     /// stop, because the other nodes have applied the command.
     pub fn apply(&mut self, command: &[u8]) -> Result<EpochChanges, Malformed> {
         let leaders = match decode(command)? {
@@ -191,8 +192,8 @@ impl Epochs {
     /// Makes `survivor` the only replica of every partition, after the other nodes were permanently lost. The resulting
     /// epochs have no live leader.
     ///
-    /// `placed` lists all partitions of the Raft group. It is needed because a partition may be missing from this state
-    /// although the survivor has followed its first epoch.
+    /// `placed` lists all partitions of the Raft group. The list is needed because the survivor may have followed a
+    /// partition's first epoch even though the partition is missing from this state.
     pub fn keep_only(&mut self, survivor: NodeId, placed: impl IntoIterator<Item = PartitionKey>) {
         for key in placed {
             let (epoch, low) = (Epoch::ZERO, Offset::ZERO);

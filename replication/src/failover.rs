@@ -6,10 +6,10 @@
 //! the responses prove that one replica has every record that may be committed; see `has_committed_records`. All partitions that
 //! need a leader are batched, with one request per node and one Raft command.
 //!
-//! [`Failover::plan`] compares the actual state with the desired state from scratch on every call, so a lost event can
-//! delay a decision but cannot cause a wrong one. Safety depends only on the seal responses and on the rule in
-//! [`epochs`] that a new epoch must directly follow the current one. Concurrent coordinators, or a coordinator with a
-//! stale view, only slow down elections.
+//! On every call, [`Failover::plan`] compares the actual state with the desired state from scratch. A lost event can
+//! therefore delay a decision, but cannot cause a wrong one. Safety depends only on the seal responses, and on the rule
+//! in [`epochs`] that a new epoch must directly follow the current one. Concurrent coordinators, or a coordinator with
+//! a stale view, only slow down elections.
 
 mod pace;
 mod plan;
@@ -43,8 +43,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// between rounds.
 const BALANCED_AT_ONCE: usize = 16;
 const BALANCE_PAUSE: Duration = Duration::from_secs(1);
-/// Initial and maximum backoff before leadership is offered again to a node that lacked records. The node needs time to
-/// catch up.
+/// Initial and maximum backoff before leadership is offered again to a node that was missing records. The backoff gives
+/// the node time to catch up.
 const LAGGING_PAUSE: [Duration; 2] = [STABLE_AFTER, Duration::from_mins(10)];
 /// Maximum number of attempts to move leadership to the node that an operator chose.
 const MOVE_ATTEMPTS: u32 = 5;
@@ -85,7 +85,7 @@ pub struct CoordinatorView<'a> {
     pub wanted: &'a BTreeMap<PartitionKey, DesiredReplication>,
     /// The health of all members, this node included.
     pub health: &'a BTreeMap<NodeId, Health>,
-    /// Returns whether a node should lead a partition only if no other node can.
+    /// Returns whether a node is a last resort, which should lead the partition only if no other node can.
     pub avoids: &'a dyn Fn(PartitionKey, NodeId) -> bool,
     /// Returns whether a node has stopped leading a partition because of its disk. The node cannot always report this
     /// itself.
@@ -132,7 +132,7 @@ pub struct Failover {
     trouble: Monotonic,
     /// The last time at which leaderships were moved back to their preferred nodes.
     balanced: Monotonic,
-    /// The backoff for each preferred leader that was missing records when leadership was due to move back to it.
+    /// The backoff of each preferred leader that could not take its leadership back because it was missing records.
     lagging: BTreeMap<NodeId, ElectionBackoff>,
 }
 
@@ -269,15 +269,15 @@ impl Failover {
     /// Records that the leader of an epoch has stopped leading it, or cannot lead it.
     pub fn given_up(&mut self, partition: PartitionKey, epoch: Epoch) {
         let case = self.cases.entry(partition).or_default();
-        // A leader also reports this when its epoch is being sealed. Ignore the report in that case, because the leader
-        // is still a good candidate for the next epoch.
+        // A leader also reports that it has given up when an election seals its epoch. Ignore the report in that case,
+        // because the leader is still a good candidate for the next epoch.
         if case.round.as_ref().is_none_or(|round| round.epoch != epoch) {
             case.given_up = epoch;
         }
     }
 
-    /// Starts an operator's leader move to `to`, or to any other replica if `to` is `None`. The move is abandoned after
-    /// several attempts in which the target lacked records.
+    /// Starts a leader move that an operator requested. The target is `to`, or any other replica if `to` is `None`. The
+    /// move is abandoned after several attempts in which the target was missing records.
     pub fn move_leader(&mut self, partition: PartitionKey, to: Option<NodeId>) {
         let case = self.cases.entry(partition).or_default();
         let target = to.map_or(MoveTarget::Other, MoveTarget::Node);
@@ -339,8 +339,8 @@ impl Failover {
             self.trouble = now;
             return Some(ElectionCause::Leaderless);
         };
-        // An election may need an unresponsive replica to seal the epoch, and would then stall, because the other
-        // replicas cannot undo their seals. A working leader is therefore replaced only while all replicas respond.
+        // Replace a working leader only while all replicas respond. Otherwise the election could stall: it may need the
+        // unresponsive replica's seal, and the other replicas cannot undo their seals.
         let is_there = |node: &NodeId| {
             plan.incarnation_of(*node).is_some() || plan.view.removed.contains(node)
         };

@@ -12,8 +12,8 @@ use pyralog_runtime::time;
 use crate::leader::{FollowError, Position};
 
 /// Maximum time that a follower delays its response while it waits for batches to reach their durability level. After
-/// this time, the follower reports its progress and the leader asks again. This lets the leader distinguish a slow disk
-/// from a dead node.
+/// this time, the follower reports its progress and the leader asks again. The regular responses let the leader
+/// distinguish a slow disk from a dead node.
 ///
 /// 250 ms is a quarter of the timeout after which an unresponsive node is considered dead.
 pub const RESPONSE_DELAY_MAX: Duration = Duration::from_millis(250);
@@ -40,14 +40,14 @@ pub async fn follow(
     leader: &History,
 ) -> Result<(Partition, Position), FollowError> {
     let partition = partition.follow(epoch, leader).await?;
-    // The synced offset is safe to report for any durability level that the leader uses.
+    // Report the synced offset, which is safe whichever durability level the leader uses.
     let reached = partition.reached(Durability::Synced);
     let position = Position { end: partition.watermarks().end, reached };
     Ok((partition, position))
 }
 
-/// Appends the batches from the leader of `epoch`, if there are any, and applies the leader's commit point. Returns the
-/// offset to pass to [`wait_for_durability`], together with `level`.
+/// Appends the batches from the leader of `epoch`, if there are any, and applies the leader's commit point. Returns an
+/// offset, which the caller passes to [`wait_for_durability`] together with `level`.
 ///
 /// # Errors
 /// Fails if the replica is in a different epoch, the batches do not start at its log end, or it cannot accept them now.

@@ -45,8 +45,8 @@ pub struct Position {
 /// The reason why a leader's request to a follower failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowError {
-    /// The follower is in a different epoch. If that epoch is lower, the replica has restarted and needs a `follow`
-    /// request first.
+    /// The follower is in a different epoch. If the follower's epoch is lower than the leader's, the follower has
+    /// restarted and needs a `follow` request first.
     WrongEpoch {
         /// The follower's current epoch.
         current: Epoch,
@@ -88,8 +88,8 @@ pub trait Follower: 'static {
         leader: History,
     ) -> LocalBoxFuture<'static, Result<Position, FollowError>>;
 
-    /// Sends batches and the commit point to the replica. Resolves when all records that it has accepted have reached
-    /// `level`, or after a short timeout.
+    /// Sends batches and the commit point to the replica. Resolves when all records that the replica has accepted have
+    /// reached `level`, or after a short timeout.
     fn take(
         &self,
         epoch: Epoch,
@@ -126,9 +126,9 @@ pub struct Leadership {
 /// The state of an epoch on its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EpochState {
-    /// The leader does not serve clients yet. Either the records that it had at the start of the epoch are not all
-    /// committed, or an earlier truncation has not yet reached a write quorum. If it served now, readers could miss
-    /// records that they saw before, or see removed ones.
+    /// The leader does not serve clients yet. Either some records that it had at the start of the epoch are not
+    /// committed yet, or an earlier truncation has not reached a write quorum yet. If the leader served now, readers
+    /// could miss records that they saw before, or see removed records.
     Beginning,
     /// The leader serves clients.
     Serving,
@@ -166,8 +166,9 @@ impl LeaderHandle {
     }
 
     /// Removes the records before `low`. The removal [must be permitted](Partition::permit_truncation). The followers
-    /// remove the records first. The leader removes them only when it and those followers together form a write quorum.
-    /// Once a reader has learned that the records are gone, it therefore never sees them again under a later leader.
+    /// remove the records first. The leader waits until the followers that have done so form a write quorum together
+    /// with the leader, and then removes its own copy. A reader that has seen the removal therefore never sees the
+    /// records again under a later leader.
     pub fn remove_before(&self, low: Offset) {
         let leader = &self.leader;
         if leader.removing.get() < low {
@@ -200,9 +201,9 @@ impl LeaderHandle {
         self.leader.peers.iter().map(position).collect()
     }
 
-    /// Returns whether this replica is confirmed as the epoch's leader at some point after the call started. If so, no
-    /// later leader has acknowledged anything yet, and reads from this replica include every committed record. This
-    /// queries the followers, and concurrent calls share the responses.
+    /// Returns whether the followers confirmed, after this call started, that this replica still leads the epoch. If
+    /// so, no later leader has acknowledged anything yet, and reads from this replica include every committed record.
+    /// The call queries the followers, and concurrent calls share the responses.
     pub async fn confirm(&self) -> bool {
         self.leader.confirm().await
     }
@@ -266,7 +267,7 @@ struct Peer {
     told: Cell<Offset>,
     /// The follower has removed the records below this offset.
     low: Cell<Offset>,
-    /// The time of the first call that the follower has not responded to.
+    /// The start time of the oldest call that the follower has not responded to.
     unanswered_since: Cell<Option<Monotonic>>,
     is_silent: Cell<bool>,
     /// Whether the next records that the follower needs are corrupt on the leader.
@@ -436,8 +437,8 @@ impl Leader {
             None => Progress::default(),
         });
         let has_removed = || self.has_removed(&point, self.partition.watermarks().low);
-        // A follower that has removed records may become the leader before a quorum has removed them. Such a leader
-        // must not serve clients yet, because the leader after it could expose those records again.
+        // A follower may apply a truncation and become the leader before a write quorum has applied that truncation.
+        // Such a leader must not serve clients yet, because the next leader could expose the removed records again.
         let can_serve = self.is_serving()
             || point.covers_start() && !self.has_removed_records_left() && has_removed();
         let was_established = self.state.get() == EpochState::Established;
@@ -460,7 +461,8 @@ impl Leader {
         self.enter(state);
     }
 
-    /// Returns whether this replica still has records that were removed before it became the leader.
+    /// Returns whether this replica still has records that were truncated from the log before this replica became the
+    /// leader.
     fn has_removed_records_left(&self) -> bool {
         self.partition.watermarks().low < self.low.get()
     }
@@ -496,7 +498,7 @@ impl Leader {
         peer.is_silent.set(silence.is_some_and(|silence| silence >= self.leadership.silence));
     }
 
-    /// Returns whether enough replicas for a quorum are responding and can get their missing records from this leader.
+    /// Returns whether a quorum of replicas is responding and can get its missing records from this leader.
     fn has_usable_quorum(&self) -> bool {
         let can_follow = |node| {
             let peer = self.peers.iter().find(|peer| peer.node == node);

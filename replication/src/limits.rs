@@ -14,7 +14,7 @@ declare_limits! {
     /// Maximum size of a Raft snapshot, including its metadata. A snapshot is a small file that is read whole.
     pub const SNAPSHOT_BYTES_MAX: usize = SMALL_FILE_BYTES_MAX, "bytes";
 
-    /// A Raft message accepts no further entry once its commands total this many bytes.
+    /// Once the commands in a Raft message total this many bytes, no further entry is added to the message.
     pub const SENT_ENTRIES_BYTES: usize = 1 << 20, "bytes";
 
     /// Maximum snapshot bytes in one Raft message. It equals the limit for commands.
@@ -27,8 +27,8 @@ declare_limits! {
     /// Segment size of the Raft log, and therefore its minimum size on disk.
     pub const RAFT_SEGMENT_BYTES: u64 = 4 << 20, "bytes";
 
-    /// The Raft log is compacted once it exceeds twice the size of its live data by this many bytes. Compaction
-    /// rewrites the live data and discards the rest. The margin is a few segments, so that idle Raft groups are rarely
+    /// The Raft log is compacted once its size exceeds twice its live data plus this many bytes. Compaction rewrites
+    /// the live data and discards the rest. The margin is a few segments, so that idle Raft groups are rarely
     /// rewritten.
     pub const RAFT_LOG_GROWTH_BYTES: u64 = 4 * RAFT_SEGMENT_BYTES, "bytes";
 
@@ -40,8 +40,8 @@ declare_limits! {
     /// Maximum number of nodes in a cluster. Each node owns 32 of the 1024 id slots.
     pub const MEMBERS_MAX: u16 = 32, "nodes";
 
-    /// Maximum number of counters in a cluster, the same as on one core of a single node. With the longest names they
-    /// fill a quarter of a snapshot.
+    /// Maximum number of counters in a cluster, the same as on one core of a single node. If all counters have names of
+    /// the maximum length, they fill a quarter of a Raft snapshot.
     pub const COUNTERS_MAX: usize = 65_536, "counters";
 
     /// Maximum number of nodes in a copyset, and of voters in a Raft group. More voters would slow down consensus.

@@ -2,8 +2,8 @@
 //!
 //! Nodes are divided into copysets. Each copyset has its own Raft group, which elects the leaders of the copyset's
 //! partitions. A partition belongs to one copyset permanently, and its replicas are on some of that copyset's nodes. A
-//! log without a placement was created before the cluster was formed: it exists only on the first node and belongs to
-//! no copyset.
+//! log has no placement if it was created before the cluster was formed. Such a log exists only on the first node and
+//! belongs to no copyset.
 
 mod recovery;
 
@@ -20,9 +20,9 @@ use crate::quorum::Quorum;
 use crate::raft::Malformed;
 use crate::raft::encoding::{Encoded, decode, encode, encode_fields, encode_variants, read_tag};
 
-/// The newest feature level of the replicated state that this release supports. A release that adds a command or a
-/// field to a Raft group's state raises this level. The new command or field must not be used until [`Members::level`]
-/// has reached the new level, because members on an older release could not apply it and would have to stop.
+/// The newest feature level of the replicated state that this release supports. A release raises this level when it
+/// adds a command or a field to a Raft group's state. The new command or field must not be used until
+/// [`Members::level`] has reached the new level. Members on an older release could not apply it and would have to stop.
 pub const FEATURE_LEVEL: u32 = 6;
 
 /// The description that a node gave of itself at its most recent start.
@@ -112,8 +112,8 @@ pub struct PartitionPlacement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Adds a node, or updates it after a restart. A new node is rejected if the cluster already has [`MEMBERS_MAX`]
-    /// members. A node that was removed earlier cannot rejoin, because other nodes rely on its records being gone. A
-    /// node is also rejected if its release is too old for the cluster's feature level or limits.
+    /// members. A node that was removed earlier cannot rejoin, because the other nodes assume that its records are
+    /// gone. A node is also rejected if its release is too old for the cluster's feature level or limits.
     Join {
         /// The node to send the request to.
         node: NodeId,
@@ -157,7 +157,7 @@ pub enum Command {
     },
 }
 
-/// The reason why a node cannot be removed.
+/// The reason why a node cannot be removed from the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Irreplaceable {
@@ -198,21 +198,21 @@ pub struct Members {
     /// The slot after the most recently allocated one.
     next_slot: u16,
     copysets: BTreeMap<GroupId, BTreeSet<NodeId>>,
-    /// The node that initializes each copyset's Raft group. It must always be the same node, or two separate Raft
-    /// groups could form for one copyset.
+    /// The node that initializes each copyset's Raft group. This node must never change for a copyset, or two separate
+    /// Raft groups could form for it.
     founders: BTreeMap<GroupId, NodeId>,
     places: BTreeMap<LogId, LogPlacement>,
     token: String,
     removed: BTreeSet<NodeId>,
-    /// The high-water mark of ids for each member slot. No holder of the slot has issued an id with this timestamp or a
-    /// later one.
+    /// The high-water mark of id timestamps for each member slot. No node that held the slot has issued an id with a
+    /// timestamp at or after the mark.
     ids_until: BTreeMap<u16, u64>,
     /// The first node, which stores the logs that have no placement.
     first: Option<NodeId>,
     /// The highest feature level that all members have supported at the same time.
     level: u32,
-    /// The smallest limits among all members. A joining node with even smaller limits might be unable to replicate the
-    /// existing data.
+    /// The smallest limits among all members. A node whose limits are even smaller cannot join, because it might be
+    /// unable to replicate the existing data.
     limits: NodeLimits,
 }
 
@@ -432,9 +432,9 @@ impl Members {
         &self.removed
     }
 
-    /// Returns the high-water mark of ids for a member slot, in milliseconds since 1970. No holder of the slot has
-    /// issued an id with this timestamp or a later one. The next holder inherits the same id slots and starts at this
-    /// mark.
+    /// Returns the high-water mark of id timestamps for a member slot, in milliseconds since 1970. No node that held
+    /// the slot has issued an id with a timestamp at or after the mark. The next node to hold the member slot inherits
+    /// its id slots and starts at this mark.
     #[must_use]
     pub fn ids_until(&self, slot: u16) -> u64 {
         self.ids_until.get(&slot).copied().unwrap_or_default()
@@ -506,7 +506,7 @@ impl Members {
     /// get a replica only if there are too few other nodes.
     ///
     /// # Errors
-    /// Returns the number of nodes if there are too few.
+    /// Fails if there are too few nodes. The error is the number of nodes.
     pub fn compute_placement(
         &self,
         log: Option<LogId>,
@@ -581,7 +581,8 @@ impl LogPlacement {
         DesiredReplication {
             quorum: Quorum { replicas, writes: self.writes as usize },
             order: partition.order.clone(),
-            // Partitions that were added later may be on other nodes, and were replicated from the start.
+            // Partitions that were added later may be on other nodes. They have no origin, because they were replicated
+            // from the start.
             origin: self.origin.filter(|origin| partition.order.contains(origin)),
         }
     }

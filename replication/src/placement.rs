@@ -99,8 +99,8 @@ pub(crate) fn replace(
 struct Ring {
     /// The nodes that are neither drained nor unavailable; all nodes if there is no such node.
     preferred: Vec<NodeId>,
-    /// The remaining nodes, drained ones first. They get a replica only if a partition would otherwise have too few.
-    /// This ensures that a log created during maintenance ends up with as many replicas as any other log.
+    /// The remaining nodes, with drained nodes first. They get a replica only if a partition would otherwise have too
+    /// few replicas. A log that is created during maintenance therefore gets as many replicas as any other log.
     spare: Vec<NodeId>,
 }
 
@@ -120,8 +120,8 @@ impl Ring {
     }
 }
 
-/// For each node, the number of a log's partitions that have it as their preferred leader. Each log starts at a
-/// different node, so that single-partition logs are spread too.
+/// For each node, the number of a log's partitions that prefer this node as their leader. Each log starts at a
+/// different node, so that single-partition logs are also spread over the nodes.
 struct LeaderCounts(Vec<(NodeId, usize)>);
 
 impl LeaderCounts {
@@ -161,7 +161,7 @@ impl LeaderCounts {
 /// racks where possible. If the copyset is too small, nodes outside it are used.
 ///
 /// # Errors
-/// Returns the number of nodes if there are too few.
+/// Fails if there are too few nodes. The error is the number of nodes.
 fn resize_replica_set(
     members: &Members,
     Ring { preferred: ring, spare }: &Ring,
@@ -187,9 +187,8 @@ fn resize_replica_set(
     Ok(())
 }
 
-/// Returns the replica count of internal logs in a cluster of this size. Every client depends on these logs. If the
-/// cluster is large enough for the global Raft group to survive the loss of two nodes, these logs therefore survive it
-/// too.
+/// Returns the replica count of internal logs in a cluster of this size. Every client depends on these logs. So if the
+/// global Raft group can survive the loss of two nodes, these logs get enough replicas to survive it too.
 #[must_use]
 pub const fn internal_replicas(nodes: usize) -> u32 {
     match nodes {
@@ -200,8 +199,8 @@ pub const fn internal_replicas(nodes: usize) -> u32 {
     }
 }
 
-/// Returns the placement of an internal log after `node` is removed, if the smaller cluster needs fewer replicas than
-/// the log has.
+/// Returns the reduced placement of an internal log for the cluster without `node`. Returns `None` unless the log has
+/// more replicas than the smaller cluster needs.
 #[must_use]
 pub fn shrink_internal(members: &Members, log: LogId, node: NodeId) -> Option<LogPlacement> {
     let replicas = internal_replicas(members.by_slot().len().saturating_sub(1));
@@ -220,8 +219,8 @@ pub fn voters(members: &Members) -> BTreeSet<NodeId> {
 }
 
 /// Chooses 1, 3, 5 or 7 voters for a Raft group of `nodes`. The voters cover as many racks as possible. Beyond that,
-/// low member slots are preferred, so that a new member rarely changes the choice. A node that has not published its
-/// address is not chosen, because it would be unreachable if the nodes that know the address were lost.
+/// low member slots are preferred, so that a new member rarely changes the choice. A node is not chosen until it has
+/// published its address. Such a node would become unreachable if the nodes that know its address were lost.
 #[must_use]
 pub fn voters_of(members: &Members, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let mut racks = BTreeMap::<&str, usize>::new();

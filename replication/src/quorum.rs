@@ -20,14 +20,16 @@ impl Quorum {
         self.replicas.iter().filter(|node| has(**node)).count() >= self.writes
     }
 
-    /// Returns whether the replicas that satisfy `has` intersect every write quorum. Once such replicas have sealed an
-    /// epoch, nothing more can be committed in it, and one of them has every committed record.
+    /// Returns whether the replicas that satisfy `has` intersect every write quorum. If such a set of replicas has
+    /// sealed an epoch, nothing more can be committed in that epoch, and one of those replicas has every committed
+    /// record.
     #[must_use]
     pub fn is_sealed(&self, has: impl Fn(NodeId) -> bool) -> bool {
         !self.is_met(|node| !has(node))
     }
 
-    /// Returns the offset below which a write quorum has every record, given the offset that each replica has reached.
+    /// Returns the highest offset that a write quorum has reached, given the offset of each replica. That quorum has
+    /// every record below the result.
     #[must_use]
     pub fn reached(&self, position_of: impl Fn(NodeId) -> Offset) -> Offset {
         let positions = self.replicas.iter().map(|node| position_of(*node));
@@ -70,8 +72,8 @@ impl CommitPoint {
     }
 
     /// Advances the commit point according to the progress of the replicas, and returns it. Nothing is committed until
-    /// a quorum has all records that the leader had when the epoch started. Until then, a replica whose records come
-    /// from a later epoch than those records could still become the next leader.
+    /// a quorum has all records that the leader had when the epoch started. Before that, a replica with records from a
+    /// later epoch than those inherited records could still become the next leader.
     ///
     /// # Panics
     /// Never panics, because there is always at least one quorum set.
@@ -80,8 +82,8 @@ impl CommitPoint {
         let (newest, before) =
             self.quorums.split_last().expect("an epoch must have at least one quorum set");
         let by_newest = reached(newest);
-        // When the new replicas have almost caught up, the commit point waits for them. Otherwise, under load, the
-        // commit point would always stay ahead of them.
+        // Once the new replicas have almost caught up, only they can advance the commit point. If the old replicas kept
+        // advancing it under load, the new replicas would never reach it.
         let waits = newest.is_met(|node| progress_of(node).keeps_up);
         let by_any = before.iter().filter(|_| !waits).map(reached).fold(by_newest, Offset::max);
         if by_any >= self.began {

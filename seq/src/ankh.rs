@@ -1,10 +1,10 @@
 //! The Ankh ring: consistent hashing that maps a key to members, as a pure function of the key and the member set.
 //!
-//! Each member has [`POINTS_PER_WEIGHT`] points per unit of weight on a circle of 2^64 positions. A key belongs to the
+//! Each member has [`POINTS_PER_WEIGHT`] points per unit of weight, on a circle of 2^64 positions. A key belongs to the
 //! members whose points follow the key's position. A joining member takes over only the ranges that precede its points,
-//! and a leaving member gives up only its own. With N members, adding or removing one therefore moves about 1/N of the
-//! keys. With 160 points each, members of equal weight deviate from their mean share by about 8 percent (the square
-//! root of 1/160).
+//! and a leaving member gives up only its own ranges. With N members, adding or removing one therefore moves about 1/N
+//! of the keys. With 160 points each, members of equal weight deviate from their mean share by about 8 percent (the
+//! square root of 1/160).
 //!
 //! The same member set gives the same mapping in every process and release. The hash, its seeds and the hashed bytes
 //! are part of the contract, and a test pins them. The order of the members does not matter.
@@ -87,8 +87,8 @@ impl std::error::Error for RingError {}
 pub struct AnkhRing {
     /// The position of each point and the index of its member.
     points: Vec<(u64, u32)>,
-    /// The members with a nonzero weight, sorted by id. Each entry has the id and the index of the first member in the
-    /// same rack.
+    /// The members with a nonzero weight, sorted by id. Each entry holds the member's id and identifies its rack by the
+    /// index of the rack's first member.
     members: Vec<(u64, u32)>,
 }
 
@@ -140,7 +140,7 @@ impl AnkhRing {
         let mut seen = vec![false; self.members.len()];
         let mut in_rack = vec![0_u32; self.members.len()];
         let mut racks = 0;
-        // Each entry has the number of earlier members from the same rack, and the member's id.
+        // Each entry holds two values: the number of earlier members from the same rack, and the member's id.
         let mut found: Vec<(u32, u64)> = Vec::with_capacity(copies);
         for (_, index) in coming.iter().chain(passed) {
             if racks == copies || found.len() == self.members.len() {

@@ -1,10 +1,10 @@
 //! The clock for ids, which follows the wall clock only while the wall clock is plausible.
 //!
-//! The uniqueness of ids never depends on their timestamp, because an id slot's ticks increase whatever the clock does
-//! ([`crate::minter`]). The timestamp is for humans and for ordering across slots. It must not run backwards, and a
-//! wrong clock must not push it so far ahead that years of ids are used up. The wall clock is therefore compared with
-//! an expected time: the previous reading plus the elapsed monotonic time. A wall clock that deviates too much is no
-//! longer followed:
+//! The uniqueness of ids never depends on their timestamp, because an id slot's ticks increase regardless of the clock
+//! ([`crate::minter`]). The timestamp is for humans and for ordering across id slots. It must not run backwards. Also,
+//! an incorrect clock must not push it so far ahead that years of ids are used up. The wall clock is therefore compared
+//! with an expected time: the previous reading plus the elapsed monotonic time. A wall clock that deviates too much is
+//! no longer followed:
 //!
 //! | wall clock compared with the expected time | reading | state |
 //! |---|---|---|
@@ -13,13 +13,13 @@
 //! | ahead | follows the wall clock | [`Steady`](State::Steady) |
 //! | more than [`LEAP_MS_MAX`] ahead | follows the monotonic clock | [`Leapt`](State::Leapt) |
 //!
-//! After a backward step it is impossible to know whether the wall clock is wrong now or was wrong before. Advancing
+//! After a backward step, it is impossible to know whether the wall clock is wrong now or was wrong before. Advancing
 //! the reading at half speed handles both cases. If the wall clock was just corrected, it eventually catches up with
 //! the reading. If the wall clock is wrong now, it is expected to return to the time that the monotonic clock predicts.
-//! The reading never follows a forward leap, because that mistake could not be undone.
+//! The reading never follows a forward leap, because readings cannot go back if the leap turns out to be wrong.
 //!
-//! Ids are issued in every state. Rejecting requests would protect nothing, because ids are unique regardless.
-//! Rejecting would also block a server for hours if its clock had been fast and was then corrected.
+//! Ids are issued in every clock state. Rejecting requests would protect nothing, because ids are unique regardless of
+//! the clock. It would also block a server for hours after a fast clock is corrected.
 
 use std::fmt;
 use std::time::Duration;
@@ -32,7 +32,7 @@ use crate::scarab::{EPOCH_UNIX_MS, EXHAUSTED_UNIX_MS, TIME_MS_END};
 /// a time daemon makes, and equals the maximum time by which an id slot may run ahead of the clock.
 pub const BACK_MS_MAX: u64 = 5_000;
 /// The largest forward step of the wall clock that is still followed, in milliseconds. This tolerates a time zone that
-/// is off by one hour. At worst it wastes one hour of the seventy years that ids last.
+/// is off by one hour. At worst, such a step wastes one hour of the seventy-year range of id timestamps.
 pub const LEAP_MS_MAX: u64 = 3_600_000;
 /// The longest downtime (30 days) after which the wall clock is still trusted without an operator's confirmation.
 pub const DOWN_MS_MAX: u64 = 30 * 24 * 3_600_000;
@@ -75,7 +75,7 @@ pub struct Reading {
     pub state: State,
 }
 
-/// Whether to trust a wall clock that is far ahead of the last recorded time at startup.
+/// Whether to trust the wall clock at startup if it is far ahead of the last recorded time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Trust {
     /// Such a clock is not followed.
@@ -85,7 +85,7 @@ pub enum Trust {
     Vouched,
 }
 
-/// The error for a wall clock outside the time range of ids, which means that it was never set.
+/// The error for a wall clock that is outside the time range of ids. Such a clock was never set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockUnset {
     /// The wall clock time, in milliseconds since 1970.
@@ -105,8 +105,8 @@ impl fmt::Display for ClockUnset {
 
 impl std::error::Error for ClockUnset {}
 
-/// A clock that follows the wall clock only while it is plausible. Invariant: readings never decrease and are never
-/// below the floor.
+/// A clock that follows the wall clock only while the wall clock is plausible. Invariant: readings never decrease, and
+/// are never below the `floor_ms` given at startup.
 #[derive(Clone, Debug)]
 pub struct DisciplinedClock {
     /// The last reading.
@@ -164,7 +164,8 @@ impl DisciplinedClock {
             State::Leapt { .. } => {
                 self.anchor = (expected_ms, anchored_at + Duration::from_millis(passed_ms));
             }
-            // Keep the anchor: both the slowed and the expected time count from the last trusted reading.
+            // Keep the anchor, because both the half-speed time and the expected time are measured from the last
+            // trusted reading.
             State::Regressed { .. } => {}
         }
         Reading { time_ms: self.last_ms, state }

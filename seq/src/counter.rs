@@ -37,8 +37,8 @@ pub enum CounterError {
     /// The counter does not have enough numbers left.
     Exhausted,
     /// The request was waiting for an extension of the reservation, and that extension failed. If the cause is
-    /// [retryable](ObeliskError::is_retryable), the request can be retried. Otherwise the counter issues no more
-    /// numbers until it is reopened.
+    /// [retryable](ObeliskError::is_retryable), the request can be retried. If not, the counter issues no more numbers
+    /// until it is reopened.
     Failed(Rc<ObeliskError>),
     /// The counter was closed.
     Closed,
@@ -69,8 +69,8 @@ pub trait Reservations: 'static {
     /// Returns the value below which every number is reserved.
     fn value(&self) -> u64;
 
-    /// Reserves the numbers from the current [`value`](Self::value) up to at least the `value` argument. Once this
-    /// resolves, no other incarnation of the counter issues them.
+    /// Reserves the numbers from the current [`value`](Self::value) up to at least the `value` argument. Once the call
+    /// resolves, no other incarnation of the counter will issue these numbers.
     ///
     /// # Errors
     /// After a [retryable](ObeliskError::is_retryable) error, nothing has changed. Any other error stops the counter.
@@ -79,7 +79,8 @@ pub trait Reservations: 'static {
     /// Returns the status of the counter's file, if it has one.
     fn stat(&self) -> Option<Stat>;
 
-    /// Releases the counter, which has issued no number at or above `unused_from`.
+    /// Closes the storage and releases the unused reservation. The counter must not have issued any number at or above
+    /// `unused_from`.
     ///
     /// # Errors
     /// Fails if the unused part of the reservation could not be released. Those numbers are then skipped.
@@ -109,7 +110,8 @@ impl Reservations for ObeliskFile {
 pub struct CounterStat {
     /// The first number that has not been issued.
     pub next: u64,
-    /// Every number below this value is reserved on disk. Before the first extension, it is the recovered value.
+    /// Every number below this value is reserved on disk. Before the first extension, this is the value that was
+    /// recovered from disk.
     pub durable: u64,
     /// The number of waiting requests.
     pub waiting: usize,
@@ -121,8 +123,8 @@ pub struct CounterStat {
 
 type Reply<T> = OnceSender<Result<T, CounterError>>;
 
-/// A counter owned by this core. Dropping it acts like a crash: waiting requests fail with `Closed`, nothing is
-/// written, and the file stays locked until any extension in flight has finished.
+/// A counter that this core owns. Dropping it acts like a crash: waiting requests fail with `Closed`, and nothing is
+/// written. The file stays locked until any extension in flight has finished.
 #[derive(Debug)]
 pub struct Counter {
     shared: Rc<Shared>,
@@ -140,7 +142,8 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     obelisk: Obelisk<Reply<Range<u64>>>,
-    /// Pending `raise` requests, each waiting until no number below its value can be issued. At most [`WAITING_MAX`].
+    /// The pending `raise` requests, at most [`WAITING_MAX`]. Each waits until the counter can no longer issue a number
+    /// below the requested value.
     raises: Vec<(u64, Reply<()>)>,
     file: Option<Stat>,
     /// The reason why the counter has stopped issuing numbers, if it has.
@@ -461,7 +464,8 @@ async fn run_keeper(
             Step::End => break,
         }
     }
-    // Only in `UnsafeInterval` mode can there be issued numbers left to persist. `Memory` mode never persists any.
+    // Only in `UnsafeInterval` mode may some issued numbers still need to be persisted. `Memory` mode never persists
+    // numbers.
     let (mode, next, unused_from, has_failed) = {
         let mut state = shared.state.borrow_mut();
         state.end(&CounterError::Closed);

@@ -15,8 +15,8 @@ declare_limits! {
     pub const STRIDE_MAX: u64 = 1 << 43, "values";
 
     /// Minimum number of values in one generation of an obelisk. With this minimum, 2^32 generations cover all 64-bit
-    /// numbers. It requires files of 4 GiB. FAT cannot hold those, but FAT is unsuitable anyway because it has no
-    /// sparse files.
+    /// numbers. The file system must support files of 4 GiB. FAT does not, but FAT is unsuitable anyway because it has
+    /// no sparse files.
     pub const STRIDE_MIN: u64 = 1 << 32, "values";
 
     /// Maximum length of a counter name, in bytes. The name is used for a directory (at most 255 bytes), with room for
@@ -24,8 +24,8 @@ declare_limits! {
     pub const NAME_BYTES_MAX: usize = 200, "bytes";
 
     /// Maximum number of attempts to get a stable view of an obelisk's files while another process or task opens the
-    /// obelisk or rolls it over. Each of those operations takes only a few system calls, so files that are still
-    /// changing after this many attempts are in active use.
+    /// obelisk or rolls it over. Each of those operations takes only a few system calls. If the files are still
+    /// changing after this many attempts, they are in active use.
     pub const OPEN_TRIES_MAX: u32 = 8, "tries";
 
     /// Number of extensions between two updates of an obelisk's sidecar file. An update costs three fsyncs, which is an
@@ -35,18 +35,19 @@ declare_limits! {
     /// Maximum count of numbers in one request. `wire` has the same limit.
     pub const TAKE_COUNT_MAX: u64 = 1 << 20, "numbers";
 
-    /// Maximum value that a counter can be raised to. Enough numbers remain above it that no counter runs out.
+    /// Maximum value that a counter can be raised to. It leaves enough higher numbers for a counter never to run out.
     pub const VALUE_MAX: u64 = 1 << 63, "values";
 
     /// Default size of a reservation. If an fsync takes one millisecond, this allows 65 million numbers per second. At
     /// that rate, a crash skips about one millisecond's worth of numbers.
     pub const BLOCK_DEFAULT: u64 = 65_536, "numbers";
 
-    /// Maximum size of a reservation, and thus of the range that a crash may skip. A generation still holds 2048 blocks
-    /// of this size.
+    /// Maximum size of a reservation, and thus of the range that a crash may skip. Even at this size, a generation
+    /// holds 2048 reservations.
     pub const BLOCK_MAX: u64 = 1 << 32, "numbers";
 
-    /// Maximum interval between two extensions of a counter that may repeat numbers after a crash.
+    /// Maximum interval between two extensions in `UnsafeInterval` mode, in which a counter may repeat numbers after a
+    /// crash.
     pub const INTERVAL_MAX: Duration = Duration::from_mins(1), "ms";
 
     /// Backoff before a background reservation is retried after the operating system rejected one. Retrying sooner

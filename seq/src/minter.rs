@@ -1,10 +1,11 @@
 //! Issues the ticks of a core's id slots. Each tick is issued at most once, even across restarts.
 //!
-//! An id slot counts in ticks ([`crate::scarab`]). The next range of ids starts at the tick after the last one issued,
-//! or at the clock's tick if that is later. While the process runs, no clock change can therefore make a slot repeat an
-//! id. Only a timestamp survives a restart: one *high-water mark* in milliseconds for all slots of the core. The mark
-//! on disk is always ahead of every issued id, and all slots start from it after a restart. Maintaining the mark costs
-//! one fsync per second while ids are issued, regardless of their number, and no fsyncs while idle.
+//! An id slot counts in ticks ([`crate::scarab`]). The next range of ids starts at the tick after the last issued one,
+//! or at the clock's tick if that is later. A clock change therefore cannot make a slot repeat an id while the process
+//! runs. Only one timestamp survives a restart: the *high-water mark*, in milliseconds, which all slots of the core
+//! share. The mark on disk is always ahead of every issued id, and all slots start from it after a restart. Maintaining
+//! the mark costs one fsync per second while ids are issued, regardless of their number. An idle minter needs no
+//! fsyncs.
 //!
 //! ```text
 //!  dealt so far         durable = everything below may be dealt
@@ -27,19 +28,20 @@ use crate::limits::{AHEAD_MS_MAX, DEAL_COUNT_MAX, READY_COUNT_MAX};
 use crate::pharaoh::{Block, SlotSet};
 use crate::scarab::{IDS_PER_MS, SEQUENCE_BITS, ScarabId, Slot, TIME_MS_END, Tick};
 
-/// Milliseconds that a slot may run ahead of the clock before the next slot takes over. Clocks of different nodes
-/// differ by this much anyway.
+/// Milliseconds that an id slot may run ahead of the clock before the next slot takes over. The clocks of different
+/// nodes differ by this much anyway.
 pub const TURN_MS: u64 = 10;
 /// The *reserve*: the number of milliseconds by which the high-water mark is set ahead of the clock and the issued ids.
-/// The mark is extended when half of the reserve is left, which takes one fsync per second while ids are issued.
+/// The mark is extended when half of the reserve is left. This costs one fsync per second while ids are issued.
 ///
-/// If a process starts with its ids ahead of the clock, its reserve is limited to its uptime; see [`RESERVE_MS_MIN`].
+/// If a process starts while its high-water mark is ahead of the clock, its reserve is limited to its uptime; see
+/// [`RESERVE_MS_MIN`].
 pub const RESERVE_MS: u64 = 2_000;
 /// The reserve, in milliseconds, of a newly started process whose previous high-water mark is still ahead of the clock.
 /// It is small so that repeated restarts do not push ids ever further ahead of the clock.
 pub const RESERVE_MS_MIN: u64 = 50;
-/// The time in milliseconds after the last request during which the high-water mark is still extended. A caller that
-/// needs ids every few seconds therefore never waits for the disk.
+/// The high-water mark keeps being extended for this many milliseconds after the last request. A caller that needs ids
+/// every few seconds therefore never waits for the disk.
 pub const KEEP_MS: u64 = 10_000;
 
 const _: () = assert!(TURN_MS < AHEAD_MS_MAX);
@@ -51,7 +53,7 @@ const _: () = assert!(
 /// The reason why ids cannot be issued right now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotReady {
-    /// All slots have reached their maximum lead over the clock.
+    /// All id slots have reached their maximum lead over the clock.
     Ahead {
         /// Milliseconds until a slot can issue ids again.
         wait_ms: u64,
@@ -80,7 +82,7 @@ impl fmt::Display for NotReady {
 
 impl std::error::Error for NotReady {}
 
-/// A slot and the number of its next tick.
+/// An id slot and the number of its next tick.
 #[derive(Clone, Copy, Debug)]
 struct Lane {
     slot: Slot,
@@ -95,15 +97,15 @@ pub struct Minter {
     lanes: Vec<Lane>,
     /// The index of the current lane.
     turn: usize,
-    /// The ticks of the current lane that [`take`](Self::take) may issue.
+    /// The ticks of the current id slot that [`take`](Self::take) may issue.
     promised: Range<u64>,
-    /// The tick after the newest issued tick of any lane.
+    /// The tick after the newest issued tick of any id slot.
     newest: u64,
-    /// The high-water mark on disk. All earlier times are reserved.
+    /// The high-water mark on disk. All earlier timestamps are reserved.
     durable_ms: u64,
     /// The requested high-water mark. It exceeds `durable_ms` while an extension is in flight.
     requested_ms: u64,
-    /// The high-water mark that is needed to issue the last request for ids that could not be satisfied.
+    /// The high-water mark that is needed to satisfy the last request for ids that was not ready.
     wanted_ms: u64,
     /// The time at which the minter was created. It is backdated if the minter may use the full reserve immediately.
     started_ms: u64,
@@ -114,8 +116,9 @@ pub struct Minter {
 }
 
 impl Minter {
-    /// Creates a minter that issues no id before `floor_ms`, the highest mark of all earlier runs of the process. It
-    /// issues nothing until the mark has been extended. Its creation at `now_ms` counts as a request for ids.
+    /// Creates a minter that issues no id with a timestamp before `floor_ms`, the highest mark of all earlier runs of
+    /// the process. The minter issues nothing until the mark has been extended. Its creation at `now_ms` counts as a
+    /// request for ids.
     ///
     /// # Panics
     /// Panics if `slots` is empty.
@@ -198,7 +201,11 @@ impl Minter {
     pub fn take(&mut self, count: u32) -> ScarabId {
         let Range { start: first, end } = self.promised;
         assert!(count > 0, "cannot take zero ids");
-        assert!(u64::from(count) <= end - first, "{count} ids of {} that are ready", end - first);
+        assert!(
+            u64::from(count) <= end - first,
+            "requested {count} ids, but only {} are prepared",
+            end - first
+        );
         let lane = &mut self.lanes[self.turn];
         assert!(lane.next <= first, "tick {first} is below the slot's next tick {}", lane.next);
         lane.next = first + u64::from(count);
@@ -227,8 +234,8 @@ impl Minter {
             .expect("the block's ticks were just issued"))
     }
 
-    /// Returns the high-water mark to write now, if an extension is due. One is due if less than half of the reserve is
-    /// left, ids were requested recently, and no write is in flight. Report the result of the write with
+    /// Returns the high-water mark to write now, if an extension is due. An extension is due if less than half of the
+    /// reserve is left, ids were requested recently, and no write is in flight. Report the result of the write with
     /// [`extended`](Self::extended) or [`not_extended`](Self::not_extended).
     pub fn poll_extend(&mut self, now_ms: u64) -> Option<u64> {
         if self.extend_in_ms(now_ms)? > 0 {
@@ -271,7 +278,7 @@ impl Minter {
         self.requested_ms > self.durable_ms
     }
 
-    /// Returns the milliseconds by which the current lane is ahead of the clock.
+    /// Returns the milliseconds by which the current id slot is ahead of the clock.
     #[must_use]
     pub fn ahead_ms(&self, now_ms: u64) -> u64 {
         (self.lanes[self.turn].next >> SEQUENCE_BITS).saturating_sub(now_ms)
@@ -300,7 +307,7 @@ impl Minter {
         now_ms.saturating_sub(self.started_ms).clamp(RESERVE_MS_MIN, RESERVE_MS)
     }
 
-    /// Returns the minimum time that the mark must cover.
+    /// Returns the timestamp that the high-water mark must at least reach.
     fn needed_ms(&self, now_ms: u64) -> u64 {
         now_ms.max(self.newest >> SEQUENCE_BITS).max(self.wanted_ms)
     }

@@ -36,8 +36,8 @@ pub struct MintOptions {
     pub slots: SlotSet,
     /// Whether to trust a wall clock that is far ahead of the stored mark.
     pub trust: Trust,
-    /// The earliest timestamp of any id, in milliseconds since the Unix epoch. It prevents duplicate ids in id slots
-    /// that another node used before.
+    /// The earliest timestamp of any id, in milliseconds since the Unix epoch. It prevents duplicate ids if another
+    /// node used the same id slots before.
     pub not_before_unix_ms: u64,
 }
 
@@ -204,11 +204,11 @@ impl Mint {
         Ok(Self { inner, keeper: RefCell::new(None), is_durable: false })
     }
 
-    /// Prepares `count` ids from one id slot for [`take`](Self::take), without waiting. This is used for record ids,
-    /// and appends are accepted whatever the state of the clock.
+    /// Prepares `count` ids from one id slot for [`take`](Self::take), without waiting. These ids are for records, and
+    /// appends are accepted in every state of the clock.
     ///
     /// # Errors
-    /// Returns `NotReady`, which lasts for some milliseconds, or `Mark` or `Closed`.
+    /// Returns `NotReady`, `Mark` or `Closed`. `NotReady` lasts only for some milliseconds.
     ///
     /// # Panics
     /// Panics if `count` exceeds [`READY_COUNT_MAX`](crate::limits::READY_COUNT_MAX).
@@ -246,7 +246,8 @@ impl Mint {
         }
     }
 
-    /// Waits for a write of the mark that is in flight or due. Afterwards, retry any request that returned `NotReady`.
+    /// If a write of the high-water mark is in flight or due, waits for it. Afterwards, retry any request that returned
+    /// `NotReady`.
     pub async fn wait_for_mark(&self) {
         let settled = self.inner.settled.listen();
         let now_ms = self.inner.read_clock().time_ms;

@@ -98,8 +98,8 @@ pub enum Unqueued<W> {
 
 /// The state machine of a counter. `W` is a waiter: the handle that a response is sent to.
 ///
-/// Invariants: `durable <= requested`; `next <= durable` in the modes that never repeat a number; `asked` is the sum of
-/// the counts in `line`, and at least that many numbers are left above `next` and `floor`.
+/// Invariants: `durable <= requested`. In the modes that never repeat a number, `next <= durable`. `asked` is the sum
+/// of the counts in `line`, and at least `asked` numbers are left above both `next` and `floor`.
 #[derive(Debug)]
 pub struct Obelisk<W> {
     mode: Mode,
@@ -109,8 +109,8 @@ pub struct Obelisk<W> {
     durable: u64,
     /// The requested end of the reservation. It exceeds `durable` while an extension is in flight.
     requested: u64,
-    /// Numbers below this value may be issued. It equals `durable`, except that it is unlimited in the modes that do
-    /// not wait for the disk.
+    /// Numbers below this value may be issued. In the modes that wait for the disk, it equals `durable`. In the other
+    /// modes, it is unlimited.
     dealable: u64,
     /// `try_take` calls need no background work until `next` exceeds this value.
     calm_until: u64,
@@ -120,15 +120,16 @@ pub struct Obelisk<W> {
     line: VecDeque<(NonZeroU64, W)>,
     /// The total count of numbers that the waiting requests need.
     asked: u64,
-    /// The earliest time for an extension that no request is waiting for.
+    /// The earliest time at which to start a background extension, that is, one that no request is waiting for.
     not_before: Monotonic,
     /// Whether no extension has happened yet. An unused counter reserves nothing.
     is_fresh: bool,
 }
 
 impl<W> Obelisk<W> {
-    /// Creates a counter that has issued every number below `value`. In the modes that never repeat a number, it issues
-    /// nothing before its first extension, regardless of the value on disk; see [`obelisk_file`](crate::obelisk_file).
+    /// Creates a counter that has issued every number below `value`. In the modes that never repeat a number, the
+    /// counter issues nothing before its first extension, regardless of the value on disk; see
+    /// [`obelisk_file`](crate::obelisk_file).
     ///
     /// # Panics
     /// Panics if the mode is not [valid](Mode::is_valid).
@@ -177,8 +178,8 @@ impl<W> Obelisk<W> {
         Some(dealt)
     }
 
-    /// Returns whether enough numbers were issued since the last call to [`poll_extend`](Self::poll_extend) that it
-    /// should be called again.
+    /// Returns whether [`poll_extend`](Self::poll_extend) should be called again, because enough numbers were issued
+    /// since its last call.
     #[inline]
     #[must_use]
     pub fn needs_poll(&self) -> bool {

@@ -12,15 +12,16 @@
 //!
 //! # Why no number can come twice
 //!
-//! A number is issued only after a length at or above it was synced *since the obelisk was opened*. The length found at
-//! startup may never have been synced, or its sync may have failed. This is safe: no number above that length was
-//! issued before, and none is issued until a greater length has been synced. Startup therefore does not have to trust
-//! anything that the previous run left, and an obelisk that was poisoned by a failed sync can simply be reopened.
+//! A number is issued only after a file length at or above that number was synced *since the obelisk was opened*. The
+//! length found at startup may never have been synced, or its sync may have failed. That is safe: no number above that
+//! length was issued before, and none is issued until a greater length has been synced. Startup therefore does not have
+//! to trust anything that the previous run left. For the same reason, an obelisk that was poisoned by a failed sync can
+//! simply be reopened.
 //!
 //! A *reported* value needs a stronger guarantee: a caller that has seen a value must never see a lower one later. The
 //! length found at startup is therefore synced before it is reported. The sync is skipped if the sidecar shows that the
-//! length is durable, as after a clean close. The guarantee could still break if a sync succeeded without
-//! persisting what an earlier, failed sync lost. That cannot happen to a file length, because a file system that cannot
+//! length is durable, as after a clean close. The guarantee would break if a sync could succeed without persisting a
+//! change that an earlier, failed sync had lost. This cannot happen to a file length, because a file system that cannot
 //! write its journal stops accepting writes.
 //!
 //! A clean shutdown writes the first number that was not issued to the sidecar, and then truncates the file to that
@@ -83,7 +84,7 @@ pub struct Stat {
 pub struct Survey {
     /// The counter's durability mode.
     pub mode: Mode,
-    /// The files show no number at or above this value.
+    /// According to the files, no number at or above this value was issued.
     pub value: u64,
     /// Whether the files have lost data, so that numbers above `value` may have been issued.
     pub is_behind: bool,
@@ -92,7 +93,7 @@ pub struct Survey {
 /// The exclusive handle to a durable number that only increases. It belongs to one core.
 ///
 /// Dropping the handle releases the files, but unlike [`close`](Self::close), it does not update the sidecar. The only
-/// effect is that a truncated file is less likely to be detected.
+/// consequence is that a later truncation of the file is less likely to be detected.
 #[derive(Debug)]
 pub struct ObeliskFile {
     /// `None` while the thread pool runs an extension. Stays `None` if that extension's future is dropped.
@@ -183,14 +184,14 @@ impl ObeliskFile {
     }
 
     /// Makes `value` durable, so that no later startup finds a lower value. This normally costs one thread pool call
-    /// and one fsync. One in [`EXTENSIONS_PER_NOTE`](crate::limits::EXTENSIONS_PER_NOTE) extensions also writes the
-    /// sidecar, and the first extension of a generation creates a file.
+    /// and one fsync. Once every [`EXTENSIONS_PER_NOTE`](crate::limits::EXTENSIONS_PER_NOTE) extensions, the sidecar is
+    /// written too. The first extension of a generation also creates a file.
     ///
     /// If the future is dropped early, the extension continues with an unknown result, and the obelisk is poisoned.
     ///
     /// # Errors
-    /// Returns `Refused` if the extension was rejected and nothing changed, or `Exhausted`. After `Unsynced`, `Broken`
-    /// or `Poisoned`, all extensions fail until the obelisk is reopened.
+    /// Returns `Refused` if the extension was rejected and nothing changed. May also return `Exhausted`. After
+    /// `Unsynced`, `Broken` or `Poisoned`, all extensions fail until the obelisk is reopened.
     ///
     /// # Panics
     /// Panics if `value` is not above [`value`](Self::value), or if called outside a core.
@@ -285,11 +286,13 @@ pub async fn names(directory: impl AsRef<Path>) -> Result<Vec<String>, ObeliskEr
     }
 }
 
-/// Returns the value of the obelisk `name` in `directory`, even if it is open elsewhere. The value is at least the one
-/// that its owner found on opening, and may not be durable. Returns zero if the obelisk does not exist yet.
+/// Returns the value of the obelisk `name` in `directory`, even if the obelisk is open elsewhere. The result is at
+/// least the value that the owner found when it opened the obelisk, and may not be durable. Returns zero if the obelisk
+/// does not exist yet.
 ///
 /// # Errors
-/// Returns `Unopened`, or `CameBackShorter`, `Unattested` or `Newer` as [`ObeliskFile::open`] does.
+/// Returns `Unopened`. Also returns `CameBackShorter`, `Unattested` or `Newer` in the same cases as
+/// [`ObeliskFile::open`].
 ///
 /// # Panics
 /// Panics if called outside a core.
@@ -303,7 +306,7 @@ pub async fn peek(directory: impl AsRef<Path>, name: &str) -> Result<u64, Obelis
 /// interrupted.
 ///
 /// # Errors
-/// Returns `Unopened`, or `Newer` as [`ObeliskFile::open`] does.
+/// Returns `Unopened`. Also returns `Newer` in the same case as [`ObeliskFile::open`].
 ///
 /// # Panics
 /// Panics if called outside a core.

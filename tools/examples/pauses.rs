@@ -42,7 +42,7 @@ const BETWEEN: Duration = Duration::from_secs(1);
 /// The delay between an acknowledgement and the next record.
 const REST: Duration = Duration::from_millis(1);
 
-/// The partition count of each large log. There are as many logs as nodes, so each node leads about this many
+/// The partition count of each large log. There are as many large logs as nodes, so each node leads about this many
 /// partitions.
 const PARTITIONS: u32 = 1000;
 const MANY_LOGS: [&str; 3] = ["many-0", "many-1", "many-2"];
@@ -255,9 +255,9 @@ fn pause(
     Ok([longest, noticed, elected, led])
 }
 
-/// Kills a node and prints the number of partitions that it led. That is a third of the large logs' partitions, or more
-/// if the node has taken over others. Returns the time until every partition has accepted another record, and the
-/// duration of each failover step.
+/// Kills a node and prints the number of partitions that it led. A node leads a third of the large logs' partitions, or
+/// more if it has taken over partitions from other nodes. Returns the time until every partition has accepted another
+/// record, and the duration of each failover step.
 fn pause_many(
     nodes: &mut [Node],
     client: &Client,

@@ -319,13 +319,15 @@ fn parse_grants(words: &[String]) -> Result<(Vec<Grant>, Vec<String>), Failure> 
 }
 
 fn expiry(client: &Client, text: &str) -> Result<Option<Timestamp>, Failure> {
-    let wrong = |error| Failure::usage(format!("expiry {text:?}: {error}, or `never`"));
+    let wrong = |error| {
+        Failure::usage(format!("invalid expiry {text:?} ({error}); use `never` for no expiry"))
+    };
     (text != "never")
         .then(|| parse_duration(text).map(|time| server_time_after(client, time)).map_err(wrong))
         .transpose()
 }
 
-/// Returns the timestamp that is `time` from now on the server's clock.
+/// Returns the server's current time plus `time`.
 fn server_time_after(client: &Client, time: Duration) -> Timestamp {
     let micros = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
     client.now().checked_add_us(micros).unwrap_or(Timestamp::MAX)

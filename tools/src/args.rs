@@ -1,7 +1,7 @@
 //! Definitions and help texts of all commands and flags.
 //!
-//! Flags that correspond to a setting are kept as strings here and are parsed by `settings`. As a result, `--shards x`
-//! and `server.shards = "x"` in a file produce the same error message.
+//! A flag that corresponds to a setting is kept as a string in this module, and `settings` parses it. As a result,
+//! `--shards x` and `server.shards = "x"` in a file produce the same error message.
 
 #![expect(clippy::doc_markdown, reason = "doc comments here are help texts for a terminal")]
 
@@ -173,7 +173,7 @@ pub(crate) enum Command {
     /// Manage roles: sets of grants that users share
     #[command(subcommand)]
     Role(RoleCommand),
-    /// Manage tokens: additional passwords of a user that can expire
+    /// Manage tokens: a user's additional passwords, which can expire
     #[command(subcommand)]
     Token(TokenCommand),
     /// Grant permissions to a user or role
@@ -206,7 +206,7 @@ pub(crate) enum Command {
     Tls(TlsCommand),
     /// Show the public key that a server signs checkpoints with
     Key(KeyArgs),
-    /// Append a cryptographic commitment to a file to a log, and get a receipt
+    /// Record a file's cryptographic commitment in a log, and get a receipt
     Notarize(NotarizeArgs),
     /// Verify a receipt and its file, without a server
     Verify(VerifyArgs),
@@ -234,7 +234,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Returns whether the command only makes a few requests. All other commands stream records, follow a long
+    /// Returns whether the command makes only a few requests. All other commands stream records, follow a long
     /// operation, or prompt the user.
     pub(crate) const fn is_brief(&self) -> bool {
         match self {
@@ -266,8 +266,8 @@ pub(crate) struct ClientArgs {
     /// Server address as host:port; multiple addresses are tried in order [default: setting client.servers]
     #[arg(long, short = 's', value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) server: Vec<String>,
-    /// Time limit of the whole command, or of each wait if the command streams records or runs for a long time
-    /// [default: client.timeout for each wait]
+    /// Time limit for the whole command. If the command streams records or runs for a long time, the limit applies to
+    /// each wait instead [default: client.timeout for each wait]
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<String>,
     /// Use TLS, and trust the certificate authority in this file [default: setting client.ca]

@@ -104,7 +104,8 @@ struct Audit {
 
 impl Audit {
     /// Lists the partitions to audit and loads their saved state. Raises an alarm if a previously audited partition is
-    /// missing, because the server chooses the log ids and could present a rolled-back log under a new id.
+    /// missing. The server chooses the log ids, so without this alarm it could present a rolled-back log under a new
+    /// id.
     fn find(&mut self, args: &AuditArgs) -> Result<(), Failure> {
         let logs = self.client.list_logs("").map_err(|error| explain(&error))?;
         let is_wanted = |name: &String| args.log.is_empty() || args.log.contains(name);
@@ -169,7 +170,7 @@ impl Audit {
     }
 
     /// Audits every partition up to its newest checkpoint. If `full` is set, also rereads previously audited records. A
-    /// failure in one partition does not suppress any alarm, and stops the round only if the server is unavailable.
+    /// failure in one partition does not suppress any alarm. It stops the round only if the server is unavailable.
     fn round(&mut self, args: &AuditArgs, full: bool) -> Result<(), Failure> {
         self.find(args)?;
         let mut outcome = Ok(());
@@ -291,7 +292,7 @@ fn missing_log_alarm(known: &AuditedPartition) -> Alarm {
     let Subject { cluster, log, .. } = known.subject;
     let what = format!(
         "these offsets were audited in log {log} of cluster {cluster}, but the server has no such \
-         signed log; if it was deleted on purpose, remove {}",
+         signed log; if the log was deleted on purpose, remove {}",
         known.file.display()
     );
     Alarm::new(Kind::RolledBack, Offset::ZERO..known.end, what)

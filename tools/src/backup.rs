@@ -103,17 +103,18 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
             output.note("warning: the accounts are not copied, because the server is too old to export them");
         }
     }
-    // A grant that was revoked during the backup may have hidden some data.
+    // Check the grants again. If a grant was revoked during the backup, some data may have been hidden.
     require_grants(&connected.client, args)?;
     let now_ms = u64::try_from(connected.client.now().get() / 1000).unwrap_or_default();
     let issued_ms = if source.is_isolated() { None } else { issued_unix_ms(&connected) };
     let issued_ms = issued_ms.unwrap_or(now_ms).max(now_ms);
     manifest.ids_until_ms = (issued_ms + BACKUP_ID_MARGIN_MS).max(tally.copied.id_ms);
-    // Only a complete list of logs proves that the others were deleted.
+    // A log that is absent from the list counts as deleted only if the list covers all logs.
     let has_seen_all = args.log.is_empty();
     let seen: BTreeSet<u64> = logs.iter().map(|log| log.description.id.get()).collect();
     if logs.iter().any(|log| log.watermarks.contains(&None)) {
-        // An unavailable partition is only as recent as the previous backup.
+        // Keep the previous backup's timestamp, because the copy of an unavailable partition is only as recent as that
+        // backup.
         manifest.taken_us = known.as_ref().map_or(taken_us, |it| it.taken_us);
     }
     let omissions = manifest.omissions();
@@ -125,7 +126,10 @@ fn backup(session: &Session, args: &BackupArgs, dir: &Path) -> Result<(), Failur
     let may_prune_all = has_seen_all || source.rights.are_unlimited();
     let left = leftovers(dir, &manifest, args.prune, |log| may_prune_all || seen.contains(&log))?;
     if source.is_isolated() {
-        output.note("warning: the node has no quorum, so this is a backup of its own replicas: the newest records, accounts and counter values may be missing");
+        output.note(
+            "warning: the node has no quorum, so only its own replicas were backed up; the newest \
+             records, accounts and counter values may be missing",
+        );
     }
     let done =
         BackupOutcome { copied: tally.copied, elapsed, left, is_isolated: source.is_isolated() };
@@ -145,11 +149,11 @@ fn would_replace_newer_backup(dir: &Path) -> Failure {
         "the node has no quorum, so its logs, accounts and counters may be older than the backup in {}",
         dir.display()
     );
-    Failure::failed(text).hint("back it up into a new directory")
+    Failure::failed(text).hint("back up this node into a new directory")
 }
 
-/// Fails if the node has no quorum and some of its records could not be copied for that reason. If the node has
-/// restarted, this may affect all of its records.
+/// Fails if some records could not be copied because the node has no quorum. If the node has restarted, this may affect
+/// all of its records.
 fn require_all_records(logs: &[SourceLog]) -> Result<(), Failure> {
     let incomplete = logs.iter().filter(|log| log.unconfirmed > 0);
     let counts: Vec<_> =
@@ -161,7 +165,10 @@ fn require_all_records(logs: &[SourceLog]) -> Result<(), Failure> {
         "the backup lacks records that this node cannot confirm as committed without a quorum: {}",
         counts.join(", ")
     );
-    Err(Failure::failed(text).hint("to keep them, stop the node and copy its data directory, or run `pyralog cluster recover` and back it up again"))
+    Err(Failure::failed(text).hint(
+        "to keep these records, stop the node and copy its data directory, or run `pyralog \
+         cluster recover` and repeat the backup",
+    ))
 }
 
 /// Fails if a backup has [omissions](Manifest::omissions).
@@ -170,7 +177,7 @@ fn require_complete(omissions: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     let text = format!("the backup is incomplete: {}", omissions.join(", "));
-    Err(Failure::failed(text).hint("it keeps what earlier runs had copied; run `pyralog backup` again when the records are available"))
+    Err(Failure::failed(text).hint("the backup keeps what earlier runs had copied; run `pyralog backup` again when the records are available"))
 }
 
 /// Creates and locks the backup directory. Returns the lock and the manifest of the last completed backup, if any.
@@ -239,8 +246,8 @@ fn open(output: Output, dir: &Path, cluster: u64) -> Result<(FileLock, Option<Ma
 #[derive(Clone, Copy)]
 struct PreviousLogBackup<'a> {
     log: Option<&'a LogBackup>,
-    /// Whether the previous backup is too old to build on: it may contain values whose tombstones compaction has since
-    /// removed from the server.
+    /// Whether the previous backup is too old for an incremental backup. It may contain values of keys that were
+    /// deleted later, and compaction may already have removed the tombstones of those keys from the server.
     is_too_old: bool,
 }
 
@@ -257,8 +264,8 @@ impl<'a> PreviousLogBackup<'a> {
     }
 }
 
-/// Returns a lower bound on the creation time of the files that the next backup builds on, in microseconds since the
-/// Unix epoch.
+/// Returns a lower bound on the creation time of the existing files that an incremental backup would reuse, in
+/// microseconds since the Unix epoch.
 fn oldest_file_time_us(dir: &Path, known: Option<&Manifest>) -> i64 {
     if let Some(known) = known {
         return known.taken_us;
@@ -309,8 +316,8 @@ fn back_up_log(
             name: log.name.clone(),
             partition: number,
             low,
-            // The backup must include all records that the checkpoint covers, which may have been appended after the
-            // log was described.
+            // The backup must include all records that the checkpoint covers. Some of them may have been appended after
+            // the log was described.
             high: high.max(stated.as_ref().map_or(0, ServerCheckpoint::end)),
             is_copied_whole: before.is_too_old,
             is_encrypted,
@@ -331,7 +338,7 @@ fn back_up_log(
 }
 
 /// Requests the newest checkpoint of a partition's Merkle tree. Returns `None` if the log has no proofs or no
-/// checkpoint yet. Fails if the tree has stalled, because a backup that ignored this would appear complete.
+/// checkpoint yet. Fails if the tree has stalled, because the backup would otherwise wrongly appear complete.
 fn fetch_tree_checkpoint(
     connected: &Connected,
     log: &LogDescription,
@@ -497,14 +504,14 @@ fn report(
 }
 
 impl Manifest {
-    /// Carries over from the previous manifest everything that this backup did not copy: the logs that `is_kept`
-    /// accepts, counters and accounts.
+    /// Copies into this manifest the entries of the previous manifest that this backup did not cover: counters,
+    /// accounts, and the logs that `is_kept` accepts.
     fn carry_over_from(&mut self, previous: Self, is_kept: impl Fn(&LogBackup) -> bool) {
         let copied = self.logs.len();
         self.logs.extend(previous.logs.into_iter().filter(is_kept));
         if self.logs.len() > copied {
-            // Keep the previous backup's time, because the carried-over logs are that old. With a newer time, the next
-            // backup could miss tombstones that compaction has removed since then.
+            // Keep the previous backup's timestamp, because the carried-over logs date from that backup. With a newer
+            // timestamp, the next backup could miss tombstones that compaction has removed since then.
             self.taken_us = previous.taken_us;
         }
         self.logs.sort_by_key(|log| log.id);
@@ -513,8 +520,8 @@ impl Manifest {
         self.counters.extend(previous.counters);
         self.counters.sort_by(|a, b| a.name.cmp(&b.name));
         self.counters.dedup_by(|old, new| old.name == new.name);
-        // Do not carry over an empty account list. It would claim that the server still has no accounts, and `restore`
-        // would not warn.
+        // Do not carry over an empty account list. Such a list would claim that the server still has no accounts, and
+        // `restore` would not warn that the accounts are missing.
         self.accounts = self.accounts.take().or(previous.accounts.filter(|it| !it.is_empty()));
         self.ids_until_ms = self.ids_until_ms.max(previous.ids_until_ms);
     }

@@ -24,8 +24,8 @@ use crate::session::Session;
 use crate::stopwatch::pause;
 use crate::{cluster_recover, inspect};
 
-/// Number of times that a running node's data directory is polled for a new token. With the interval below, this takes
-/// 10 s in total.
+/// The number of times that a running node's data directory is polled for a new token. At the poll interval below, this
+/// takes 10 s in total.
 const TOKEN_POLL_ATTEMPTS: u32 = 200;
 const TOKEN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -86,7 +86,8 @@ fn token(session: &Session, args: &ClusterTokenArgs) -> Result<(), Failure> {
     if args.new {
         let (client, before) = (connect(session, &args.client)?.client, token.clone());
         client.renew_token().map_err(|error| explain(&error))?;
-        // Poll the data directory, because its node receives the new token only with the next message from the leader.
+        // Poll the data directory, because the local node receives the new token only with the next message from the
+        // leader.
         for _ in 0..TOKEN_POLL_ATTEMPTS {
             token = read()?;
             if token != before {

@@ -26,7 +26,7 @@ pub(crate) fn run(output: Output, data: &Path, mode: RecoveryMode) -> Result<(),
     let run = |mode| {
         recover(data, mode).map_err(|error| error.to_string()).flatten().map_err(Failure::failed)
     };
-    // The report is built first, so that nothing changes if building it fails.
+    // Build the report with a dry run first, so that nothing is changed if the report cannot be built.
     let report = run(RecoveryMode::DryRun)?;
     let ends = partition_ends(&report)?;
     if report.removed.is_empty() {

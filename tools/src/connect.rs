@@ -19,15 +19,15 @@ use crate::session::Session;
 use crate::settings::{ClientTls, Settings};
 use crate::stopwatch::{Stopwatch, pause};
 
-/// Delay before a command reports that it is waiting for a server. It is longer than a server needs to start, so
-/// scripts see no notice, but short enough that a user who mistyped the address gets feedback.
+/// Delay before a command reports that it is waiting for a server. The delay is longer than a server needs to start, so
+/// scripts see no notice. It is still short enough that a user who mistyped the address gets feedback.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Backoff between attempts to connect to a server that is not listening yet. It is too short for a user to notice.
 const CONNECT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The time that the command keeps running after its timeout, so that a request that has timed out can report its own,
-/// more specific error.
+/// The time for which the command keeps running after its timeout. This lets a request that has timed out report its
+/// own, more specific error.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
 
 /// A connected client and the settings that it was created with.
@@ -103,7 +103,8 @@ pub(crate) fn connect_as(
 fn exit_after(timeout: Duration, output: Output) {
     std::thread::spawn(move || {
         pause(timeout + TIMEOUT_GRACE);
-        // The command has its result, and waits for a slow pipe or a pager.
+        // If the command has started to print, it already has its result and is only waiting for a slow pipe or a
+        // pager.
         if crate::output::has_printed() {
             return;
         }
@@ -174,8 +175,8 @@ fn is_transient_connect_error(error: &ClientError) -> bool {
     }
 }
 
-/// Prints the client's connection warnings, for example that requests are forwarded because a core's port is
-/// unreachable.
+/// Prints the client's connection warnings. An example is the warning that requests are forwarded because a core's port
+/// is unreachable.
 fn show_warnings(output: Output) {
     if output.json() {
         return;
@@ -229,8 +230,9 @@ pub(crate) fn explain(error: &ClientError) -> Failure {
             failure.hint("--from earliest starts at the oldest record")
         }
         ClientError::Unverified { .. } => failure.hint(
-            "with --verify every, none of these records were output; see docs/concepts/proofs.md, \
-             run `pyralog audit` for details, and keep a copy of the server's data as evidence",
+            "with --verify every, none of the affected records were output. Run `pyralog audit` \
+             for details, and keep a copy of the server's data as evidence; see \
+             docs/concepts/proofs.md",
         ),
         ClientError::Timeout { .. } => failure.hint("use --timeout 30s to wait longer"),
         ClientError::NoIds { .. } => failure

@@ -148,7 +148,8 @@ fn open(
     args: &ConsumeArgs,
     keys: Vec<PublicKey>,
 ) -> Result<(ConsumeSource, Option<OffsetCommitter>), Failure> {
-    // A consumer group should read every record once, so it starts at the earliest offset even with `--follow`.
+    // A consumer group should read every record once, so by default it starts at the earliest offset even with
+    // `--follow`.
     let is_tail = args.follow && args.group.is_none();
     let start = args.from.unwrap_or(if is_tail { Start::Latest } else { Start::Earliest });
     let config = ConsumerConfig {
@@ -181,7 +182,7 @@ fn open(
             None,
         ));
     }
-    let remedy = "use another group, or add --split if they use --split too";
+    let remedy = "use another group, or add --split if the group's members also use --split";
     crate::group::require_no_members(client, group, remedy)?;
     let mut member = client.join_group(group, &args.log).map_err(|error| explain(&error))?;
     if member.positions().is_empty() {
@@ -298,7 +299,8 @@ impl ConsumeLoop {
         let written = self.write_records(batch);
         let end = *written.as_ref().unwrap_or(&batch.offsets().start);
         if self.is_split() && end != batch.offsets().end {
-            // Without this seek, leaving the group would commit the whole batch.
+            // Seek back to the first unwritten record. Without this seek, leaving the consumer group would commit the
+            // offsets of the whole batch.
             let back = self.consumer.seek(batch.partition(), StartFrom::Offset(end));
             back.map_err(|error| explain(&error))?;
         }
@@ -328,8 +330,9 @@ impl ConsumeLoop {
         Ok(end)
     }
 
-    /// Handles a fetch error. Skips unreadable records, and skips a partition if the start position is out of its
-    /// range. Also continues if the consumer was fenced from its group. Any other error ends the command.
+    /// Handles a fetch error. The command skips unreadable records, and skips a partition that does not contain the
+    /// start position. It also continues if the consumer was fenced from its consumer group. Any other error ends the
+    /// command.
     fn handle_fetch_error(&mut self, error: &ClientError) -> Result<(), Failure> {
         match error {
             ClientError::Damaged { partition, offsets }
@@ -419,7 +422,7 @@ impl ConsumeLoop {
 /// detect it.
 fn is_closed(output: &io::Stdout) -> bool {
     let mut polled = [PollFd::new(output, PollFlags::empty())];
-    // If `poll` fails, the next write detects a closed output.
+    // If `poll` fails, the output counts as open. The next write still detects a closed output.
     poll(&mut polled, Some(&Timespec::default()))
         .is_ok_and(|_| polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP))
 }

@@ -1,6 +1,6 @@
 //! `pyralog doctor`: checks this machine and recommends changes.
 //!
-//! `facts` collects the system information, pure functions in `judge` evaluate it, and this module prints the results.
+//! `facts` collects the system information, pure functions in `checks` evaluate it, and this module prints the results.
 //! Every verdict can therefore be tested without a machine that triggers it.
 
 mod checks;

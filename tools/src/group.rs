@@ -274,7 +274,7 @@ fn reset(session: &Session, args: &GroupResetArgs) -> Result<(), Failure> {
     let positions = positions(client, args).map_err(|error| explain(&error))?;
     let output = session.output;
     let count = positions.len() as u64;
-    require_no_members(client, &args.name, "stop them, then reset the group")?;
+    require_no_members(client, &args.name, "stop the members, then reset the group")?;
     let moved = client.join_group(&args.name, &args.log).and_then(|mut member| {
         member.commit(positions.clone())?;
         member.leave()
@@ -293,14 +293,15 @@ fn reset(session: &Session, args: &GroupResetArgs) -> Result<(), Failure> {
     output.line(&format!("{done} {name} to {} in {partitions} of {log}", args.to))
 }
 
-/// Fails if a group has active members, because they and the caller would overwrite each other's offsets.
+/// Fails if a consumer group has active members, because the members and the caller would overwrite each other's
+/// offsets.
 pub(crate) fn require_no_members(
     client: &Client,
     group: &str,
     remedy: &str,
 ) -> Result<(), Failure> {
     let members = match client.count_group_members(group) {
-        // A server of an earlier release cannot tell.
+        // A server of an earlier release cannot count the members, so assume that there are none.
         Err(error) if error.code() == Some(ErrorCode::UnknownKind) => 0,
         members => members.map_err(|error| explain(&error))?,
     };
@@ -308,8 +309,9 @@ pub(crate) fn require_no_members(
         return Ok(());
     }
     let members = counted(members.into(), "active member");
-    Err(Failure::failed(format!("the group {} has {members}", plain(group)))
-        .hint(format!("{remedy}; a member that has crashed counts until its session times out")))
+    Err(Failure::failed(format!("the group {} has {members}", plain(group))).hint(format!(
+        "{remedy}; a member that has crashed counts as active until its session times out"
+    )))
 }
 
 /// Resolves `--to` into an offset for each partition.

@@ -68,7 +68,8 @@ pub(crate) fn issued_unix_ms(connected: &Connected) -> Option<u64> {
 }
 
 /// Opens an `IdSource`, and waits if the servers are temporarily unavailable. Fails early if there is only one server
-/// and it rejects the request permanently, because of its role or an error that needs an operator.
+/// and it rejects the request permanently. A rejection is permanent if it is caused by the server's role or by an error
+/// that needs an operator.
 fn lease(connected: &Connected, config: IdConfig) -> Result<IdSource, ClientError> {
     let hasty = IdConfig { wait: config.wait.min(REFUSAL_WAIT), ..config.clone() };
     match source(connected, hasty) {

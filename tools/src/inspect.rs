@@ -146,8 +146,8 @@ fn resolve_inspect_target(path: &Path) -> Result<InspectTarget, Failure> {
         .hint("a data directory has a node.toml; a partition, <data>/logs/<log id>/<number>, has segments"))
 }
 
-/// Returns whether a data directory has user accounts, according to its files. A cluster node is assumed to have them,
-/// because only a running server knows a cluster's accounts.
+/// Returns whether the files in a data directory show that the server has user accounts. A cluster node is assumed to
+/// have accounts, because a cluster's accounts can be determined only by a running server.
 pub(crate) fn has_accounts(data: &Path) -> bool {
     data.join("cluster").exists() || catalog(data).is_some_and(|it| !it.accounts().has_no_users())
 }

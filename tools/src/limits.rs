@@ -1,6 +1,6 @@
 //! The limits of the command line, each with its unit and derivation.
 //!
-//! Protocol and log limits are not repeated here. This crate uses the ones in `pyralog_wire::limits` and
+//! This module does not repeat the protocol and log limits. They are defined in `pyralog_wire::limits` and
 //! `pyralog_log::limits`.
 
 /// Maximum size of a configuration file, in bytes. The default file with all its comments is under 8 KiB, so a file a
@@ -14,8 +14,9 @@ pub(crate) const PASSWORD_BYTES_MIN: usize = 8;
 /// certificate must be distributed to every client.
 pub(crate) const AUTHORITY_DAYS: u64 = 7305;
 
-/// Maximum edit distance between an unknown setting key and the known key that is suggested in its place. Three covers
-/// a transposition plus a missing letter; at four, short keys start to resemble each other.
+/// Maximum edit distance between an unknown setting key and the known key that is suggested in its place. A distance of
+/// three covers a transposition plus a missing letter. At a distance of four, unrelated short keys would match each
+/// other.
 pub(crate) const SUGGESTION_DISTANCE_MAX: usize = 3;
 
 /// Bytes read from an input file or standard input at a time. The size is large enough that the copy from the page
@@ -60,7 +61,7 @@ pub(crate) const IDS_MAX: u32 = pyralog_client::limits::IDS_PER_CALL_MAX;
 /// Maximum count of numbers that `obelisk next` issues at once, which is the limit per request.
 pub(crate) const NUMBERS_MAX: u32 = pyralog_client::limits::COUNTER_LEASE_MAX;
 
-/// Maximum value that `obelisk raise` accepts: 2^63, which leaves as many numbers above it.
+/// Maximum value that `obelisk raise` accepts. It is 2^63, which leaves another 2^63 numbers for the counter to issue.
 pub(crate) const COUNTER_VALUE_MAX: u64 = pyralog_seq::limits::VALUE_MAX;
 
 /// Maximum size of the HTTP response that `obelisk stat` reads, in bytes. 256 shards need about 100 KiB, and 4096
@@ -75,7 +76,7 @@ pub(crate) const INSPECT_READ_BYTES: usize = 1 << 20;
 /// a segment's key index, with 16 bytes for each of 64 million keys.
 pub(crate) const SMALL_FILE_BYTES_MAX: usize = 1 << 30;
 
-/// Maximum size of a receipt file, in bytes. Disclosing a notary record takes about 4 KiB, or twice that in hex; the
+/// Maximum size of a receipt file, in bytes. The proof of a notary record takes about 4 KiB, or twice that in hex. The
 /// rest allows for batches with many records.
 pub(crate) const RECEIPT_BYTES_MAX: u64 = 1 << 20;
 

@@ -108,8 +108,8 @@ fn describe(session: &Session, name: &str, client: &ClientArgs) -> Result<(), Fa
     print(session.output, &log, &usages, key.map(|key| key.master))
 }
 
-/// Describes a log. If some partitions are unavailable, the description omits the partitions. The call does not fail in
-/// that case, because the log's settings can still be changed.
+/// Describes a log. If some partitions are unavailable, returns a description without partition details instead of
+/// failing, because the log's settings can still be changed.
 pub(crate) fn describe_available(
     client: &Client,
     name: &str,
@@ -132,7 +132,8 @@ fn check_replicas(client: &Client, args: &ReplicaArgs, config: &LogConfig) -> Re
     Request::from(set).check().map_err(|reply| explain(&ClientError::Server(reply)))?;
     let nodes = match client.describe_cluster() {
         Ok(cluster) => cluster.members.len(),
-        // An account that may not describe the cluster may still be allowed to set replicas.
+        // Skip the check of the node count. An account that may not describe the cluster may still be allowed to set
+        // replicas.
         Err(error) if error.code() == Some(ErrorCode::Denied) => usize::MAX,
         Err(error) if is_unknown_to_server(&error) => {
             return Err(

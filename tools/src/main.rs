@@ -1,7 +1,7 @@
 //! The `pyralog` binary, which contains the server (`pyralog serve`) and the command line.
 //!
 //! `main` parses the arguments, runs the command and converts its result into an exit code. Every command is a module
-//! with a `run` function that returns an `Failure` instead of printing it.
+//! with a `run` function that returns a `Failure` instead of printing it.
 #![forbid(unsafe_code)]
 
 mod account;

@@ -11,8 +11,8 @@ use pyralog_shard::data_dir::SCARAB_FOLDER;
 pub(crate) struct IdHighWaterMark {
     /// The mark's name, such as `shard-0`.
     pub(crate) name: String,
-    /// The mark in milliseconds since the Unix epoch, or the reason why it is unknown. The shard has issued no id with
-    /// this timestamp or a later one.
+    /// The high-water mark in milliseconds since the Unix epoch, or the reason why it is unknown. All ids that the
+    /// shard has issued have an earlier timestamp.
     pub(crate) unix_ms: Result<u64, String>,
 }
 

@@ -1,9 +1,9 @@
 //! `pyralog migrate`: copies topics and consumer groups from a running Kafka cluster, preserving offsets.
 //!
 //! The destination log itself stores the progress: each batch carries its offsets, and the server accepts a batch only
-//! if it starts at the end of the log. A killed migration therefore resumes where it stopped, without duplicates.
-//! Rejected alternative: dual writes to Kafka and Pyralog. Without a common order the two logs would diverge, and
-//! committed offsets would be meaningless.
+//! if it starts at the end of the log. A killed migration therefore resumes where it stopped, without duplicates. Dual
+//! writes to Kafka and Pyralog are not an alternative: without a common order the two logs would diverge, and committed
+//! offsets would be meaningless.
 
 mod copy;
 mod groups;
@@ -33,7 +33,7 @@ use groups::GroupCopyResult;
 use place::MigrationError;
 use topic::TopicMigration;
 
-/// Maximum number of attempts to find a partition's leader without making progress.
+/// Maximum number of attempts to find a partition's leader while the copy makes no progress.
 const LEADER_ATTEMPTS_MAX: u32 = 10;
 const LEADER_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 

@@ -98,7 +98,8 @@ fn warn(output: Output, mode: CounterMode) {
             "a crash REPEATS the numbers issued since the last sync: use this for caches only"
         }
         CounterMode::Memory => {
-            "this counter restarts at 1 whenever the server starts or another node of the cluster takes over"
+            "this counter restarts at 1 whenever the server restarts or another node of the \
+             cluster takes over the counter"
         }
         _ => return,
     };

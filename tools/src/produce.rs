@@ -4,7 +4,7 @@
 //! signals and failed records at least every [`FAILURE_CHECK_INTERVAL`], even while the input is idle or the client's
 //! buffer is full. After a failure it stops reading, because sending the rest of a large file would be pointless. After
 //! a signal it sends the records that it has already read. In both cases it waits for the outcome of every sent record,
-//! and then reports how many are in the log.
+//! and then reports how many records were appended.
 
 mod conditional;
 mod input;
@@ -46,10 +46,12 @@ use summary::Summary;
 /// Maximum interval between checks for failures and signals.
 const FAILURE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Minimum number of records between progress lines, so that a slow pipe that runs for weeks does not fill the journal.
+/// Minimum number of records between progress lines, so that a slow pipe that runs for weeks does not fill the system
+/// journal.
 const RECORDS_PER_LINE: u64 = 1024;
 
-/// Backoff when the client's buffer is full. The client sends a small part of its buffer in this time.
+/// Backoff when the client's buffer is full. It is short enough that the client drains only a small part of its buffer
+/// in the meantime.
 const BUFFER_FULL_BACKOFF: Duration = Duration::from_millis(1);
 
 /// Runs `produce`.
@@ -61,7 +63,8 @@ pub(crate) fn run(session: &Session, args: &ProduceArgs) -> Result<(), Failure> 
         && (args.key_field.is_some() || args.key_separator.is_some())
     {
         return Err(Failure::usage(
-            "--format json takes the key of each line: omit --key-field and --key-separator",
+            "with --format json, each line contains its own key: omit --key-field and \
+             --key-separator",
         ));
     }
     let sources = InputSource::all(&args.files)?;
@@ -148,7 +151,7 @@ struct ProduceLoop<'a> {
     args: &'a ProduceArgs,
     output: Output,
     producer: Producer,
-    /// Collects the records instead of the producer, if `--if-end` is given.
+    /// If `--if-end` is given, the records are collected in this append and are not passed to the producer.
     conditional: Option<ConditionalAppend>,
     pace: Option<Pace>,
     progress: Progress,
@@ -227,7 +230,8 @@ impl ProduceLoop<'_> {
                 }
                 Ok(Err(_)) if self.is_interrupted => return Err(InputStopReason::Interrupted),
                 Ok(Err(error)) => return Err(InputStopReason::Unreadable(error)),
-                // Only a timeout after the interrupt guarantees that all data already read has arrived.
+                // Stop only at a timeout whose wait began after the interrupt. By then, all data that the reader thread
+                // has read has arrived.
                 Err(RecvTimeoutError::Timeout) if was_interrupted => {
                     return Err(InputStopReason::Interrupted);
                 }
@@ -323,7 +327,8 @@ impl ProduceLoop<'_> {
     fn finish(mut self, outcome: Result<(), Failure>) -> Result<(), Failure> {
         if let Some(conditional) = self.conditional.take() {
             self.progress.finish();
-            // Ctrl-C also ends the program that writes to the pipe, so a truncated input can look complete.
+            // Append nothing after an interrupt. Ctrl-C also ends the program that writes to the pipe, so a truncated
+            // input can look complete.
             let interrupted = || Failure::new(Status::Interrupted, "interrupted");
             let is_complete = !self.shared.interrupted.load(Ordering::Relaxed);
             let input = outcome.and_then(|()| is_complete.then_some(()).ok_or_else(interrupted));

@@ -60,8 +60,8 @@ pub(crate) fn run(session: &Session, args: &QuickstartArgs) -> Result<(), Failur
         tour(&show, args, scratch.path()).map(|report| Box::new(report) as _)
     };
     let kept = scratch.end(args.keep)?;
-    // Ctrl-C also reaches the node processes, so a client may fail before the quickstart notices the signal. Report the
-    // interruption in preference to that failure.
+    // Ctrl-C also reaches the node processes, so a client may fail before the quickstart notices the signal. In that
+    // case, report the interruption instead of the client's failure.
     show.check()?;
     let report = outcome?;
     if output.json() {

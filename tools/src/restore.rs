@@ -77,8 +77,8 @@ pub(crate) fn run(session: &Session, args: &RestoreArgs) -> Result<(), Failure> 
     }
     if restored.ids_ahead_ms > BACK_MS_MAX {
         output.note(&format!(
-            "to stay above the ids issued earlier, new ids get timestamps up to {} s ahead of the \
-             clock until the clock catches up",
+            "new ids must be higher than the ids issued earlier, so their timestamps are up to {} \
+             s ahead of the clock until the clock catches up",
             restored.ids_ahead_ms.div_ceil(1000)
         ));
     }

@@ -59,7 +59,7 @@ pub(crate) fn run(mut session: Session, args: ServeArgs) -> Result<(), Failure> 
     }
     let announced = announce(output, &settings.server, &server, args.ready_file.as_deref());
     if let Err(failure) = announced {
-        // Stop the server, but report the failed announcement rather than any shutdown error.
+        // Stop the server. Report the error from announcing readiness, and ignore any shutdown error.
         server.shutdown().ok();
         return Err(failure);
     }
@@ -81,7 +81,7 @@ fn start_logging(settings: &Settings, output: Output) -> Result<(), Failure> {
         .with_max_level(LevelFilter::TRACE)
         .with_writer(io::stderr)
         .log_internal_errors(false);
-    // The consensus library logs every step at `info`. The server logs the relevant events itself.
+    // The Raft library logs every step at `info`, which is too verbose. The server logs the relevant events itself.
     let of_library =
         if level == LevelFilter::TRACE { level } else { level.min(LevelFilter::ERROR) };
     let shown = Targets::new().with_default(level).with_target("openraft", of_library);

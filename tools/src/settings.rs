@@ -85,8 +85,8 @@ impl Settings {
     pub(crate) fn from_layers(layers: &Layers) -> Self {
         Self {
             server: server(layers),
-            // Compare the value with the default instead of checking its origin, so that a file that lists every
-            // default does not count as setting it.
+            // Compare the value with the default instead of checking the value's origin. A file that lists every
+            // default must not count as setting this limit.
             max_memory_set: layers.size("server.max_memory")
                 != Layers::default().size("server.max_memory"),
             log_defaults: log_defaults(layers),
@@ -126,7 +126,8 @@ fn kafka(layers: &Layers) -> Option<KafkaConfig> {
     let listen = layers.address("kafka.listen")?;
     Some(KafkaConfig {
         listen,
-        // The default address is optional even if a settings file spells it out.
+        // The listener is optional if it uses the default address, even if a settings file sets that address
+        // explicitly.
         is_optional: Layers::default().address("kafka.listen") == Some(listen),
         advertised: advertised.and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?))),
         has_core_ports: layers.flag("kafka.core_ports"),

@@ -77,8 +77,8 @@ pub(crate) fn run(session: &Session, global: &GlobalArgs, args: SqlArgs) -> Resu
     Err(Failure::failed(format!("cannot start {}: {error}", program.display())))
 }
 
-/// Returns the servers that the query program will connect to. The login that was saved for these servers is passed to
-/// the program.
+/// Returns the servers that the query program will connect to. The caller passes the saved login for these servers to
+/// the query program.
 fn servers(settings: &Settings, words: &[OsString]) -> Vec<String> {
     let mut words = words.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
     let mut named = Vec::new();

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-/// The largest latency that [`new_latency_histogram`] can distinguish, in nanoseconds. No measured operation is allowed to take
-/// longer.
+/// The largest latency that [`new_latency_histogram`] can distinguish, in nanoseconds. Every measured operation must
+/// finish within this time.
 const LATENCY_NANOS_MAX: u64 = 100_000_000_000;
 
 /// Returns an empty histogram of nanoseconds with three significant digits. Add values with `saturating_record`.

@@ -65,7 +65,7 @@ pub(crate) fn run(mut session: Session, command: &TlsCommand) -> Result<(), Fail
 }
 
 /// Creates or renews the server certificate. The certificate file is written last, because a running server loads the
-/// other files only once that file exists.
+/// other files only after the certificate file exists.
 fn init(folder: &Path, server: &ServerConfig, args: &TlsInitArgs) -> Result<(), Failure> {
     let before = std::fs::read(folder.join(CERTIFICATE_FILE)).unwrap_or_default();
     let before = Subject::from_pem(&before).map(|it| it.names).unwrap_or_default();
@@ -228,8 +228,9 @@ fn show(output: Output, config: &TlsConfig, data: Option<&Path>) -> Result<(), F
     Ok(())
 }
 
-/// A certificate authority (CA) created by `tls init`. The CA's name is derived from its key, so signing does not need
-/// to parse the CA certificate. The name also shows whether the certificate file and the key file belong together.
+/// A certificate authority (CA) created by `tls init`. The CA's name is derived from its key, so signing does not
+/// require parsing the CA certificate. The name also shows whether the certificate file and the key file belong
+/// together.
 struct Authority {
     pem: String,
     key: KeyPair,

@@ -45,7 +45,7 @@ impl core::error::Error for MalformedBody {
 /// The error for a body that could not be serialized.
 #[derive(Debug)]
 pub struct Unwritable {
-    /// The error from rkyv. None is expected for a body within the size limit.
+    /// The error from rkyv. Serialization is not expected to fail for a body within the size limit.
     pub cause: rancor::Error,
 }
 

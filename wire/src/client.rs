@@ -21,8 +21,8 @@ use crate::message::{
     ConnectionLimits, Hello, ReadError, Reply, Request, Response, Welcome, encode_request,
 };
 
-/// The correlation id of the Hello request. It cannot collide with the id of a later request, because those ids are at
-/// least 2^32.
+/// The correlation id of the Hello request. It cannot collide with the id of a later request, because the ids of later
+/// requests are at least 2^32.
 const HELLO: Correlation = Correlation::new(1);
 
 /// The result of processing received bytes on the client side.
@@ -110,7 +110,9 @@ impl fmt::Display for ConnectionError {
             Self::VersionNotOffered { version } => {
                 write!(f, "the server chose protocol version {version}, which was not offered")
             }
-            Self::NotAResponse => f.write_str("the server sent a request: check the port"),
+            Self::NotAResponse => {
+                f.write_str("the server sent a request frame instead of a response: check the port")
+            }
             Self::UnknownCorrelation { correlation } => {
                 write!(f, "the server replied to request {correlation}, which is not in flight")
             }
@@ -244,7 +246,7 @@ impl ClientConnection {
             self.state
         );
         let encoded = encode_request(out, HELLO, &Request::Hello(self.hello.clone()), 0);
-        assert!(encoded.is_ok(), "a Hello fits into a frame: {encoded:?}");
+        assert!(encoded.is_ok(), "a Hello must fit into a frame: {encoded:?}");
         self.state = State::Greeting;
     }
 

@@ -147,8 +147,8 @@ impl LogConfig {
         }
     }
 
-    /// Returns the configuration of the internal logs that clients use, on a server with durable storage. These logs
-    /// are compacted and have a key index.
+    /// Returns the configuration that a server with durable storage gives to the internal logs that clients use. These
+    /// logs are compacted and have a key index.
     #[must_use]
     pub fn internal() -> Self {
         Self {
@@ -304,7 +304,7 @@ impl fmt::Display for ConfigError {
                  another log that is compacted"
             ),
             Self::LocalWithoutTier => f.write_str(
-                "local retention is for tiered logs: also enable tiering, or use retention_ms and retention_bytes",
+                "local retention is for tiered logs: enable tiering, or use retention_ms and retention_bytes instead",
             ),
             Self::NoChange => f.write_str("no change was specified: set at least one field"),
         }

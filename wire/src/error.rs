@@ -1,7 +1,7 @@
 //! Protocol errors: their stable numbers, their retry guidance, and the reply that carries them.
 //!
-//! Error numbers are never reused. The server sends a message and a [`Retry`] with each code, so a client can use these
-//! even if it does not recognize the code.
+//! Error numbers are never reused. The server sends a message and a [`Retry`] with each code, so a client can report
+//! the error and decide whether to retry even if it does not recognize the code.
 
 use core::fmt;
 
@@ -100,14 +100,15 @@ macro_rules! codes {
 codes! {
     /// The first bytes are not a valid frame. The connection is closed.
     BadMagic = 100, Never,
-        "not a Pyralog frame: this port speaks the native protocol";
+        "not a Pyralog frame: this port accepts only the native protocol";
     /// A frame uses a version that was not negotiated, or Hello offers no version that the server supports. The
     /// connection is closed.
     UnsupportedVersion = 101, Never,
-        "no common protocol version: use a client of the server's age";
+        "the client and the server have no protocol version in common: use a client release that \
+         matches the server";
     /// A frame sets undefined flags or reserved bits. The connection is closed.
     BadFlags = 102, Never,
-        "the frame sets flags that this version does not define";
+        "the frame sets flags that this protocol version does not define";
     /// The header or body was corrupted in transit. The connection is closed.
     BadChecksum = 103, AfterRefresh,
         "the frame was corrupted in transit: reconnect and resend";
@@ -122,7 +123,7 @@ codes! {
         "the handshake was already completed on this connection";
     /// A frame or the handshake took too long, or the connection was idle for too long. The connection is closed.
     TimedOut = 107, AfterRefresh,
-        "nothing complete arrived in time: connect again, and ping when idle";
+        "the connection timed out waiting for a complete frame: reconnect, and ping when idle";
     /// The server has reached its connection limit. The connection is closed.
     TooManyConnections = 108, AfterDelay,
         "the server has reached its connection limit: wait, or share connections";
@@ -131,27 +132,27 @@ codes! {
         "the correlation id is 0, which is reserved for connection errors";
     /// The server has a certificate, and does not accept plaintext from other hosts. The connection is closed.
     TlsRequired = 110, Never,
-        "the server accepts only TLS from other hosts: connect with TLS, using its certificate \
-         authority";
+        "the server requires TLS for clients on other hosts: connect with TLS, and trust the \
+         server's certificate authority";
 
     /// The server does not support this kind of request.
     UnknownKind = 200, Never,
-        "the server does not know this kind of request: it may be older than the client";
+        "the server does not support this kind of request: the server may be older than the client";
     /// The body is not a valid message of the frame's kind.
     MalformedBody = 201, Never,
-        "the body is not a valid message of its kind: the client has a bug";
+        "the frame's body is not a valid message for its request kind: the client has a bug";
     /// The request has a payload although its kind allows none, or lacks a required payload.
     BadPayload = 202, Never,
-        "the request has a payload that its kind does not allow, or lacks a required one";
+        "the request has an unexpected payload, or lacks a required payload";
     /// A field of the request is out of range.
     InvalidRequest = 203, Never,
-        "a field of the request is outside its range";
+        "a field of the request is out of range";
     /// The name is not a valid log name.
     InvalidName = 204, Never,
         "the name is not a valid log name";
     /// A field of the configuration is out of range.
     InvalidConfig = 205, Never,
-        "a field of the configuration is outside its range";
+        "a field of the configuration is out of range";
     /// The batch failed validation.
     InvalidBatch = 206, Never,
         "the batch is invalid and was not appended";
@@ -160,7 +161,8 @@ codes! {
         "the batch exceeds the server's size limit: send smaller batches";
     /// The log cannot provide the requested durability.
     DurabilityUnavailable = 208, Never,
-        "the log cannot provide this durability: request a lower one, or use a durable log";
+        "the log cannot provide the requested durability: request a lower durability, or use a \
+         log with durable storage";
     /// Only cluster nodes may send this request, and only on the inter-node port.
     NodesOnly = 209, Never,
         "only cluster nodes may send this request, and only on the inter-node port";
@@ -172,10 +174,10 @@ codes! {
         "wrong name or password, or the account has expired";
     /// The account lacks a permission.
     Denied = 212, Never,
-        "the account lacks a permission";
+        "the account lacks a permission that this request requires";
     /// The server has no accounts, so everything is allowed without a login.
     NoAccounts = 213, Never,
-        "the server has no accounts: go on without a login";
+        "the server has no accounts: connect without logging in";
     /// The change conflicts with the existing accounts.
     AccountRefused = 214, Never,
         "the change conflicts with the existing accounts";
@@ -197,13 +199,13 @@ codes! {
         "the server has reached its limit of logs or partitions: delete some logs";
     /// The offset is outside the partition's range of offsets.
     OffsetOutOfRange = 304, Never,
-        "the offset lies outside what the partition has";
+        "the offset is outside the partition's range of offsets";
     /// Another shard or node owns the partition.
     NotOwner = 305, AfterRefresh,
         "another shard owns the partition: refresh the metadata";
     /// The log ends before records that the client has already written or read.
     RecordsLost = 306, Never,
-        "records that the session has written or read were lost: the log now ends before them";
+        "records that this client has written or read were lost: the log now ends before them";
 
     /// No counter has this name.
     UnknownCounter = 310, Never,
@@ -217,16 +219,17 @@ codes! {
         "the server has reached its limit of counters";
     /// The node's role does not serve this request.
     WrongRole = 313, AfterRefresh,
-        "the node's role does not serve this request: send it to a node with the other role";
+        "a node with this role does not serve this request: send it to a node with the other role";
     /// The log has no key index.
     KeysNotIndexed = 314, Never,
-        "the log has no key index: create the log with one, or alter it to add one";
+        "the log has no key index: create the log with a key index, or alter the log to add one";
     /// The log has no proofs.
     NotProvable = 315, Never,
         "the log has no proofs: they can be enabled only when a log is created";
     /// No published Merkle tree has the requested size, or the tree does not contain the offset.
     NotInTree = 316, AfterDelay,
-        "no published tree has that size or contains that offset: request the newest checkpoint";
+        "no published Merkle tree has the requested size or contains the requested offset: \
+         request the newest checkpoint";
 
     /// The node does not belong to a cluster.
     NotClustered = 320, Never,
@@ -234,48 +237,50 @@ codes! {
     /// No member of the cluster has this id.
     UnknownNode = 321, Never,
         "no such member of the cluster: see `pyralog cluster status`";
-    /// The node may not join the cluster.
+    /// The node is not allowed to join the cluster.
     JoinRefused = 322, Never,
-        "the node may not join the cluster";
+        "the join request was rejected: the node may not join the cluster";
     /// The replica is in a different epoch.
     WrongEpoch = 323, Never,
-        "another epoch counts on the replica";
+        "the replica is in a different epoch than the request";
     /// The batches do not start at the end of the replica's log.
     OutOfTurn = 324, Same,
-        "the batches do not begin where the log of the replica ends";
+        "the batches do not start at the offset where the log of the replica ends";
     /// The leader lacks records that are committed on the replica.
     LacksFinalRecords = 325, Never,
-        "the leader lacks records that are final on the replica: choose another leader";
+        "the leader lacks records that are committed on the replica: choose another leader";
 
     /// The member was removed from the consumer group.
     MemberFenced = 330, Never,
         "this member was removed from the consumer group: join again";
     /// The consumer group cannot accept the member.
     GroupRefused = 331, Never,
-        "the group is full, or its members use Kafka's classic protocol";
+        "the consumer group is full, or its members use Kafka's classic protocol";
     /// The transaction cannot be committed, for example because it has timed out. None of its records are readable.
     TransactionAborted = 332, Never,
         "the transaction cannot be committed: abort it, then repeat it in a new transaction";
 
     /// The sequence number is higher than expected, so an earlier batch is missing.
     SequenceGap = 400, Same,
-        "an earlier batch of the session is missing: resend from the expected sequence";
+        "an earlier batch of the producer session is missing: resend from the expected sequence \
+         number";
     /// The server has no state for the producer session.
     UnknownSession = 401, Never,
         "the producer session is unknown to the server: open a new one";
     /// A newer epoch of the producer session exists.
     SessionFenced = 402, Never,
-        "a newer producer has taken over the session: stop this producer";
+        "a newer producer has taken over the producer session: stop this producer";
     /// The batch is a duplicate, but it is so old that its offsets are no longer stored.
     DuplicateTooOld = 403, Never,
-        "the batch was already appended, but too long ago for its offsets to be known";
+        "the batch is a duplicate, but the server no longer stores the offsets of the original \
+         append";
     /// The partition does not end at the offset that a conditional append expects. Nothing was appended.
     ConditionFailed = 412, Never,
         "the partition does not end at the expected offset: read the new records, then try again";
 
     /// The server has reached a memory or load limit.
     Busy = 500, AfterDelay,
-        "the server is at its limit: wait and retry";
+        "the server is at its limit for memory or load: wait and retry";
     /// The server is shutting down.
     ShuttingDown = 501, AfterRefresh,
         "the server is shutting down: reconnect later, or connect to another node";
@@ -289,21 +294,22 @@ codes! {
 
     /// The disk is full. Nothing was appended.
     NoSpace = 600, AfterDelay,
-        "the server's disk is full: free space, then retry";
+        "the server's disk is full: free some disk space, then retry";
     /// A write or sync failed. The partition accepts no appends until the server restarts.
     StorageFailed = 601, UnknownOutcome,
-        "a write failed, and the partition accepts no appends until the server restarts";
+        "a disk write or sync failed, and the partition accepts no appends until the server \
+         restarts";
     /// The requested records are corrupt on disk.
     DataDamaged = 602, Never,
-        "the records asked for are damaged on disk: fetch after them, or restore a copy";
+        "the requested records are corrupt on disk: skip them, or restore a copy";
     /// Reading from disk failed.
     ReadFailed = 603, AfterDelay,
         "reading from disk failed: retry, and see the server's log";
 
     /// A counter's file is shorter than it was before, so the counter would issue some numbers a second time.
     CounterBehind = 604, Never,
-        "the counter's file is shorter than it was before: restore the newer file, or raise the \
-         counter";
+        "the counter's file is shorter than it was before, so numbers could repeat: restore the \
+         newer file, or raise the counter";
 
     /// The server has a bug.
     Internal = 900, UnknownOutcome,

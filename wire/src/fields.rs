@@ -9,8 +9,8 @@ use std::fmt;
 
 use bytes::{Buf, Bytes};
 
-/// Maximum total number of array elements in a message. It allows for 10,000 partitions with several fields each, which
-/// need 20 MB.
+/// Maximum total number of array elements in a message. It allows for 10,000 partitions with several fields each. That
+/// many elements need 20 MB.
 pub const ELEMENTS_MAX: usize = 100_000;
 
 /// Maximum size of a field that is copied into a response. Longer fields are sent from their own buffer.
@@ -91,7 +91,8 @@ impl Reader {
         Err(Malformed("a varint is too long"))
     }
 
-    /// Reads a length, which is a varint in flexible versions and a `Plain` otherwise. `None` means null.
+    /// Reads a length. It is encoded as a varint in flexible versions, and as the integer type `Plain` otherwise.
+    /// `None` means null.
     fn length<Plain: Field + Into<i64>>(&mut self) -> Result<Option<usize>, Malformed> {
         let len = if self.is_flexible {
             i64::from(self.varint()?) - 1
@@ -427,8 +428,8 @@ impl<T: Field> Field for Nullable<T> {
     }
 }
 
-/// Declares structures. Each field's type is followed by the versions that have the field, and optionally by its value
-/// in other versions if that differs from the type's default.
+/// Declares structures. Each field has a type, followed by the range of versions that include the field. An optional
+/// value after the range applies in all other versions, instead of the type's default.
 #[macro_export]
 macro_rules! structures {
     (@default) => { Default::default() };

@@ -86,8 +86,11 @@ impl<T> RequestsInFlight<T> {
         }
         let (index, generation) = key.parts();
         let slot = &mut self.slots[index as usize];
-        assert!(slot.taken.is_none(), "slot {index} is free");
-        assert!(slot.generation == generation, "slot {index} has the generation of its key");
+        assert!(slot.taken.is_none(), "slot {index} must be free");
+        assert!(
+            slot.generation == generation,
+            "slot {index} must have the same generation as its key"
+        );
         slot.taken = Some((frame_bytes, entry));
         self.requests += 1;
         self.bytes += frame_bytes;

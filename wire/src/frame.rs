@@ -7,9 +7,9 @@
 //! ```
 //!
 //! `crc` is the CRC32C of bytes 0..20, bytes 24..32 and the body. It excludes the payload, because the batches carry
-//! their own checksums all the way to disk, and hashing 16 MiB twice would be the largest cost of a request. The
-//! checksum can be verified only after the body has been read, which requires the lengths in the header. These
-//! unverified lengths are therefore first checked against limits, and an invalid length closes the connection.
+//! their own checksums all the way to disk, and hashing 16 MiB twice would be the largest cost of a request. The body
+//! must be read before the checksum can be verified, so the lengths in the header are used while still unverified. They
+//! are therefore checked against limits first, and an invalid length closes the connection.
 
 use core::fmt;
 
@@ -320,8 +320,8 @@ impl fmt::Display for FrameError {
         match self {
             Self::BadMagic { found } => write!(
                 f,
-                "the first bytes are {found:#010x}, not a Pyralog frame: this port speaks the \
-                 native protocol, not HTTP, TLS or Kafka"
+                "the first bytes are {found:#010x}, not a Pyralog frame: this port accepts only \
+                 the native protocol, not HTTP, TLS or Kafka"
             ),
             Self::UnsupportedVersion { found, min, max } => {
                 write!(f, "protocol version {found} is not supported: use version {min} to {max}")
@@ -375,10 +375,14 @@ impl fmt::Display for EncodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::BodyTooLarge { len, max } => {
-                write!(f, "the message has {len} bytes: at most {max} fit a frame, ask for less")
+                write!(
+                    f,
+                    "the message has {len} bytes, but a frame holds at most {max}: request less \
+                     data"
+                )
             }
             Self::PayloadTooLarge { len, max } => {
-                write!(f, "the payload has {len} bytes: at most {max} are allowed here")
+                write!(f, "the payload has {len} bytes, but the limit for this message is {max}")
             }
             Self::Unwritable(access::Unwritable { cause }) => {
                 write!(f, "the message cannot be encoded: {cause}")

@@ -67,9 +67,9 @@ kinds! {
     Transact = 25,
     /// Appends the batches of the payload to a partition as part of a transaction.
     AppendInTransaction = 26,
-    /// Returns end offsets of several logs that do not split a transaction.
+    /// Returns end offsets for several logs, such that no transaction has records on both sides of the offsets.
     SnapshotOffsets = 27,
-    /// Returns the high watermark of a partition, and whether it hides a committed transaction.
+    /// Returns the high watermark of a partition, and whether a committed transaction may have records at or after it.
     FindStableOffset = 28,
     /// Appends the batches of the payload only if the partition ends at a given offset.
     AppendIf = 29,
@@ -147,7 +147,7 @@ kinds! {
     Replicate = 100,
     /// Between nodes: sends the commit point from a leader to a follower.
     CommitRecords = 101,
-    /// Between nodes: reports the outcome of the epochs that the sender leads.
+    /// Between nodes: reports whether the sender has established or abandoned each epoch that it was assigned to lead.
     ReportEpochs = 102,
     /// Between nodes: returns the cluster's signing key to a node that has just joined.
     HandOverKey = 103,

@@ -40,8 +40,8 @@ declare_limits! {
     pub const NAMES_PER_REQUEST_MAX: usize = 1024, "names";
     /// Maximum number of logs in one listing page. 1024 names of 249 bytes fill a quarter of a body.
     pub const LIST_PAGE_LOGS_MAX: u32 = 1024, "logs";
-    /// Maximum number of corrupt ranges listed in a scrub response. They take 24 KiB, and are more than an operator
-    /// would inspect individually.
+    /// Maximum number of corrupt ranges listed in a scrub response. This many ranges take 24 KiB, and an operator would
+    /// not inspect more of them individually.
     pub const SCRUB_RANGES_MAX: usize = 1024, "ranges";
     /// Maximum number of Scarab ids in one request. At a thousand requests per second, this allows a billion ids per
     /// second. One id slot provides this many ids in an eighth of a second.
@@ -55,10 +55,10 @@ declare_limits! {
     /// Maximum count of numbers that a counter may reserve at a time. A crash can skip that many numbers, so the limit
     /// is far below the capacity of a counter file.
     pub const COUNTER_BLOCK_MAX: u64 = 1 << 32, "numbers";
-    /// Maximum interval between extensions of an `unsafe-interval` counter: one minute.
+    /// Maximum interval between syncs of an `unsafe-interval` counter: one minute.
     pub const COUNTER_INTERVAL_MS_MAX: u32 = 60_000, "milliseconds";
-    /// Maximum number of counters in one listing page. With the longest names and problem texts, 512 fit into a body
-    /// and 1024 do not.
+    /// Maximum number of counters in one listing page. With the longest names and problem descriptions, 512 counters
+    /// fit into a frame body, but 1024 do not.
     pub const LIST_PAGE_COUNTERS_MAX: u32 = 512, "counters";
     /// Maximum number of partitions in a log. Their description, at 165 bytes per partition, fills a sixth of a body.
     pub const PARTITIONS_MAX: u32 = 1024, "partitions";
@@ -71,7 +71,7 @@ declare_limits! {
     pub const SEGMENT_BYTES_UNIT: u64 = 4096, "bytes";
     /// Minimum memory budget of an in-memory partition. It holds a few batches.
     pub const MEMORY_BYTES_MIN: u64 = 1 << 20, "bytes";
-    /// Maximum memory budget of an in-memory partition: 1 TiB, which is more than any host we know of has.
+    /// Maximum memory budget of an in-memory partition: 1 TiB, which exceeds the memory of any host that we know of.
     pub const MEMORY_BYTES_MAX: u64 = 1 << 40, "bytes";
     /// Maximum time to live: 100 years, so that adding it to a timestamp cannot overflow.
     pub const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000, "milliseconds";
@@ -79,8 +79,8 @@ declare_limits! {
     pub const LIFE_MS_MAX: u64 = TTL_MS_MAX, "milliseconds";
     /// Default age at which a segment is closed: seven days.
     pub const SEGMENT_AGE_MS_DEFAULT: u64 = 7 * 24 * 3600 * 1000, "milliseconds";
-    /// Minimum for the age at which a segment is closed. If segments were closed more often, the overhead of the files
-    /// would outweigh the records in them.
+    /// Minimum value for the age at which a segment is closed. If segments were closed more often, the overhead of each
+    /// file would outweigh the records in it.
     pub const SEGMENT_AGE_MS_MIN: u64 = 100, "milliseconds";
     /// Maximum value of a partition's retention size: 1 EiB.
     pub const RETENTION_BYTES_MAX: u64 = 1 << 60, "bytes";
@@ -98,9 +98,9 @@ declare_limits! {
     /// compare.
     list CLUSTER;
 
-    /// Maximum number of partitions in one request between nodes. At 20 bytes each, they fill a twelfth of a body. A
-    /// seal response needs 60 bytes for each partition that has one epoch, so all partitions usually fit into the
-    /// response too.
+    /// Maximum number of partitions in one request between nodes. At 20 bytes each, they fill a twelfth of a frame
+    /// body. A seal response needs 60 bytes per partition if each partition has one epoch, so all partitions usually
+    /// fit into the response too.
     pub const PARTITIONS_PER_REQUEST_MAX: usize = 4096, "partitions";
     /// Maximum number of replicas of a partition. More copies would cost more than they are worth.
     pub const REPLICAS_MAX: u32 = 7, "replicas";
@@ -125,7 +125,7 @@ declare_limits! {
     pub const ACCOUNT_ROLES_MAX: usize = 16, "roles";
     /// Maximum length of a password.
     pub const PASSWORD_BYTES_MAX: usize = 1024, "bytes";
-    /// Maximum size of one login message. It holds a name twice and a password.
+    /// Maximum size of one login message. It has room for two copies of an account name and one password.
     pub const LOGIN_BYTES_MAX: usize = 2048, "bytes";
     /// Minimum number of PBKDF2 iterations, as specified in RFC 7677.
     pub const SCRAM_ITERATIONS_MIN: u32 = 4096, "rounds";
@@ -142,7 +142,8 @@ declare_limits! {
     /// Default segment size. It holds one second of writes at full speed.
     pub const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30, "bytes";
     /// Default count of numbers that a counter reserves at a time. The next reservation starts when half a block is
-    /// left. If a sync takes 1 ms, that half sustains 30 million numbers per second.
+    /// left. If a sync takes 1 ms, the remaining half block lasts until the sync completes at rates of up to 30 million
+    /// numbers per second.
     pub const COUNTER_BLOCK_DEFAULT: u64 = 65_536, "numbers";
     /// Default interval between syncs of an `unsafe-interval` counter. After a crash, the numbers issued in the last
     /// interval may be issued again.
@@ -172,8 +173,10 @@ declare_limits! {
     pub const SMALL_REPLY_BYTES_MAX: u32 = 2048, "bytes";
 }
 
-const _: () =
-    assert!(BATCH_BYTES_MAX <= PAYLOAD_BYTES_MAX as usize / 2, "a fetch returns a whole batch");
+const _: () = assert!(
+    BATCH_BYTES_MAX <= PAYLOAD_BYTES_MAX as usize / 2,
+    "a fetch must be able to return a whole batch"
+);
 const _: () = assert!(PARTITIONS_PER_REQUEST_MAX * 60 <= BODY_BYTES_MAX as usize);
 const _: () = assert!(MESSAGE_BYTES_MAX + 256 <= SMALL_REPLY_BYTES_MAX as usize);
 const _: () = assert!(
@@ -191,10 +194,14 @@ const _: () = assert!(
     IDLE_TIMEOUT_MS >= 5 * WAIT_MS_MAX,
     "a waiting fetch must not trigger the idle timeout"
 );
-const _: () =
-    assert!(OUTBOX_BYTES_MAX >= FRAME_BYTES_MAX as u64, "any single reply fits into the outbox");
-const _: () =
-    assert!(CREDIT_BYTES >= FRAME_BYTES_MAX as u64, "any single request fits within the credit");
+const _: () = assert!(
+    OUTBOX_BYTES_MAX >= FRAME_BYTES_MAX as u64,
+    "any single reply must fit into the outbox"
+);
+const _: () = assert!(
+    CREDIT_BYTES >= FRAME_BYTES_MAX as u64,
+    "any single request must fit within the credit"
+);
 
 /// Returns all limits of this crate in display order, starting with the limits that peers share.
 #[must_use]
@@ -206,9 +213,9 @@ pub fn limits() -> Vec<Limit> {
 /// `name=value unit\n` per limit: first the batch format's limits in [`COMPARED`], then the protocol's limits in
 /// `SHARED`.
 ///
-/// The handshake compares fingerprints. A mismatch is *reported* but not rejected, because the Welcome message contains
-/// every limit that a client must respect. Rejecting it would gain nothing and would prevent rolling upgrades of
-/// servers and clients. Cluster nodes exchange their limits when they join.
+/// The handshake compares fingerprints. A mismatch is *reported*, but the connection is accepted, because the Welcome
+/// message contains every limit that a client must respect. Rejecting the connection would gain nothing and would
+/// prevent rolling upgrades of servers and clients. Cluster nodes exchange their limits when they join.
 #[must_use]
 pub fn fingerprint() -> u32 {
     crc32c::crc32c(shared_text().as_bytes())

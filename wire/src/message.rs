@@ -1,8 +1,8 @@
 //! All requests and responses, and their encoding as frame bodies.
 //!
 //! The kind in the header determines the struct, so a body has no tag. Layouts are frozen per protocol version and
-//! checked by golden files. A new field requires a new kind or a new version, because an rkyv archive is read from its
-//! end, so an older peer would misread a longer struct. Append and fetch messages have a fixed size and no pointers.
+//! checked by golden files. A new field requires a new kind or a new version. An rkyv archive is read from its end, so
+//! an older peer would misread a longer struct. Append and fetch messages have a fixed size and no pointers.
 
 pub mod accounts;
 mod added;
@@ -138,7 +138,7 @@ macro_rules! messages {
 
         /// Appends the frame of a request, without its payload, to `out`.
         ///
-        /// The caller must send `payload_len` bytes of payload after it.
+        /// The caller must send `payload_len` bytes of payload after the frame.
         ///
         /// # Errors
         /// Fails if the body or the payload exceeds its limit. `out` is then unchanged.
@@ -155,7 +155,7 @@ macro_rules! messages {
 
         /// Appends the frame of a response, without its payload, to `out`.
         ///
-        /// The caller must send `payload_len` bytes of payload after it.
+        /// The caller must send `payload_len` bytes of payload after the frame.
         ///
         /// # Errors
         /// Fails if the body or the payload exceeds its limit. `out` is then unchanged.

@@ -44,7 +44,7 @@ pub enum NameError {
         /// The length of the name in bytes.
         bytes: usize,
     },
-    /// The name starts with `.`, or it starts with `_`, which only log names may do.
+    /// The name starts with `.`, which is never allowed, or with `_`, which is allowed only for log names.
     ReservedStart {
         /// The first character.
         start: char,
@@ -77,7 +77,7 @@ impl fmt::Display for NameError {
             }
             Self::Character { character, at } => write!(
                 f,
-                "the name holds {character:?} at byte {at}: use A-Z, a-z, 0-9, '.', '_' and '-'"
+                "the name contains {character:?} at byte {at}: use A-Z, a-z, 0-9, '.', '_' and '-'"
             ),
             Self::Internal => {
                 f.write_str("it is an internal log, which only the server may change")
@@ -178,7 +178,9 @@ pub fn check_master(name: &str) -> Result<(), String> {
     if check(name).is_ok() && !name.starts_with('-') {
         return Ok(());
     }
-    Err("the name of a master key begins with a letter or a digit, followed by letters, digits, '.', '_' and '-'".to_owned())
+    Err("the name of a master key must begin with a letter or a digit, followed by letters, \
+         digits, '.', '_' and '-'"
+        .to_owned())
 }
 
 /// Returns the user that an account belongs to: `bob` for both the token `bob+ci` and the user `bob`.
@@ -239,6 +241,6 @@ mod tests {
         assert_eq!(check("aé"), Err(NameError::Character { character: 'é', at: 1 }));
         assert_eq!(check("a\0"), Err(NameError::Character { character: '\0', at: 1 }));
         let text = check("a b").unwrap_err().to_string();
-        assert_eq!(text, "the name holds ' ' at byte 1: use A-Z, a-z, 0-9, '.', '_' and '-'");
+        assert_eq!(text, "the name contains ' ' at byte 1: use A-Z, a-z, 0-9, '.', '_' and '-'");
     }
 }

@@ -17,8 +17,8 @@
 //!
 //! Kafka clients may attach a metadata string to a committed offset. It is stored in the record's [`METADATA`] header.
 //!
-//! All text is UTF-8. Each partition has its own record. With one record per log, group members that read different
-//! partitions would overwrite each other's offsets.
+//! All text is UTF-8. Each partition has its own position record. If there were one record per log, group members that
+//! read different partitions would overwrite each other's offsets.
 
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 
@@ -50,7 +50,7 @@ pub enum Subject {
 /// The consumer that reads a log for a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reader {
-    /// The log that the consumer reads. The committed offsets for this id apply.
+    /// The id of the log that the consumer reads. The group's committed offsets are those stored under this id.
     pub log: LogId,
     /// A number that uniquely identifies the consumer, or 0 if the consumer has left.
     pub member: u64,

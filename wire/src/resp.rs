@@ -9,7 +9,7 @@ pub const FLUSH_KEY: &[u8] = b"\xFFf";
 /// The key prefix of records that hold collection elements.
 pub const ELEMENT: &[u8] = b"\xFFe";
 
-/// The prefix that escapes a user key which starts with the byte `FF`. The escape is needed because the reserved record
+/// The escape prefix for a user key that starts with the byte `FF`. The escape is needed because the reserved record
 /// keys also start with that byte.
 const ESCAPE: &[u8] = b"\xFFk";
 

@@ -78,7 +78,7 @@ pub struct Grant {
     pub permission: Permission,
     /// The type of resource.
     pub scope: Scope,
-    /// A name, or a prefix followed by `*`. It is empty if the scope has no names.
+    /// A name, or a prefix followed by `*`. It is empty if the scope does not accept a name.
     pub pattern: String,
 }
 
@@ -108,7 +108,7 @@ impl Scope {
 }
 
 impl Grant {
-    /// Creates a grant on a name or pattern. `pattern` is empty if the scope has no names.
+    /// Creates a grant on a name or pattern. `pattern` is empty if the scope does not accept a name.
     #[must_use]
     pub fn new(permission: Permission, scope: Scope, pattern: &str) -> Self {
         Self { permission, scope, pattern: pattern.to_owned() }
@@ -134,13 +134,16 @@ impl Grant {
         let (scope, pattern) = (self.scope.word(), &self.pattern);
         let prefix = pattern.strip_suffix('*').unwrap_or(pattern);
         match self.scope {
-            _ if pattern.is_empty() && self.scope.has_names() => {
-                Err(format!("specify which {scope}: a name, a prefix followed by *, or * for all"))
-            }
+            _ if pattern.is_empty() && self.scope.has_names() => Err(format!(
+                "specify which {scope} the grant applies to: a name, a prefix followed by *, \
+                     or * for all"
+            )),
             Scope::Query | Scope::Server if !pattern.is_empty() => {
-                Err(format!("the scope {scope} has no names"))
+                Err(format!("the scope {scope} does not accept a name"))
             }
-            _ if prefix.contains('*') => Err("* is allowed only at the end".to_owned()),
+            _ if prefix.contains('*') => {
+                Err("* is allowed only at the end of a pattern".to_owned())
+            }
             Scope::Log | Scope::Counter => name::check_part(prefix).map_err(|it| it.to_string()),
             _ if prefix.len() > NAME_BYTES_MAX || prefix.contains(char::is_control) => {
                 Err(format!(
@@ -316,7 +319,7 @@ mod tests {
             ("own:log:a", "not one of read, write, manage, admin"),
             ("read:topic:a", "not one of log, group"),
             ("read:log", "specify which log"),
-            ("read:server:x", "has no names"),
+            ("read:server:x", "does not accept a name"),
             ("read:group:**", "only at the end"),
             ("read:log:a b", "holds ' '"),
             ("read:group:a\n", "control characters"),

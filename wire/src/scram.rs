@@ -1,5 +1,5 @@
-//! SCRAM authentication (RFC 5802 and 7677) without channel binding. It verifies a password without sending or storing
-//! it.
+//! SCRAM authentication (RFC 5802 and 7677) without channel binding. SCRAM verifies a password without sending or
+//! storing the password.
 //!
 //! ```text
 //! client  n,,n=NAME,r=NONCE
@@ -46,8 +46,8 @@ pub struct Verifier {
     pub sha512: [[u8; 64]; 2],
 }
 
-/// A password that is valid for one minute. Its verifier is stored in a file in the data directory, so anyone who can
-/// write to that directory can log in as an admin.
+/// A password that is valid for one minute. Its verifier is stored in a file in the data directory. Anyone who can
+/// write to that directory can therefore create such a password and log in as an admin.
 #[derive(Clone, Debug, Archive, Serialize, Deserialize)]
 pub struct MachineLogin {
     /// The verifier of the password.
@@ -213,7 +213,7 @@ impl ServerExchange {
     pub fn finish(&self, verifier: &Verifier, message: &[u8]) -> Option<Vec<u8>> {
         let (signed, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;
         let mut fields = signed.split(',');
-        // librdkafka before 2.6.1 sends its own part of the nonce twice.
+        // Only the end of the nonce is compared, because librdkafka before 2.6.1 sends its own part of the nonce twice.
         if fields.next()? != self.binding || !fields.next()?.ends_with(&self.nonce) {
             return None;
         }

@@ -9,8 +9,8 @@
 //! A request is admitted only if the credit allows it *and* the outbox has room for its reply
 //! (`outbox_bytes + reserved_bytes <= outbox_bytes_max`). Otherwise the step is [`ServerStep::Pause`], the caller stops
 //! reading, and TCP applies backpressure to the client. A slow reader therefore uses no memory beyond its own outbox. A
-//! fetch reserves room for its payload only when data is available ([`ServerConnection::reserve_reply`]), so fetches
-//! that wait at the tail reserve no room for a payload.
+//! fetch reserves room for its payload only when data is available ([`ServerConnection::reserve_reply`]), not while it
+//! waits at the tail.
 //!
 //! A client that exceeds its credit gets no error. The server only stops reading from it.
 
@@ -74,7 +74,7 @@ pub enum ServerStep<'b> {
         at_least: usize,
     },
     /// Stop reading and keep the buffer. Try again when [`ServerConnection::may_read`] returns `true`, which can happen
-    /// after a reply, a flush or the welcome.
+    /// after a reply, a flush or the Welcome message.
     Pause,
     /// Remove this many bytes from the buffer. An error reply may have been appended to the outbox.
     Consumed(usize),
@@ -99,8 +99,8 @@ pub enum ServerStep<'b> {
     Close,
 }
 
-/// The error for a reply to a request that is not in flight, because it already got a reply or the connection is
-/// closed. The caller must drop the reply.
+/// The error for a reply whose request is no longer in flight. Either the request already got a reply, or the
+/// connection is closed. The caller must drop the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotInFlight;
 
@@ -127,7 +127,7 @@ struct InFlight {
 enum State {
     /// Only a Hello is accepted.
     Connected,
-    /// A Hello was received, and the caller has yet to send the welcome.
+    /// A Hello was received, and the caller has not sent the Welcome yet.
     Greeted {
         correlation: Correlation,
     },
@@ -151,7 +151,7 @@ struct RequiredCapacity {
 pub struct ServerConnection {
     config: ServerConfig,
     state: State,
-    /// The negotiated protocol version, which is the newest that frames may use.
+    /// The negotiated protocol version. Frames may use this version or an older one.
     protocol: u16,
     flight: RequestsInFlight<InFlight>,
     /// The bytes that were encoded and not yet reported as flushed.
@@ -173,7 +173,7 @@ impl ServerConnection {
     #[must_use]
     pub fn new(config: ServerConfig) -> Self {
         let checked = config.check();
-        assert!(checked.is_ok(), "the configuration was validated earlier: {checked:?}");
+        assert!(checked.is_ok(), "the server configuration is invalid: {checked:?}");
         let limits = &config.limits;
         let credit = Credit { requests: limits.credit_requests, bytes: limits.credit_bytes };
         Self {
@@ -258,7 +258,7 @@ impl ServerConnection {
     ) -> Result<bool, NotInFlight> {
         let request = self.release(token)?;
         let (asked, answered) = (request.kind, response.kind());
-        assert!(asked == answered, "{asked} was answered as {answered}");
+        assert!(asked == answered, "a request of kind {asked} got a response of kind {answered}");
         let start = out.len();
         match encode_response(out, request.correlation, response, payload_len) {
             Ok(()) => {
@@ -325,8 +325,8 @@ impl ServerConnection {
         self.outbox_bytes -= bytes;
     }
 
-    /// Returns whether the caller should process the buffer and read from the socket. It returns `false` while paused
-    /// and after an error.
+    /// Returns whether the caller should process the buffer and read from the socket. The result is `false` while the
+    /// connection is paused, and after an error.
     #[must_use]
     pub fn may_read(&self) -> bool {
         match self.state {
@@ -517,7 +517,9 @@ impl ServerConnection {
                 let admitted = Admitted { token, correlation, request, payload_len };
                 ServerStep::Request { admitted, payload: frame.payload, consumed }
             }
-            Err(_) => unreachable!("the credit for {need:?} was checked earlier"),
+            Err(_) => {
+                unreachable!("no credit for {need:?}, although the credit was checked earlier")
+            }
         }
     }
 
@@ -559,7 +561,7 @@ impl ServerConnection {
     ) {
         let start = out.len();
         let encoded = encode_error(out, kind, correlation, error);
-        assert!(encoded.is_ok(), "an error reply fits into a frame: {encoded:?}");
+        assert!(encoded.is_ok(), "an error reply must fit into a frame: {encoded:?}");
         self.queued(out.len() - start);
     }
 

@@ -29,8 +29,8 @@ pub trait Service: Send + Sync + 'static {
     /// another change may still be executed.
     fn call(&self, request: Request, payload: Vec<u8>) -> PendingReply;
 
-    /// Returns a service whose calls are authorized against the guest's account. In contrast, the original service that
-    /// a server provides has the server's own, unlimited rights.
+    /// Returns a service whose calls are authorized against the guest's account. The service that the server originally
+    /// provides has unlimited rights.
     fn for_guest(&self, guest: Guest) -> Arc<dyn Service>;
 }
 

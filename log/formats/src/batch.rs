@@ -1,10 +1,10 @@
 //! The record batch format. A batch is the unit of append, storage, replication, read and proof.
 //!
-//! A batch is a 128-byte header and a body, zero-padded to a multiple of 64 bytes. The header has two 64-byte lines,
-//! line 0 and line 1. The producer writes line 1 and the body, and covers them with one CRC32C that is never rewritten.
-//! Line 0 holds only the magic and zeros until the partition's owner *seals* the batch by filling in that line in
-//! place. Sealing checksums only 120 header bytes, never the body. A single checksum over the whole batch was rejected
-//! because the owner would have to hash every body twice.
+//! A batch is a 128-byte header and a body, zero-padded to a multiple of 64 bytes. The header has two 64-byte halves,
+//! called line 0 and line 1. The producer writes line 1 and the body, and covers them with one CRC32C that is never
+//! rewritten. Line 0 holds only the magic and zeros until the partition's owner *seals* the batch by filling in that
+//! line in place. Sealing computes a checksum over only 120 header bytes, never over the body. A single checksum over
+//! the whole batch was rejected because the owner would have to hash every body twice.
 //!
 //! ```text
 //!       0        4            8             16      24            32            40           48   64

@@ -109,7 +109,7 @@ pub struct UnknownDurability;
 
 impl fmt::Display for UnknownDurability {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("durability is one of `memory`, `written`, `synced`")
+        formatter.write_str("durability must be `memory`, `written` or `synced`")
     }
 }
 

@@ -94,8 +94,8 @@ identifier! {
 }
 
 identifier! {
-    /// The number of an ownership term of a partition, like a Raft term. Ordering by `(epoch, offset)` is the same as
-    /// ordering by offset.
+    /// The number of a period during which one node owns a partition, like a Raft term. Ordering records by
+    /// `(epoch, offset)` is the same as ordering them by offset.
     Epoch(u64, ArchivedU64)
 }
 

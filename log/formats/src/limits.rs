@@ -75,8 +75,9 @@ declare_limits! {
 
     /// Maximum number of records in a batch.
     ///
-    /// An empty record takes 8 bytes (an offset and a create time). Any larger records reach the batch size limit
-    /// before there are 2^20 of them. This limit therefore bounds the cost of opening a batch of empty records.
+    /// An empty record takes 8 bytes (an offset and a create time). A batch of larger records reaches the batch size
+    /// limit before it has 2^20 records. This limit therefore matters only for batches of empty records, where it
+    /// bounds the cost of opening the batch.
     pub const RECORDS_PER_BATCH_MAX: usize = 1 << 20, "records";
 
     /// Maximum length of a record key.
@@ -100,7 +101,7 @@ declare_limits! {
 }
 
 declare_limits! {
-    /// The limits derived from the compared limits, and the limits of proofs.
+    /// The limits that are derived from those in `COMPARED`, and the limits of proofs.
     list OTHERS;
 
     /// Maximum length of the archived directory of a rows body.
@@ -127,9 +128,9 @@ declare_limits! {
 
     /// Maximum length of a record proof.
     ///
-    /// A proof includes a compressed batch in full, so the limit is the maximum batch size plus 32 KiB. The 32 KiB hold
-    /// 26 KiB of BLAKE3 chaining values (32 chunk runs, each with two edges of at most 13 values), a Merkle path of 64
-    /// steps of 40 bytes, and the length fields.
+    /// If a batch is compressed, a proof includes the whole batch, so the limit is the maximum batch size plus 32 KiB.
+    /// The 32 KiB hold the length fields, a Merkle path of 64 steps of 40 bytes, and 26 KiB of BLAKE3 chaining values.
+    /// The chaining values are for 32 chunk runs, each with two edges of at most 13 values.
     pub const RECORD_PROOF_BYTES_MAX: usize = BATCH_BYTES_MAX + (32 << 10), "bytes";
 
     /// Maximum number of leaves (batches) in a Merkle tree.

@@ -37,8 +37,8 @@ const INCARNATION: usize = 48;
 const FLAGS: usize = 52;
 const TIME: usize = 56;
 
-/// The number of one run of a partition, from one recovery to the next. If recovery truncates the log, stale marks
-/// after the truncation point have a lower incarnation than the new mark at that point.
+/// The number of one run of a partition, from one recovery to the next. If recovery truncates the log, it writes a new
+/// commit mark at the truncation point. Stale marks after that point are recognized by their lower incarnation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(u32);
 
@@ -125,8 +125,9 @@ impl StampKey {
         Self { generation, owner }
     }
 
-    /// Returns an id that distinguishes this generation of the file from all others. It is meant for programs that can
-    /// read the file. The id is the stamp of a position that never holds a mark, so it reveals nothing about the key.
+    /// Returns an id that distinguishes this generation of the file from all others. The id is meant for programs that
+    /// can read the file. It is computed as the stamp for a position that never holds a commit mark, so it reveals
+    /// nothing about the key.
     #[must_use]
     pub fn name(self) -> u64 {
         self.stamp(FilePosition::new(0), Incarnation::new(0))
@@ -140,7 +141,7 @@ impl StampKey {
 
 impl fmt::Debug for StampKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("StampKey(..)") // The key is hidden because diagnostic logs have more readers than disks.
+        formatter.write_str("StampKey(..)") // Hide the key, because more people can read diagnostic logs than can read the disks.
     }
 }
 
@@ -151,7 +152,7 @@ pub struct Mark {
     pub position: FilePosition,
     /// The length in bytes of the write group after the mark, a multiple of 64. Zero if the mark has no batches.
     pub group_len: u32,
-    /// CRC32C over the 128-byte headers of the group's batches, in order.
+    /// CRC32C over the 128-byte headers of the write group's batches, in order.
     pub batches_crc: u32,
     /// The offset of the write group's first record, or of the next record if the group is empty.
     pub base_offset: Offset,
@@ -351,7 +352,7 @@ mod tests {
 
     #[test]
     fn a_forged_mark_without_the_key_is_not_ours() {
-        // The forger knows everything but the generation, and fixes the checksum.
+        // The forger knows everything except the file's generation, and recomputes the checksum.
         let mut bytes = mark().encode(key(5));
         let next = FilePosition::new(8256);
         put(&mut bytes, POSITION, next.get().to_le_bytes());

@@ -2,9 +2,9 @@
 //! records below it.
 //!
 //! The shape follows RFC 9162: the left subtree of a tree with *n* leaves is the largest complete tree with fewer than
-//! *n* leaves. A node commits to the *record counts* of both children as well as their hashes, so the tree also maps
-//! offsets to batches. A verifier uses the counts to descend from the root, and so computes which leaf must hold an
-//! offset and which offsets that leaf covers. The verifier does not take the position from the server, so a server
+//! *n* leaves. A node's hash covers the *record counts* of both children as well as their hashes, so the tree also maps
+//! offsets to batches. A verifier uses the counts to descend from the root. It thereby computes which leaf must hold an
+//! offset, and which offsets that leaf covers. The verifier does not take the position from the server, so a server
 //! cannot pass off a proof for offset 9 as a proof for offset 7. One leaf per record would give the same guarantee with
 //! fifty times as many hashes. One leaf per batch without counts would require trusting the server's mapping from
 //! offsets to leaves.

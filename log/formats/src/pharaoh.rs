@@ -2,8 +2,8 @@
 //! blocks that other programs lease.
 //!
 //! Ids are unique because an id slot has one owner at a time, and the owner's ticks never go backwards. The holder of a
-//! slot, or of a block of ids from a slot, can therefore generate ids without coordination. Slots are not leased yet,
-//! so the operator assigns them and must not give the same slot to two servers of a cluster.
+//! slot, or of a block of ids from a slot, can therefore generate ids without coordination. Leasing of slots is not
+//! implemented yet. The operator assigns them, and must not give the same slot to two servers of a cluster.
 
 use std::fmt;
 use std::num::ParseIntError;
@@ -13,7 +13,7 @@ use crate::scarab::{SLOTS, ScarabId, Slot, Tick};
 
 const WORDS: usize = SLOTS as usize / 64;
 
-/// A set of slots. Its text form is, for example, `0-1023` or `0-15,32`.
+/// A set of id slots. Its text form is, for example, `0-1023` or `0-15,32`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotSet {
     /// Bit `n % 64` of word `n / 64` is slot `n`.
@@ -23,7 +23,7 @@ pub struct SlotSet {
 impl SlotSet {
     /// The empty set.
     pub const EMPTY: Self = Self { words: [0; WORDS] };
-    /// All slots of a cluster, for use in a single-server cluster.
+    /// All id slots of a cluster, for use in a single-server cluster.
     pub const ALL: Self = Self { words: [u64::MAX; WORDS] };
 
     /// Returns whether the set contains `slot`.
@@ -168,8 +168,8 @@ impl fmt::Display for TooFewSlots {
         let Self { slots, shards } = self;
         write!(
             f,
-            "{slots} slots for {shards} shards: each shard needs a slot, so give this server more \
-             slots"
+            "{slots} id slots for {shards} shards: each shard needs a slot, so give this server \
+             more slots"
         )
     }
 }
@@ -251,7 +251,7 @@ pub struct Block {
 
 impl Block {
     /// Creates a block of `count` ids that starts at `first`. Returns `None` if the ticks would overflow. Only an id
-    /// allocator, or a program that has received this block from one, may call this function.
+    /// allocator may call this function, or a program that has received this block from an allocator.
     #[must_use]
     pub const fn new(slot: Slot, first: Tick, count: u32) -> Option<Self> {
         match first.checked_add((count as u64).saturating_sub(1)) {

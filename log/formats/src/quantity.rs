@@ -209,7 +209,7 @@ fn scaled(number: &str, unit: u64) -> Result<u64, QuantityError> {
     let whole: u128 = whole.parse().map_err(|_| QuantityError::TooLarge)?;
     let mut value = whole.checked_mul(u128::from(unit)).ok_or(QuantityError::TooLarge)?;
     if !fraction.is_empty() {
-        // Nine fractional digits are enough to resolve a nanosecond of a second, or a byte of a gigabyte.
+        // Nine fractional digits are enough to specify seconds to the nanosecond, or gigabytes to the byte.
         let fraction = &fraction[..fraction.len().min(9)];
         let part: u128 = fraction.parse().map_err(|_| QuantityError::NoNumber)?;
         let scale = 10_u128.pow(u32::try_from(fraction.len()).expect("at most nine digits"));

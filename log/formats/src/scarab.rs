@@ -6,13 +6,13 @@
 //! ```
 //!
 //! The timestamp is in milliseconds since 2025-01-01. Id slots are assigned to cores ([`crate::pharaoh`]), and the
-//! sequence number distinguishes the ids of one slot within one millisecond. A slot counts in [`Tick`]s, which combine
-//! timestamp and sequence number in one 54-bit number, with 8192 ticks per millisecond. A run of n ids is therefore n
-//! consecutive ticks, and a sequence overflow carries into the timestamp instead of the slot. A slot that never repeats
-//! a tick never repeats an id.
+//! sequence number distinguishes the ids of one slot within one millisecond. A slot counts in [`Tick`]s. A tick
+//! combines the timestamp and the sequence number in one 54-bit number, so there are 8192 ticks per millisecond. A run
+//! of n ids is therefore n consecutive ticks. When the sequence number overflows, it carries into the timestamp instead
+//! of the slot number. A slot that never repeats a tick never repeats an id.
 //!
-//! As a signed integer, an id is positive until [`SIGNED_UNTIL_UNIX_MS`]. The epoch is a constant, because the ids of a
-//! cluster must stay comparable for its whole lifetime.
+//! As a signed integer, an id is positive until [`SIGNED_UNTIL_UNIX_MS`]. The Scarab epoch (the zero of the timestamp)
+//! is a constant, because ids must stay comparable for the whole lifetime of a cluster.
 
 use std::fmt;
 use std::str::FromStr;
@@ -51,7 +51,7 @@ const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
 const _: () = assert!(TIME_BITS + SLOT_BITS + SEQUENCE_BITS == u64::BITS);
 const _: () = assert!(TEXT_LEN * 5 >= 64 && (TEXT_LEN - 1) * 5 < 64);
 
-/// One of the [`SLOTS`] id slots of a cluster. Only the owner of a slot may issue its ticks.
+/// One of the [`SLOTS`] id slots of a cluster. Only the owner of a slot may issue ids from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u16);
 
@@ -200,7 +200,7 @@ impl fmt::Display for ParseIdError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "not a Scarab id: give its number, 0 to {}, or its text of {TEXT_LEN} characters, \
+            "not a Scarab id: use a number from 0 to {}, or {TEXT_LEN} characters from \
              0000000000000 to FZZZZZZZZZZZZ without I, L, O and U",
             u64::MAX
         )
@@ -211,8 +211,8 @@ impl std::error::Error for ParseIdError {}
 
 /// Parses the text form or the decimal form. A string of [`TEXT_LEN`] characters is the text form, which is
 /// case-insensitive and accepts Crockford's aliases I, L and O. A string of any other length is a decimal number. A
-/// 13-digit decimal id is therefore read as the text form. This is harmless, because such an id would date from the
-/// first twenty minutes of 2025.
+/// decimal id with exactly 13 digits is therefore misread as the text form. This is harmless, because such an id would
+/// date from the first twenty minutes of 2025.
 impl FromStr for ScarabId {
     type Err = ParseIdError;
 

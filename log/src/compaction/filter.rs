@@ -1,11 +1,10 @@
 //! Decides which records of a batch compaction keeps.
 //!
-//! A record is removed if the map has a newer record for its key. A tombstone is removed if it has expired, the map
-//! lists it as the newest record for its key, and no older value for the key is kept. The batches of the compacted
-//! prefix are processed once each, in order from the start. When a tombstone is reached, every older record with its
-//! key has therefore been checked in this run against the same map. Older records that are removed are permanently
-//! deleted before the tombstone is. If an older value had to be kept, its key is tracked as *lingering*, and the
-//! tombstone is kept too.
+//! A record is removed if the map has a newer record for its key. A tombstone is removed if it has expired, it is the
+//! newest record for its key in the map, and no older value for the key is kept. A pass processes each batch once, in
+//! order from the start of the log. By the time it reaches a tombstone, it has therefore checked every older record
+//! with that key against the same map. The older records that it removes are permanently deleted before the tombstone
+//! is deleted. If an older value had to be kept, its key is tracked as *lingering*, and the tombstone is kept too.
 
 use hashbrown::HashSet;
 
@@ -15,15 +14,15 @@ use crate::ids::{Offset, Timestamp};
 use crate::limits::COMPACTION_LINGERING_MAX;
 use crate::transactions::{BatchAudience, Transactions};
 
-/// The record filter for one compaction pass over the prefix.
+/// The record filter for one compaction pass over the start of the log.
 pub(crate) struct CompactionFilter<'a> {
     map: &'a OffsetMap,
     /// The map has no information about this offset and later offsets.
     end: Offset,
     /// Tombstones that were appended before this time may be removed.
     expires: Timestamp,
-    /// The base offsets of the batches that producer sessions still track. Compaction must keep at least one record of
-    /// each.
+    /// The base offsets of the batches in the deduplication windows of producer sessions. Compaction must keep at least
+    /// one record of each of these batches.
     remembered: &'a HashSet<Offset>,
     transactions: &'a Transactions,
     lingering: LingeringKeys,
@@ -139,7 +138,7 @@ impl<'a> CompactionFilter<'a> {
         }
     }
 
-    /// Records that a batch is kept unchanged, even though it may contain superseded values.
+    /// Notes that a batch is kept unchanged, even though it may contain superseded values.
     pub(crate) fn keep_whole_batch(&mut self, header: &BatchHeader, rows: &Rows<'_>) {
         for row in rows.iter() {
             if let Some(key) = row.key {

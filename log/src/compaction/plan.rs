@@ -94,9 +94,9 @@ pub(crate) fn work(policy: &CompactionPolicy, facts: &CompactionInputs<'_>) -> C
     }
 }
 
-/// Returns the plan, or `None` if a run is not yet worthwhile. A run is worthwhile if the dirty part has reached the
-/// policy's percentage. It is also worthwhile if a tombstone has expired and the last run ended at least one tombstone
-/// retention period ago.
+/// Returns the plan, or `None` if a run is not yet worthwhile. A run is worthwhile if the share of dirty bytes has
+/// reached the policy's `dirty_percent`. It is also worthwhile if a tombstone has expired and the last run ended at
+/// least one tombstone retention period ago.
 pub(crate) fn plan(
     policy: &CompactionPolicy,
     facts: &CompactionInputs<'_>,
@@ -115,7 +115,8 @@ pub(crate) fn plan(
         return None;
     }
     let start = facts.progress.clean.max(facts.low).max(first.base).min(last.end);
-    // Removing a tombstone would expose an older value in the object store.
+    // If earlier segments are in the object store, keep all tombstones. Removing one could expose an older value
+    // in those segments.
     let expires = if facts.from > Offset::ZERO { Timestamp::MIN } else { expires };
     let (segments, dirty) = (segments.to_vec(), start..last.end);
     Some(CompactionPlan { segments, dirty, clears_tombstones, expires })

@@ -6,9 +6,9 @@
 //!
 //! The high bits of the hash divide the table into 256 shards. Each shard grows independently, so an insertion moves at
 //! most 1/256 of the table. Each shard is also sorted separately when the table is written to a file. When the table is
-//! full, it drops the upper half of the shards that it covers, so the keys that remain do not depend on insertion
-//! order. If a segment has more keys than fit, its file is built in several passes, each starting at the first shard
-//! that the previous pass dropped.
+//! full, it drops the upper half of the shards that it covers. Because whole shards are dropped, the remaining keys do
+//! not depend on insertion order. If a segment has more keys than fit, its index file is built in several passes. Each
+//! pass starts at the first shard that the previous pass dropped.
 
 use std::ops::Range;
 

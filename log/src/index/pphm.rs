@@ -19,11 +19,11 @@
 //! ```
 //!
 //! **Bytes per key.** Each key needs 0.5 bytes of pilots. It also needs an 8-byte hash in fingerprint mode, or 4 bytes
-//! plus the key in exact mode. Its value takes as many bytes as are needed for the largest difference between two
-//! values in the partition. The partition header and directory entry add 32 bytes per partition of 512 to 1024 keys, or
-//! at most 0.07 bytes per key. The total is 8.57 bytes plus the value in fingerprint mode, and 4.57 plus the value and
-//! the key in exact mode. In a segment with 16 million records, an offset takes 3 bytes, which gives **11.6 bytes per
-//! key**. Papers on perfect hashing report 2 to 4 bits per key because they count only the pilots.
+//! plus the key in exact mode. Each value is stored in just enough bytes to hold the difference between the partition's
+//! largest and smallest value. The partition header and directory entry add 32 bytes per partition of 512 to 1024 keys,
+//! or at most 0.07 bytes per key. The total is 8.57 bytes plus the value in fingerprint mode, and 4.57 plus the value
+//! and the key in exact mode. In a segment with 16 million records, an offset takes 3 bytes, which gives **11.6 bytes
+//! per key**. Papers on perfect hashing report 2 to 4 bits per key because they count only the pilots.
 //!
 //! The file depends only on the entries and the options, not on arrival order, time, memory or host. Reading one
 //! partition requires the 64-byte header, the directory and that partition, each of which has an XXH3-64 checksum. The
@@ -52,14 +52,14 @@ pub use writer::{BuildError, Entry, Writer};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The target number of keys per partition. The partition count is chosen so that the average partition has 50% to 100%
-/// of this number.
+/// The target number of keys per PPHM partition. The partition count is chosen so that the average partition has 50% to
+/// 100% of this number.
 ///
 /// With 1024 keys, a lookup reads one 12 KiB partition of offsets, which costs about as much as reading one block. The
 /// partition's hash function can be built within the time slice of a background task.
 pub const PARTITION_KEYS: u64 = 1024;
 
-/// The maximum number of keys in a partition.
+/// The maximum number of keys in a PPHM partition.
 ///
 /// 4096 is four times the target, or ninety standard deviations above it, so a partition cannot exceed this limit by
 /// chance. A larger partition may also need pilots of more than 16 bits.

@@ -18,7 +18,8 @@ declare_limits! {
     /// Hashing 64 KiB takes 15 us, about as much core time as the round trip to a thread.
     pub const MERKLE_AWAY_BYTES_MIN: u64 = 64 << 10, "bytes";
 
-    /// Bytes that accumulate before they are sent to a thread for hashing, unless a checkpoint is due.
+    /// The number of bytes that accumulate before they are sent to a thread for hashing. They are sent earlier if a
+    /// checkpoint is due.
     ///
     /// One job hashes 4 MiB, which takes 3 ms at 1.4 GB/s. The round trip to the thread costs the core the same time
     /// regardless of the job's size.
@@ -26,9 +27,9 @@ declare_limits! {
 
     /// Extra tail cache memory that a partition may use, beyond its share, for data that is not hashed yet.
     ///
-    /// 16 MiB hold one hashing job in flight and one that is accumulating, in buffers that may be half empty. Older
-    /// unhashed data is evicted, and is read back from the file for hashing. Under memory pressure, all unhashed data
-    /// is evicted.
+    /// 16 MiB is enough for the data of two hashing jobs, one in flight and one accumulating, even if their buffers are
+    /// half empty. Older unhashed data is evicted, and is read back from the file for hashing. Under memory pressure,
+    /// all unhashed data is evicted.
     pub const MERKLE_KEPT_BYTES: u64 = 4 * MERKLE_TRIP_BYTES, "bytes";
 
     /// Maximum number of Merkle nodes buffered in memory. At this limit, they are written to the node file without

@@ -35,18 +35,18 @@ declare_limits! {
 
     /// Initial capacity of a write group's buffer while recent groups are small.
     ///
-    /// 64 KiB hold 64 records of 1 KiB. Unless the load is high, fewer records arrive during one 100 us sync. With this
-    /// size, a thousand partitions with light traffic use 64 MiB.
+    /// 64 KiB hold 64 records of 1 KiB. Fewer records than that arrive during one 100 us sync, unless the load is high.
+    /// With this size, a thousand partitions with light traffic use 64 MiB.
     pub const GATHER_SMALL_BYTES: usize = 64 << 10, "bytes";
 
     /// Capacity of a write group's buffer under load. This is the maximum group size, unless a single append is larger.
     ///
-    /// A synced write of 1 MiB was measured at 420 us (2.2 GB/s). 2 MiB hold two batches of a thousand 1 KiB records,
-    /// and are still acknowledged within a millisecond.
+    /// A synced write of 1 MiB was measured at 420 us (2.2 GB/s). A 2 MiB write group holds two batches of a thousand 1
+    /// KiB records, and is still acknowledged within a millisecond.
     pub const GATHER_LARGE_BYTES: usize = 2 << 20, "bytes";
 
-    /// Maximum number of bytes that may be queued while a write group is in flight. It applies to appends that wait for
-    /// the disk. Further appends receive `Busy`.
+    /// Maximum number of bytes that may be queued while a write group is in flight. Only appends that wait for the disk
+    /// count towards this limit. Further appends receive `Busy`.
     ///
     /// 16 MiB is one append of the maximum size, or 7 ms of writing at 2.2 GB/s. A longer queue would only add latency.
     pub const GATHERED_BYTES_MAX: usize = 16 << 20, "bytes";
@@ -93,7 +93,7 @@ declare_limits! {
 
     /// Idle time after which a partition releases its tail cache.
     ///
-    /// After 30 s, consumers that follow the tail have long since read it.
+    /// Consumers that keep up with the log read the cached records long before 30 s have passed.
     pub const TAIL_IDLE_AFTER: Duration = Duration::from_secs(30), "ms";
 
     /// Target size of a write group when a whole segment is written in one pass. A new group starts once the batches
@@ -105,20 +105,21 @@ declare_limits! {
 
     /// Maximum size of a single read from a file.
     ///
-    /// A direct read of 1 MiB reaches full speed. Smaller requests read less.
+    /// A direct I/O read of 1 MiB reaches the disk's full speed. A request for fewer bytes causes a smaller read.
     pub const READ_BYTES_MAX: usize = 1 << 20, "bytes";
 
     /// Maximum size of a single file read for a fetch, unless one batch is larger.
     ///
-    /// 8 MiB minus one block holds several batches of the default size. Little is therefore discarded when a read ends
-    /// within a batch, and the fixed cost of a transfer is relatively small. Verifying one read takes as long as
-    /// verifying one batch of the maximum size. One block is subtracted so that the read, extended to block boundaries,
-    /// fits in a direct I/O buffer, whose size is a power of two.
+    /// 8 MiB minus one block holds several batches of the default size. Little data is therefore discarded when a read
+    /// ends within a batch, and the fixed cost of a transfer is relatively small. Verifying one read takes as long as
+    /// verifying one batch of the maximum size. Direct I/O buffers have power-of-two sizes. One block is subtracted so
+    /// that the read still fits in 8 MiB after it is extended to block boundaries.
     pub const FETCH_READ_BYTES_MAX: usize = (8 << 20) - 4096, "bytes";
 
     /// The share of a core's fetch memory budget (1/N, given as N) that read-ahead blocks may use in total.
     ///
-    /// A quarter holds four blocks of the largest read size, and leaves three quarters for requested data.
+    /// A quarter of the budget holds four read-ahead blocks of the maximum size, and leaves three quarters for
+    /// requested data.
     pub const AHEAD_SHARE: u64 = 4, "divisor";
 
     /// Time for which a read-ahead block is kept for its reader.
@@ -165,8 +166,8 @@ declare_limits! {
     /// Maximum number of lingering keys in a compaction run: keys for which a superseded value had to be kept. If there
     /// are more, the run removes no tombstones.
     ///
-    /// 131072 allows one lingering key for every batch that any producer session tracks, and as many again for the last
-    /// records of segments. This takes 3 MiB.
+    /// 131072 allows one lingering key for every batch that any producer session tracks, and the same number for the
+    /// last records of segments, which are always kept. These keys take 3 MiB.
     pub const COMPACTION_LINGERING_MAX: usize = 2 * SESSIONS_MAX * SESSION_WINDOW_BATCHES, "keys";
 
     /// Bytes of records that replicas compare in one message.
@@ -228,7 +229,8 @@ declare_limits! {
     /// Maximum preallocation step. Allocating 64 MiB takes a few milliseconds.
     pub const PREALLOCATE_STEP_MAX: u64 = 64 << 20, "bytes";
 
-    /// Initializing file blocks ahead of the writer is worthwhile only for write groups below this size.
+    /// File blocks are initialized ahead of the writer only if write groups are smaller than this size. Larger groups
+    /// do not benefit.
     ///
     /// In measurements, a synced 4 KiB write is twice as fast on initialized blocks, and a 1 MiB write gains nothing.
     /// 256 KiB is between the two.
@@ -243,8 +245,8 @@ declare_limits! {
     /// appends.
     pub const INITIALISE_BYTES_MAX: u64 = 16 << 20, "bytes";
 
-    /// The number of bytes written to the log after which a new recovery checkpoint is written. This bounds the data
-    /// that recovery must scan again.
+    /// A new recovery checkpoint is written each time this many bytes have been written to the log. This bounds the
+    /// data that recovery must scan.
     pub const CHECKPOINT_BYTES: u64 = 256 << 20, "bytes";
 
     /// Maximum number of closed segments per partition whose file and index stay open for readers. Few readers lag far
@@ -254,9 +256,9 @@ declare_limits! {
     /// Default maximum number of key hashes per segment that a key index holds in memory.
     ///
     /// 2^20 keys at 20 to 39 bytes each take at most 41 MiB. The limit applies separately to the active segment, to the
-    /// previous segment until its index is written, and to a segment that is being reindexed. After a segment with more
-    /// keys is closed, it is read once more for each further 2^20 keys. Until its index is complete, a lookup of a key
-    /// that did not fit scans the segment.
+    /// previous segment until its index is written, and to a segment that is being reindexed. If a segment has more
+    /// keys, it is read again after it is closed, once for each additional 2^20 keys. Until that segment's index is
+    /// complete, a lookup of a key that did not fit in memory scans the segment.
     pub const KEY_INDEX_KEYS_DEFAULT: usize = 1 << 20, "keys";
 
     /// Maximum bytes of unindexed records that accumulate before the key index reads them. A lookup first indexes any

@@ -27,7 +27,7 @@ declare_limits! {
 
     /// Minimum memory per core for cached blocks of objects.
     ///
-    /// 4 MiB hold two of the largest blocks, because one batch may need both.
+    /// 4 MiB hold two blocks of the maximum size, because one batch may span two blocks.
     pub const TIER_CACHE_BYTES_MIN: u64 = 4 << 20, "bytes";
 
     /// Timeout for one call from a core to the object store. After it expires, the store is considered unavailable.

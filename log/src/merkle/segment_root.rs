@@ -43,7 +43,8 @@ impl SegmentRoot {
     /// Decodes the root file of the segment that has this `generation` and starts at `base`.
     ///
     /// # Errors
-    /// Fails if the file is invalid or belongs to another segment. The root can also be computed from the tree.
+    /// Fails if the file is invalid or belongs to another segment. The segment's root can then still be computed from
+    /// the Merkle tree.
     pub fn decode(bytes: &[u8], generation: u64, base: Offset) -> Result<Self, FormatError> {
         let mut fields = Fields::open(bytes, MAGIC, VERSION)?;
         if (fields.u64()?, fields.u64()?) != (generation, base.get()) {
@@ -85,7 +86,8 @@ impl SegmentFold {
     pub fn push(&mut self, leaf: Node) {
         let (mut id, mut node) = (NodeId::leaf(self.next), leaf);
         self.next += 1;
-        // The left sibling is on the stack unless it starts before the segment.
+        // Join each right child with its left sibling. That sibling is in `subtrees` unless it starts before the
+        // segment.
         while id.index % 2 == 1
             && let Some((_, left)) = self.subtrees.pop_if(|(left, _)| is_sibling(*left, id))
         {

@@ -1,8 +1,8 @@
 //! The tree state file, which is stored next to the node file and holds the newest checkpoint and the peaks of its
 //! tree.
 //!
-//! The state file is written after the nodes are on stable storage, and before the checkpoint is published. The state
-//! file therefore determines how many nodes are valid, and a published checkpoint is never lost.
+//! The state file is written after the nodes are on stable storage, so it determines how many nodes are valid. It is
+//! written before the checkpoint is published, so a published checkpoint is never lost.
 
 use super::{Frontier, Hash, NODE_BYTES, Node, Root};
 use crate::layout::{Builder, Fields, FormatError};

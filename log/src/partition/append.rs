@@ -28,7 +28,7 @@ const SESSION: usize = 104;
 struct AppendSummary {
     batches: u64,
     records: u64,
-    /// The number of offsets that the append skips, because its sealed batches specify later offsets.
+    /// The number of offsets that the append skips. Sealed batches specify their own offsets, and may leave gaps.
     skipped: u64,
     /// The number of batches that are already in the log.
     repeats: u64,
@@ -47,14 +47,15 @@ pub struct PartitionAppendRequest<'a> {
     pub level: Durability,
     /// The replicas that must reach that level.
     pub acks: Acks,
-    /// The offset at which the partition must end, if the append is conditional. Duplicates are exempt.
+    /// For a conditional append, the end offset that the partition must currently have. The condition does not apply to
+    /// a duplicate append.
     pub expected_end: Option<Offset>,
     /// Identifies the append in its result.
     pub ticket: Ticket,
 }
 
-/// An append that adds no records, and whose result depends on earlier records: a duplicate, or a conditional append
-/// that is rejected. It waits until those records have the durability and replication that it requests.
+/// An append that adds no records: a duplicate, or a conditional append whose condition failed. Its result depends on
+/// earlier records, so it waits until those records have the durability and replication that the append requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DependentAppend {
     pub(super) acks: Acks,
@@ -131,7 +132,8 @@ impl PartitionStateMachine {
             // is the real cause.
             Err(error) => return Err(verify(&first, rest).err().map_or(error, AppendError::from)),
         };
-        // The condition comes after the duplicate check, because the original has moved the end.
+        // Check the condition only if the append is not a duplicate. A duplicate would always fail it, because the
+        // original append has already advanced the end offset.
         let original = original.or_else(|| self.check_condition(expected_end?));
         let is_busy = match &original {
             Some(original) => {
@@ -291,8 +293,9 @@ impl PartitionStateMachine {
         verdict: Result<SequenceVerdict, SessionError>,
     ) -> Result<(), AppendError> {
         let is_valid = match verdict {
-            // If a transaction is already open, records of an earlier epoch arrived after their marker. Reject this
-            // batch, or its commit would include those records.
+            // This batch starts a new sequence. If the session already has an open transaction, that transaction
+            // consists of delayed records from an earlier epoch, which arrived after their marker. Reject this batch,
+            // or committing it would commit those records too.
             Ok(SequenceVerdict::New) if session.first_sequence == 0 => {
                 let is_open = self.transactions.is_open(session.id);
                 return if is_open { Err(AppendError::UnknownSession) } else { Ok(()) };
@@ -368,24 +371,27 @@ impl PartitionStateMachine {
         if is_full { Err(AppendError::TooManyTransactions) } else { Ok(()) }
     }
 
-    /// Returns an empty append at the end of the partition if the partition does not end at `expected_end`.
+    /// Checks the condition of a conditional append. If the partition does not end at `expected_end`, returns an empty
+    /// `Appended` at the actual end offset.
     ///
-    /// The rejection waits for that position like a duplicate. The last records may still be truncated, and the writer
-    /// would then wait for records that never become readable, or wrongly conclude that an earlier attempt has failed.
+    /// Like a duplicate, a rejected append gets its response only once the log is committed up to that offset. Until
+    /// then, the last records may still be truncated. A producer that was rejected earlier could wait for records that
+    /// never become readable, or wrongly conclude that its previous attempt has failed.
     fn check_condition(&self, expected_end: Offset) -> Option<Appended> {
         let (end, append_time) = (self.end, self.append_time);
         let empty = Appended { base_offset: end, next_offset: end, append_time, duplicate: false };
         (end != expected_end).then_some(empty)
     }
 
-    /// Responds to a duplicate or a failed condition, once the records that the result depends on are safe.
+    /// Responds to a duplicate append or a failed condition. The response waits until the records that it depends on
+    /// have the requested durability and replication.
     fn handle_dependent(&mut self, repeat: DependentAppend) -> ImmediateAppendResult {
         let DependentAppend { acks, level, waiting: WaitingAppend { appended, .. } } = repeat;
         self.stats.duplicates += u64::from(appended.duplicate);
         self.stats.refused += u64::from(!appended.duplicate);
         if self.acknowledged(acks, level) >= appended.next_offset {
-            // The original may have requested a level above `memory`, and may not be written yet. Acknowledging the
-            // duplicate also acknowledges the original, so mark its write group.
+            // The original append may have requested a level above `memory`, and may not be written yet. Acknowledging
+            // the duplicate also acknowledges the original's records, so mark their write group as acknowledged.
             self.mark_pending_as_acknowledged(appended.next_offset);
             return repeat
                 .result()
@@ -454,7 +460,7 @@ impl PartitionStateMachine {
         let end = place.position.plus((MARK_BYTES + bytes) as u64);
         let is_first = head.index.end_offset() == head.segment;
         if !self.rolls_now() && (end <= self.segment_limit() || is_first) {
-            return (place, false); // The group fits, or it is the segment's first group and may exceed the limit.
+            return (place, false); // The group fits in the segment, or it is the segment's first group, which is allowed to exceed the size limit.
         }
         (GroupPosition { segment: self.end, position: FilePosition::STREAM_START }, true)
     }

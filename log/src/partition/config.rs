@@ -68,8 +68,8 @@ pub struct PartitionConfig {
     /// The settings for moving segments to the object store, if the partition has one.
     pub tiering: Tiering,
     /// Whether the partition is, or will become, one of several replicas. If true, the partition stays idle until it
-    /// follows a leader or becomes the leader, even when it is opened for the first time. If false, it waits in this
-    /// way only after it has sealed an epoch.
+    /// becomes a follower or the leader, even when it is opened for the first time. If false, it stays idle only if it
+    /// has previously sealed an epoch.
     pub is_replica: bool,
     /// Whether the records are stored on disk or only in memory.
     pub storage: Storage,

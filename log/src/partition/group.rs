@@ -7,8 +7,9 @@
 //! ```
 //!
 //! A write covers whole blocks, so it rewrites the block in which the previous group ended. The previous group's bytes
-//! in that block are the *carry*. The carry is copied in only when this group is finished, because the previous group
-//! may not have its commit mark before then. A group of an in-memory log has neither a carry nor a mark.
+//! in that block are the *carry*. The carry is copied into the buffer only when this group is finished, because until
+//! then the previous group's commit mark may not have been filled in. A group of an in-memory log has neither a carry
+//! nor a mark.
 
 use std::ops::Range;
 
@@ -48,7 +49,7 @@ pub(crate) struct WriteGroup {
     pub(crate) batches_crc: u32,
     /// Whether a client has been told that records of this group are in the log.
     pub(crate) acknowledged: bool,
-    /// The size in bytes of the group's appends that wait for the disk.
+    /// The total size in bytes of those appends in the group whose acknowledgement waits for the disk.
     pub(crate) awaited: usize,
     /// The total size in bytes of the batches that were queued before this group.
     pub(crate) bytes_before: u64,

@@ -69,9 +69,9 @@ pub struct TreeStatus {
     pub memory_bytes: u64,
     /// The number of bytes that were read from files for hashing, because they had been evicted from memory.
     pub file_bytes: u64,
-    /// Whether the node knows its newest checkpoint, or knows that none exists or that it is lost. In a replicated
-    /// partition, this replica must also be the leader and have a checkpoint that extends the checkpoints of earlier
-    /// leaders.
+    /// Whether the node has determined the state of its newest checkpoint: the checkpoint is loaded, none exists, or it
+    /// is lost. In a replicated partition, this flag also requires that this replica is the leader, with a checkpoint
+    /// that extends those of earlier leaders.
     pub is_open: bool,
     /// The newest checkpoint. Every record that it covers can be proven. In a replicated partition, a majority of the
     /// replicas stores it.
@@ -98,7 +98,7 @@ pub enum TreeFault {
         /// The first offset that remains in the log.
         low: Offset,
     },
-    /// This replica is missing tree nodes and fetches them from another replica.
+    /// This replica is missing nodes of the Merkle tree, and is fetching them from another replica.
     Incomplete {
         /// The first offset that remains in the log.
         low: Offset,
@@ -281,7 +281,7 @@ impl From<IoError> for TreeError {
 }
 
 impl TreeError {
-    /// Converts the error of a descent to `offset` in the tree of `size` batches.
+    /// Converts the error of a search for `offset` in the Merkle tree of `size` batches.
     pub(crate) const fn from_descent_error(error: ProofError, offset: Offset, size: u64) -> Self {
         match error {
             ProofError::Beyond { .. } => Self::Beyond { offset, size },

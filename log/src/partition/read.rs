@@ -46,8 +46,8 @@ pub(crate) struct FilePlan {
 }
 
 impl PartitionStateMachine {
-    /// Locates the batch that contains `from`. Records in memory are read immediately: at least one batch, and
-    /// otherwise at most `bytes_max` bytes.
+    /// Locates the batch that contains `from`. If the records are in memory, they are read immediately. The read
+    /// returns at most `bytes_max` bytes, but at least one batch.
     ///
     /// # Errors
     /// Fails if the offset is out of range, the records are corrupt, or the partition is closed.
@@ -123,8 +123,8 @@ impl PartitionStateMachine {
         if let (Some((_, next)), ReadView::Appended) = (found, view)
             && next > self.written
         {
-            // A follower is about to get these records, so treat them as acknowledged. If the leader rolled them back
-            // on a full disk, it would issue their offsets twice.
+            // A follower is about to receive these records, so treat them as acknowledged. Otherwise the leader could
+            // roll them back on a full disk, and would then issue their offsets twice.
             self.mark_pending_as_acknowledged(next);
         }
         self.stats.tail_reads += u64::from(found.is_some());
@@ -214,8 +214,8 @@ impl PartitionStateMachine {
         };
         let from_high = self.tail.bytes_from(high.min(self.tail.end())).unwrap_or(0);
         let bytes = from_offset - from_high + self.queue.bytes_from(offset);
-        // The count is by whole write groups, so it may be zero if the only readable records are in a partially
-        // committed group. Return at least 1.
+        // The count includes only whole write groups. It may therefore be zero if the only readable records are in a
+        // partially committed group, so return at least 1.
         (bytes - self.queue.bytes_from(high)).max(1)
     }
 
@@ -240,8 +240,8 @@ impl PartitionStateMachine {
     }
 
     /// Adds a corrupt range that a reader found. The entry is not persisted, because recovery will find the corruption
-    /// again. The new entry replaces earlier entries that it covers, except those with a byte range for readers to
-    /// skip.
+    /// again. The new entry replaces the earlier entries whose offsets it covers. An earlier entry that has a byte
+    /// range is kept, because readers use that range to skip the corruption.
     pub(crate) fn note_damage(&mut self, damage: CorruptRange) {
         let covers = |known: &CorruptRange| {
             known.segment == damage.segment
@@ -255,15 +255,15 @@ impl PartitionStateMachine {
         }
     }
 
-    /// Records that every record below `end` has been hashed or never will be, so the tail no longer keeps those
+    /// Notes that every record below `end` has been hashed or never will be. The tail then no longer keeps those
     /// records for the Merkle tree.
     pub(crate) fn note_hashed(&mut self, end: Offset) {
         self.hashed = end;
         self.trim_tail();
     }
 
-    /// Shrinks the tail to its memory limit. Records that wait to be hashed have an additional allowance, so that they
-    /// need not be read back from disk. Unhashed records beyond that allowance are evicted too.
+    /// Shrinks the tail to its memory limit. Unhashed records may use additional memory, so that they need not be read
+    /// back from disk for hashing. Unhashed records beyond that allowance are evicted too.
     pub(crate) fn trim_tail(&mut self) {
         let PartitionSettings { tail_bytes, unhashed_bytes, .. } = self.settings;
         self.tail.shrink(tail_bytes + unhashed_bytes, self.written);

@@ -10,8 +10,9 @@ pub trait RecordIds {
     /// effect.
     fn ready(&mut self, records: u64) -> bool;
 
-    /// Allocates the ids for a batch of `records` records and returns the first. A preceding [`RecordIds::ready`] call
-    /// must cover the batch. The batches of an append are allocated in order.
+    /// Allocates the ids for a batch of `records` records and returns the first id. A preceding call to
+    /// [`RecordIds::ready`] must have confirmed that these ids are available. This method is called for the batches of
+    /// an append in order.
     fn deal(&mut self, records: u32) -> u64;
 }
 

@@ -56,9 +56,9 @@ pub struct History {
 }
 
 impl History {
-    /// Returns the offset below which both logs have the same records. A leader's epoch starts at the end of its log,
-    /// and its followers copy all earlier records first. If two logs have the same epoch with the same start offset,
-    /// they are therefore identical up to where that epoch ends in either log.
+    /// Returns the offset below which both logs have the same records. A new epoch starts at the end of its leader's
+    /// log, and followers copy all earlier records before any record of that epoch. Two logs that have the same epoch
+    /// with the same start offset are therefore identical until that epoch ends in one of them.
     #[must_use]
     pub fn common_end(&self, other: &Self) -> Offset {
         let is_shared = |epoch: &&EpochStart| other.epochs.contains(epoch);
@@ -66,9 +66,9 @@ impl History {
         self.end_of(shared).min(other.end_of(shared))
     }
 
-    /// Returns the rank by which the next leader is elected. It consists of the newest epoch whose start offset this
-    /// log has reached, and the log's end offset. If enough replicas are compared, the one with the highest rank has
-    /// every committed record.
+    /// Returns the rank by which the next leader is elected. The rank is a pair: the newest epoch whose start offset
+    /// this log has reached, and the log's end offset. If enough replicas are compared, the one with the highest rank
+    /// has every committed record.
     #[must_use]
     pub fn rank(&self) -> (Epoch, Offset) {
         let reached = self.epochs.iter().rev().find(|epoch| epoch.start <= self.end);
@@ -134,10 +134,7 @@ impl fmt::Display for ReplicaError {
                 )
             }
             Self::OutOfTurn { expected } => {
-                write!(
-                    formatter,
-                    "the batches do not begin at offset {expected}, where the log ends"
-                )
+                write!(formatter, "the batches do not begin at the log's end offset {expected}")
             }
             Self::Final { agreed, committed } => write!(
                 formatter,
@@ -192,7 +189,8 @@ impl PartitionStateMachine {
         self.transactions.forget(&(closed.base..closed.end));
     }
 
-    /// Clears the corruption entries of a rewritten segment, whose offsets `sound` are intact again.
+    /// Clears the corruption entries of a rewritten segment. `sound` is the segment's offset range, which is intact
+    /// again.
     pub(crate) fn forget_damages(&mut self, sound: &Range<Offset>) {
         self.damages.retain_mut(|damage| {
             if damage.segment != sound.start {
@@ -224,8 +222,8 @@ impl PartitionStateMachine {
     /// Switches to `role` in `epoch`. Unless the new role is leader, uncommitted appends fail with an unknown outcome:
     /// the next leader may or may not have them.
     pub(crate) fn enter(&mut self, role: Role, epoch: Epoch) {
-        // The previous leader may have reported a commit point beyond the end of this log. Lower the commit point,
-        // because records that arrive at those offsets from now on are not committed.
+        // The previous leader may have reported a commit point beyond the end of this log. Lower the commit point to
+        // that end, or the records that later arrive at those offsets would wrongly count as committed.
         let known = if self.role == Role::Alone { self.committed() } else { self.end };
         self.final_until = self.final_until.min(known);
         if role != Role::Leader {
@@ -305,8 +303,8 @@ impl PartitionStateMachine {
         for batch in Items::new(batches).batches() {
             let batch = batch.and_then(Batch::verify).map_err(AppendError::Invalid)?;
             let (from, next) = (batch.header().covered_from(), batch.header().next_offset());
-            // This log may end inside the gap before the batch, because the leader may have compacted away records that
-            // this replica still has.
+            // The leader may have compacted away records that this replica still has. This replica's log may therefore
+            // end inside the offset gap that precedes the batch.
             let is_gap = (from..=batch.header().owner.base_offset).contains(&self.end);
             let from = if offsets.is_none() && is_gap { self.end } else { from };
             let (first, end) = offsets.unwrap_or((from, from));

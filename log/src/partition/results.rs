@@ -133,8 +133,8 @@ pub enum AppendError {
         /// The requested durability level.
         requested: Durability,
     },
-    /// The log has proofs, so it accepts neither transactions nor offset gaps. Its proofs would cover all records,
-    /// including aborted ones.
+    /// The log has proofs, so it accepts neither transactions nor offset gaps. Proofs cover every record, so aborted
+    /// records could not be hidden.
     Proven,
     /// The partition has reached its limit of tracked offset ranges for aborted transactions.
     TooManyTransactions,
@@ -273,7 +273,7 @@ pub trait Completions {
     }
 
     /// Returns whether the core's buffers exceed their memory target. If so, a partition keeps almost nothing in its
-    /// tail cache after a write, and readers at the end of the log read from the file.
+    /// tail cache after a write, and even consumers that are caught up must read from the file.
     fn is_short(&self) -> bool {
         false
     }

@@ -30,25 +30,25 @@ impl PartitionStateMachine {
         }
         self.roll_wanted = false;
         if is_closing {
-            self.upcoming.clear(); // The final commit mark is written to the existing segment.
+            self.upcoming.clear(); // Cancel the roll, so that the final commit mark is written to the active segment.
         }
         self.upcoming.front().map(|head| head.segment)
     }
 
-    /// Returns whether `segment` is still the active segment and is due to be closed. The check is for one specific
-    /// segment because, under load, some roll may be pending at all times.
+    /// Returns whether `segment` is still the active segment and is due to be closed. The caller names a specific
+    /// segment because, under load, there may always be a roll pending for some segment.
     pub(crate) fn is_rolling(&self, segment: Offset) -> bool {
         self.head.segment == segment && (self.roll_wanted || !self.upcoming.is_empty())
     }
 
-    /// Returns the offset below which records may be deleted. Records that are not settled, and the active segment,
-    /// must be kept.
+    /// Returns the offset below which records may be deleted. The active segment must be kept, and so must records that
+    /// are not yet both visible and synced.
     pub(crate) fn removable_until(&self) -> Offset {
         self.head.segment.min(self.settled())
     }
 
-    /// Returns the low watermark that retention requires, if any, capped at `until`. A closed segment counts once,
-    /// whether it is stored locally, in the object store, or in both.
+    /// Returns the low watermark that retention requires, if any, capped at `until`. A closed segment counts once
+    /// towards the size limit, whether it is stored locally, in the object store, or in both.
     pub(crate) fn retention_low_watermark(&self, until: Offset, now: Timestamp) -> Option<Offset> {
         let closed = self.closed.iter().map(|closed| RetainedSegment {
             end: closed.end,

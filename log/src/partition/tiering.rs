@@ -20,7 +20,7 @@ pub struct Tiering {
 
 impl PartitionStateMachine {
     /// Redirects reads of the records below `local` to the object store. `stored` lists the segments in the store, in
-    /// order of base offset. Returns the segments that served those records until now.
+    /// order of base offset. Returns the closed segments that `stored` replaces.
     pub(crate) fn redirect_reads_to_store(
         &mut self,
         local: Offset,

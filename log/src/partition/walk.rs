@@ -3,9 +3,9 @@
 //! A disk may return misdirected data, or stale data after a lost write. Such data can consist of whole write groups
 //! with valid checksums, so the walk also checks that each item belongs at its position. The start offset is known, and
 //! each batch must continue where the previous one ended. A commit mark must have the stamp for this file and position,
-//! and must come from the incarnation that last wrote at this position. Its write group must end where the mark
-//! specifies. If a walk starts inside a write group, the batches before the first mark are checked by their offsets
-//! only.
+//! and must come from the incarnation that last wrote at this position. Each write group must have the length that its
+//! mark specifies. If a walk starts inside a write group, the batches before the first mark are checked only by their
+//! offsets.
 //!
 //! The input is a list of contiguous pieces: one piece from a file, or the cached blocks of an object. The reader gets
 //! a slice of each piece, so nothing is copied as long as pieces end at batch boundaries.
@@ -47,14 +47,14 @@ pub(crate) struct WalkContext {
 /// The result of walking through the bytes that were read.
 #[derive(Clone, Debug)]
 pub(crate) enum WalkOutcome {
-    /// The caller must read at least this many bytes at the walk's position, in one piece, and then continue.
+    /// The caller must read at least this many contiguous bytes at the walk's position, and then continue the walk.
     Need(usize),
     /// The batches for the reader, their offsets, and the position at which the next read starts.
     Found { slices: Vec<Slice>, offsets: Range<Offset>, end: FilePosition },
     /// No matching record exists below the limit.
     Nothing,
     /// The data is corrupt or misplaced. The first field is the position and offset of the first missing record. The
-    /// second field is the end of the corruption. It is known only if the corruption is limited to one batch with a
+    /// second field is the end of the corruption, which is known only if the corruption is limited to one batch with a
     /// valid header.
     Damaged(IndexScanStart, Option<IndexScanStart>),
 }
@@ -109,8 +109,8 @@ impl SegmentWalk {
         }
     }
 
-    /// Returns a copy of the walk that also verifies the bodies of the selected batches. That walk takes a thousand
-    /// times as long, and has the same result unless a body is corrupt.
+    /// Returns a copy of the walk that also verifies the bodies of the selected batches. The verifying walk takes a
+    /// thousand times as long, and has the same result unless a body is corrupt.
     pub(crate) fn verifying(&self) -> Self {
         Self { verifies: true, ..self.clone() }
     }
@@ -127,7 +127,7 @@ impl SegmentWalk {
         let mut stopped = WalkOutcome::Need(0);
         for (index, piece) in pieces.iter().enumerate() {
             if index > 0 {
-                self.needed = None; // Only the previous piece has ended, not the file.
+                self.needed = None; // Forget the last request for more bytes: it hit the end of the previous piece, not the end of the file.
             }
             let start = self.position;
             match self.step(piece) {
@@ -208,7 +208,8 @@ impl SegmentWalk {
         found.ok_or(stopped)
     }
 
-    /// Requests `len` bytes, or reports corruption if the same request has already reached the end of the file.
+    /// Requests `len` bytes at the current position. If the previous request was identical, the file must have ended
+    /// early, so this reports corruption instead.
     fn need(&mut self, len: usize) -> WalkOutcome {
         let needed = Some((self.position, len));
         let is_again = std::mem::replace(&mut self.needed, needed) == needed;

@@ -41,14 +41,14 @@ pub(crate) struct Write {
     pub(crate) mode: WriteMode,
 }
 
-/// The I/O operation that the shell must perform next.
+/// The I/O operation that the writer task must perform next.
 #[derive(Debug)]
 pub(crate) enum WriterOperation {
-    /// Write to the active segment, then call [`PartitionStateMachine::written`]. On failure, call `PartitionStateMachine::starve` or
-    /// `PartitionStateMachine::poison`.
+    /// Write to the active segment, then call [`PartitionStateMachine::written`]. On failure, call
+    /// `PartitionStateMachine::handle_no_space` or `PartitionStateMachine::poison`.
     Write(Write),
-    /// Create the segment that starts at this offset, then call [`PartitionStateMachine::rolled`]. On failure, call `PartitionStateMachine::starve`
-    /// or `PartitionStateMachine::poison`. All earlier records are synced.
+    /// Create the segment that starts at this offset, then call [`PartitionStateMachine::rolled`]. On failure, call
+    /// `PartitionStateMachine::handle_no_space` or `PartitionStateMachine::poison`. All earlier records are synced.
     Roll(Offset),
     /// Sync the active segment while writes continue, then call [`PartitionStateMachine::synced`] or [`PartitionStateMachine::poison`].
     Sync,
@@ -66,7 +66,7 @@ pub(super) struct GroupInFlight {
     flags: MarkFlags,
     acknowledged: bool,
     write: Write,
-    /// Whether the write found the disk full and must be retried.
+    /// Whether the write failed because the disk was full, and must be retried.
     again: bool,
 }
 
@@ -238,7 +238,7 @@ impl PartitionStateMachine {
     /// Enters the closed phase, and fails the appends that still wait for the disk or for other replicas.
     fn enter_closed_phase(&mut self) {
         let error = match (self.phase, self.role) {
-            // The next leader may have the records that were waiting for other replicas.
+            // Return `NotLeader`, because the next leader may have the records that were still waiting for replication.
             (PartitionPhase::Closing, Role::Leader) => AppendError::NotLeader,
             _ => AppendError::Closed,
         };
@@ -408,8 +408,8 @@ impl PartitionStateMachine {
     }
 
     /// Handles a write or roll that failed because the disk is full or the file has reached its size limit. Returns the
-    /// range of records that are lost although they may have been acknowledged. Records are lost only if the partition
-    /// is closing, because a closing partition does not retry.
+    /// range of lost records, which may already have been acknowledged. Records are lost only if the partition is
+    /// closing, because a closing partition does not retry.
     pub(crate) fn handle_no_space(
         &mut self,
         fault: StorageFault,
@@ -477,9 +477,9 @@ impl PartitionStateMachine {
         self.fail_appends_above(self.end, AppendError::NoSpace(fault));
     }
 
-    /// Handles a failed write or sync. From now on no append is acknowledged, and nothing is written that would declare
-    /// the earlier data synced. Returns the range of records that will never be written although they may have been
-    /// acknowledged. These records stay readable until the partition is closed.
+    /// Handles a failed write or sync. From now on, no append is acknowledged, and nothing is written that would
+    /// declare the earlier data synced. Returns the range of records that may have been acknowledged but will never be
+    /// written. These records stay readable until the partition is closed.
     pub(crate) fn poison(&mut self, fault: StorageFault) -> Range<Offset> {
         if self.phase == PartitionPhase::Closed {
             return self.written..self.written;

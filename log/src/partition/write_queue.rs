@@ -1,12 +1,12 @@
 //! The queue of write groups that accumulate while a write is in flight, and its size limits.
 //!
-//! If producers wait for the disk, their queued bytes have a per-partition limit, because queuing more would only add
-//! latency. Bytes that were acknowledged at `memory` durability have no waiting producer. A burst of those bytes may
+//! Appends that wait for the disk have a per-partition limit on queued bytes, because queuing more would only add
+//! latency. Appends that were acknowledged at `memory` durability have no waiting producer. A burst of such appends may
 //! therefore use the core's memory budget, which all partitions on the core share.
 //!
 //! Readers of a log with `memory` durability can see the queued write groups. These readers receive copies, because the
-//! buffer of a queued group is still modified: its commit mark and the bytes before the mark are filled in later. After
-//! a group is written, the tail serves readers from the group's own buffer.
+//! buffer of a queued group still changes: its commit mark and the bytes before the mark are filled in later. After a
+//! group is written, the tail serves readers from the group's own buffer.
 
 use std::collections::{VecDeque, vec_deque};
 
@@ -86,7 +86,7 @@ impl WriteGroupQueue {
         has_room
     }
 
-    /// Records that an append of `len` bytes at `level` was added to the last group, and returns that group.
+    /// Accounts for an append of `len` bytes at `level` that was added to the last write group. Returns that group.
     pub(super) fn record_append(
         &mut self,
         len: usize,
@@ -128,9 +128,8 @@ impl WriteGroupQueue {
         self.groups.get(self.group_of(offset)).map_or(0, |group| self.bytes - group.bytes_before)
     }
 
-    /// Appends copies of batches to `slices`, from the batch that contains `from` up to `limit`. Copies at least one
-    /// batch, and otherwise at most `bytes_max` bytes. Returns the offset range, or `None` if `from` is not in the
-    /// queue.
+    /// Appends copies of batches to `slices`, from the batch that contains `from` up to `limit`. Copies at most
+    /// `bytes_max` bytes, but at least one batch. Returns the offset range, or `None` if `from` is not in the queue.
     pub(super) fn read(
         &self,
         from: Offset,

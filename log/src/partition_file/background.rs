@@ -34,7 +34,7 @@ impl PartitionShell {
         F: Future<Output = ()> + 'static,
     {
         let Some(pass) = self.background.enter() else { return };
-        // The task can be detached because the gate waits for it.
+        // The task can be detached, because closing the partition waits for it through the gate.
         spawn_into(Class::Background, async move {
             task.await;
             drop(pass);
@@ -58,7 +58,8 @@ impl PartitionShell {
                 let header = shell.next_header();
                 match segment_file::prepare(&files.dir, &files.recycle, &header).await {
                     Ok(prepared) => drop(files.prepared.replace(Some(prepared))),
-                    // The roll retries the preparation and reports the error if that fails too.
+                    // The error is not serious yet. The next roll retries the preparation, and reports the error if the
+                    // retry fails too.
                     Err(error) => tracing::debug!(%error, "cannot prepare the next segment"),
                 }
             }
@@ -95,7 +96,7 @@ impl PartitionShell {
         let Some(pass) = self.background.enter() else { return };
         if let Some(blocks) = head.begin_initialise(position) {
             let shell = Rc::clone(self);
-            // The task can be detached because the gate waits for it.
+            // The task can be detached, because closing the partition waits for it through the gate.
             spawn_into(Class::Background, async move {
                 match head.initialise(blocks).await {
                     Err(error) if is_full(&error) => {
@@ -216,8 +217,8 @@ pub(super) fn encode_index_and_checkpoint(
     files: &PartitionFiles,
 ) -> (Option<(String, Vec<u8>)>, Vec<u8>) {
     let machine = shell.machine.borrow();
-    // `finish_segment` may write another checkpoint after a closed partition's final one, so both must have the same
-    // `clean` flag.
+    // `finish_segment` may write another checkpoint after the final checkpoint of a closed partition. Derive `clean`
+    // from the current state, so that both checkpoints have the same flag.
     let clean = machine.phase() == PartitionPhase::Closed && machine.is_clean();
     let (position, offset) = machine.synced_end();
     let head = machine.head();

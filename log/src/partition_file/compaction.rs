@@ -6,8 +6,8 @@
 //! Readers that have an old file open continue to read it, because a file in use is not recycled. A read that fails
 //! because its segment was deleted is retried.
 //!
-//! Compaction reads from files, never from the tail cache. The tail may still hold records that an earlier run removed,
-//! and writing them again would undo that run.
+//! Compaction reads from files, never from the tail cache. The tail may still hold records that an earlier compaction
+//! run removed, and writing those records again would undo that run.
 
 mod swap;
 
@@ -38,14 +38,14 @@ use crate::transactions::{BatchAudience, is_transactional_data, release};
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum CompactError {
-    /// A segment cannot be read. Corrupt records are never compacted away: that segment and all later ones stay
+    /// A segment cannot be read. Compaction never removes corrupt records, so that segment and all later ones stay
     /// unchanged.
     Read(ReadError),
     /// The compacted segment could not be written.
     Write(SegmentWriteError),
     /// A file system operation failed.
     Io(IoError),
-    /// Writing the new segment in addition to the old ones would not leave enough disk space for appends.
+    /// There is not enough disk space to write the new segment next to the old ones and still leave room for appends.
     NoSpace {
         /// The required free space, in bytes.
         needed: u64,
@@ -145,7 +145,7 @@ enum CompactionStepOutcome {
 impl Partition {
     /// Compacts the closed segments: removes expired tombstones and every record that has a newer record with the same
     /// key. Offsets do not change. Does nothing if too little of the log is dirty, or if the partition is in memory. A
-    /// concurrent call waits for the current run. Do not drop the future before it completes, or the partition must be
+    /// concurrent call waits for the current run. If the future is dropped before it completes, the partition must be
     /// reopened.
     ///
     /// # Errors
@@ -286,7 +286,8 @@ impl CompactionRun<'_> {
         let ran = Timestamp::new(time::unix_us());
         (memory.stats.ran, memory.stats.clean) = (ran, end);
         let until = plan.segments[..known].last().map_or(Offset::ZERO, |closed| closed.end);
-        // If the low watermark is inside a segment, the count includes records below it and cannot be used.
+        // If the low watermark is inside a segment, the count of kept records includes deleted records below the
+        // watermark, so the count cannot be used.
         let is_whole = plan.segments.first().is_some_and(|closed| closed.base == low);
         let left = RetainedRecords { from: low, until, records: self.left_records };
         let left = if is_whole { left } else { RetainedRecords::default() };
@@ -294,8 +295,8 @@ impl CompactionRun<'_> {
     }
 
     /// Builds a map from the keys of the dirty range to their newest offsets, for as many keys as fit in memory.
-    /// Returns the map and the end of the range that it covers. If the plan removes expired tombstones, those in the
-    /// clean range are added too, but may use at most half of the map.
+    /// Returns the map and the end of the range that it covers. If the plan removes expired tombstones, the tombstones
+    /// in the already compacted range are added too. They may use at most half of the map.
     async fn build_offset_map(
         &mut self,
         plan: &CompactionPlan,
@@ -342,8 +343,8 @@ impl CompactionRun<'_> {
         Ok(Some((map, end)))
     }
 
-    /// Calls `show` for each batch of a segment in order, starting at `from`, until `show` breaks. The rows are `None`
-    /// if the batch body cannot be decoded.
+    /// Calls `show` for each batch of a segment in order, starting at `from`, until `show` returns `Break`. The rows
+    /// are `None` if the batch body cannot be decoded.
     async fn each_batch(
         &mut self,
         closed: &ClosedSegment,

@@ -8,9 +8,10 @@
 //!
 //! Every hit is verified: if the record at that offset has another key, the segment is scanned. A miss is trusted if
 //! the index bytes pass their checksum and the file's tag matches the segment, its generation and its end. If a segment
-//! has no valid index file, the lookup scans the segment and counts the scan in the statistics, and the task rebuilds
-//! the index. A segment with unreadable records has no index. If a lookup does not find the key in the records that
-//! follow the unreadable ones, it reports the corruption, because the key may be in the unreadable records.
+//! has no valid index file, the lookup scans the segment and counts the scan in the statistics. The background task
+//! then rebuilds the index. A segment with unreadable records has no index. A lookup in such a segment succeeds if it
+//! finds the key after the unreadable records. Otherwise it reports the corruption, because the unreadable records may
+//! contain the key.
 //!
 //! Indexing keys at append time was rejected: it would decompress and decode every batch on the append path, and would
 //! have to roll back the index when a full disk rolls back appends.
@@ -152,8 +153,8 @@ impl PartitionKeyIndex {
         Rc::clone(self.tables.borrow().back().expect("the key index always has a table"))
     }
 
-    /// Returns the offset up to which visible records have been indexed. They are in the tables, or in segments older
-    /// than the tables.
+    /// Returns the offset up to which visible records have been indexed. Each earlier record is either in an in-memory
+    /// table, or in a segment that is older than those tables.
     fn end(&self) -> Offset {
         self.open_table().borrow().end()
     }
@@ -188,8 +189,8 @@ impl PartitionKeyIndex {
         self.without.borrow_mut().remove(&segment);
     }
 
-    /// Schedules another check of a segment's index file, unless the first check is still to come or the segment cannot
-    /// be indexed. If this returns `true`, the caller must wake the indexing task.
+    /// Schedules another check of a segment's index file. Does nothing if the segment has not had its first check yet,
+    /// or cannot be indexed. If this returns `true`, the caller must wake the indexing task.
     fn check_again(&self, segment: Offset) -> bool {
         let (first, end) = self.checked.get();
         let is_hopeless = self.without.borrow().contains(&segment);
@@ -200,7 +201,7 @@ impl PartitionKeyIndex {
         is_due
     }
 
-    /// Records that the indexing task has checked a segment, so that it continues with the adjacent segments.
+    /// Notes that the indexing task has checked a segment, so that the task continues with the adjacent segments.
     fn note_checked(&self, segment: Offset) {
         let (first, end) = self.checked.get();
         let end = if segment < end { end } else { segment.next().unwrap_or(segment) };
@@ -254,9 +255,9 @@ impl Partition {
     pub async fn latest_by_key(&self, key: &[u8]) -> Result<Option<LatestKeyRecord>, ReadError> {
         let keys = self.keys()?;
         keys.count(|stats| stats.lookups += 1);
-        // Retention and compaction may remove records during the search. For example, a newer record for the key is
-        // appended after the search starts, and compaction then removes the older one. The search misses both, so retry
-        // if any records were removed.
+        // Retry if retention or compaction removed any records during the search. For example, a newer record for the
+        // key may be appended after the search starts, and compaction may then remove the older one. That search would
+        // miss both records.
         let removed = || (self.watermarks().low, self.compaction_stats().replaced_segments);
         loop {
             let before = removed();

@@ -10,8 +10,8 @@ use pyralog_runtime::{IoError, spawn_durable};
 use crate::manifest::{MANIFEST_NAME, Manifest};
 use crate::manifest_file;
 
-/// The manifest of an open partition. The state that it exposes is always on disk. A change that failed may have
-/// reached the disk too, but it takes effect only if it is repeated or if recovery reads it.
+/// The manifest of an open partition. The state that it exposes is always on disk. A failed change may still have
+/// reached the disk. Such a change takes effect only if it is repeated, or if recovery reads it.
 pub(crate) struct ManifestStore {
     path: PathBuf,
     manifest: Rc<RefCell<Manifest>>,
@@ -30,9 +30,9 @@ impl ManifestStore {
         self.manifest.borrow()
     }
 
-    /// Applies `change` after all earlier updates, and resolves when the result is durable. `change` must handle any
-    /// state that those updates leave. If the future is dropped, the change is either not applied or completes in the
-    /// background. A write in progress always finishes before the next update starts, so an older write cannot
+    /// Applies `change` after all earlier updates, and resolves when the result is durable. `change` must work on
+    /// whatever state those updates produce. If the future is dropped, the change is either not applied or completes in
+    /// the background. A write in progress always finishes before the next update starts, so an older write cannot
     /// overwrite a newer update.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ impl ManifestStore {
         }
         let (answer, answered) = oneshot();
         let (path, manifest) = (self.path.clone(), Rc::clone(&self.manifest));
-        // The task can be detached because `settle` waits for it.
+        // The task can be detached because `wait_for_manifest_writes` waits for it.
         spawn_durable("manifest", async move {
             let written = manifest_file::change(&path, &before, &mut next).await;
             if written.is_ok() {

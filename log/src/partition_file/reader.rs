@@ -3,8 +3,8 @@
 //! A read has these steps, in the order in which they appear in this file:
 //!
 //! 1. The state machine locates the records. If they are in memory, the read is complete.
-//! 2. Bytes of the segment are loaded from the disk or the object store, until the batch headers show that the loaded
-//!    bytes include the requested records.
+//! 2. The segment's bytes are loaded from the disk or the object store. Loading continues until the batch headers show
+//!    that the requested records are included.
 //! 3. If the reader is sequential, its next read starts now, to keep the disk busy ([`ahead`]).
 //! 4. Checksums are verified, and the reader gets slices of the loaded bytes.
 
@@ -66,9 +66,9 @@ struct LoadedBlock {
 }
 
 impl Partition {
-    /// Reads batches, starting with the one that contains `from`. Returns at least one whole batch and otherwise at
-    /// most `bytes_max` bytes, and never reads beyond the high watermark. The read is empty if `from` is the high
-    /// watermark. Records that are corrupt on disk are read from the object store if it has them.
+    /// Reads batches, starting with the one that contains `from`. Returns at most `bytes_max` bytes, but at least one
+    /// whole batch, and never reads beyond the high watermark. The read is empty if `from` is the high watermark.
+    /// Records that are corrupt on disk are read from the object store if it has them.
     ///
     /// # Errors
     /// Fails if the offset is out of range, the records are corrupt, or the file cannot be read.
@@ -249,8 +249,9 @@ impl PartitionShell {
             if let (Some(reader), Some(end)) = (&reader, loaded.end)
                 && reader.begin_next(end)
             {
-                // The read-ahead is submitted to the kernel only when the core next polls its rings. Yield so that this
-                // happens now, because the verification that follows occupies the core for a millisecond.
+                // The read-ahead is submitted to the kernel only when the core next polls its `io_uring` rings.
+                // Yield so that the core polls them now, because the verification that follows occupies the core for a
+                // millisecond.
                 yield_now().await;
             }
             let (slices, offsets) = match loaded.walk.verifying().walk_pieces(&loaded.pieces) {
@@ -264,8 +265,8 @@ impl PartitionShell {
                 WalkOutcome::Nothing if matches!(target, ReadTarget::Time(_)) => {
                     (Vec::new(), plan.limit..plan.limit)
                 }
-                // The block was read ahead, and a corrupt file may since have been replaced by its copy in the object
-                // store, so read again.
+                // The bad block came from read-ahead. Read it again, because the corrupt file may since have been
+                // replaced by its copy in the object store.
                 _ if is_ahead => continue,
                 _ if loaded.segment.handle.should_retry_read(&mut is_again) => continue,
                 WalkOutcome::Damaged(at, end) => return Err(self.damaged(&loaded, at, end)),
@@ -352,8 +353,8 @@ impl PartitionShell {
         WalkContext { key, opening: opening_of(files, plan), holes }
     }
 
-    /// Stores and logs the corrupt range that a walk found. The range is either one batch, or extends to the next index
-    /// entry that is visible to readers.
+    /// Stores and logs the corrupt range that a walk found. The range covers one batch if the walk found where the
+    /// corruption ends. Otherwise it extends to the next index entry that is visible to readers.
     fn damaged(
         &self,
         loaded: &LoadedBlock,
@@ -368,7 +369,7 @@ impl PartitionShell {
         let after = index_of(&machine, segment, plan).entry_after(at.position);
         let after = after.filter(|entry| entry.offset <= plan.limit).map(|entry| entry.start());
         let from = at.offset.max(plan.from);
-        // Without a known end, readers cannot skip the corruption, and a later read encounters it again.
+        // If the end of the corruption is unknown, readers cannot skip it, so a later read encounters it again.
         let (positions, offsets) = match end.or(after).filter(|end| end.offset > from) {
             Some(end) => (at.position..end.position, at.offset..end.offset),
             None => (at.position..at.position, from..plan.limit.max(from)),
@@ -394,9 +395,9 @@ fn damaged(offsets: Range<Offset>) -> ReadError {
     ReadError::Damaged { offsets }
 }
 
-/// Handles a closed segment whose idle file could not be reopened because another file now has its name. Drops the
-/// segment's cached handle, and returns whether it did. The caller then opens the new file by name, because that file
-/// may be a restored copy of the same segment.
+/// Handles the error that a closed segment's file could not be reopened after being idle, because another file now has
+/// its name. Drops the segment's cached handle, and returns whether it did. The caller then opens the new file by name,
+/// because that file may be a restored copy of the same segment.
 fn drop_stale_handle(files: &PartitionFiles, plan: &FilePlan, error: &ReadError) -> bool {
     let is_lost = matches!(error, ReadError::Io(error) if error.operation() == REOPEN);
     is_lost && plan.closed.is_some() && files.readers.forget(plan.segment)

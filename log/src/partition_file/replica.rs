@@ -1,9 +1,10 @@
 //! The replica operations of a partition: epochs, the leader's batches, the commit point, and truncation.
 //!
 //! Three facts are stored in the manifest before they take effect: the highest sealed epoch, the start offset of each
-//! epoch, and a pending truncation. To truncate, the new end is stored in the manifest, and the partition is closed and
-//! reopened. Recovery then performs the truncation, because it must be able to finish an interrupted one anyway. No
-//! client waits for this, because after a failover only a former leader or its followers have records to truncate.
+//! epoch, and a pending truncation. To truncate, the replica stores the new end offset in the manifest, then closes and
+//! reopens the partition. Recovery performs the actual truncation, because it must be able to finish an interrupted
+//! truncation anyway. No client waits for the reopening, because after a failover only a former leader or its followers
+//! have records to truncate.
 
 use std::rc::Rc;
 
@@ -31,7 +32,7 @@ const SESSIONS_VERSION: u32 = 1;
 /// A guard for a change of the replica's role. The partition does not close while the guard is held.
 struct RoleChangeGuard<'a> {
     files: &'a PartitionFiles,
-    /// An upper bound of the sealed epochs: no later epoch is sealed.
+    /// An upper bound on the sealed epochs. No epoch after this one is sealed.
     sealed: Epoch,
     pass: Pass,
     _turn: Turn,
@@ -50,9 +51,9 @@ impl Partition {
         self.shell.machine.borrow().reached(level)
     }
 
-    /// Returns the durability level that replicas must reach before the leader advances the commit point: the log's
-    /// level, or a higher one that a pending append requested. While records from earlier epochs are uncommitted, the
-    /// level is `synced`, because their appends may have requested it.
+    /// Returns the durability level that replicas must reach before the leader advances the commit point. This is the
+    /// log's level, or a higher level that a pending append requested. While records from earlier epochs are
+    /// uncommitted, the result is `synced`, because the appends of those records may have requested `synced`.
     #[must_use]
     pub fn level_wanted(&self) -> Durability {
         let began = self.shell.files.as_ref().map(|files| files.manifest.get().epoch_began());
@@ -115,8 +116,8 @@ impl Partition {
     }
 
     /// Returns whether this replica may be missing producer sessions, because it has no local records to rebuild them
-    /// from. The sessions' records may have been deleted before this replica's log started, or may be in the object
-    /// store.
+    /// from. The records of those sessions may have been deleted before this replica could copy them, or may be in the
+    /// object store.
     #[must_use]
     pub fn may_lack_sessions(&self) -> bool {
         let Watermarks { low, end, .. } = self.watermarks();
@@ -162,7 +163,8 @@ impl Partition {
         let change = self.begin_role_change(epoch, Some(epoch)).await?;
         self.persist_replica_state(&change, epoch, |_, _| ()).await?;
         self.enter(Role::Idle, epoch);
-        // A leader elected because of unsynced records could lose committed records in a power failure.
+        // Sync before the election uses this log. If a replica were elected on the basis of unsynced records, a power
+        // failure could make it lose committed records.
         self.flush(Durability::Synced).await?;
         Ok(())
     }
@@ -184,8 +186,8 @@ impl Partition {
     pub async fn lead(&self, epoch: Epoch) -> Result<(), ReplicaError> {
         let change = self.begin_role_change(epoch, previous_epoch(epoch)).await?;
         self.stand_down();
-        // Fix the epoch's start offset. The replica is idle, so the log cannot grow. Once the log is synced, a full
-        // disk cannot shrink it either.
+        // Sync, so that the end offset is stable and can become the epoch's start offset. The log cannot grow, because
+        // the replica is idle. Once it is synced, it cannot be rolled back on a full disk either.
         self.flush(Durability::Synced).await?;
         let start = self.watermarks().end;
         let add = |replica: &mut ReplicaState, _: &mut Offset| {
@@ -205,8 +207,8 @@ impl Partition {
 
     /// Makes this replica a follower in `epoch`, and truncates the records that the leader does not have. If the local
     /// log ends before the leader's low watermark, or before the end of the records in the object store, the log
-    /// restarts at that later offset. Returns the partition handle to use from now on, because truncation closes and
-    /// reopens the partition. If the future is dropped, the replica is idle or closed.
+    /// restarts at the higher of those two offsets. Returns the partition handle to use from now on, because truncation
+    /// closes and reopens the partition. If the future is dropped, the replica is idle or closed.
     ///
     /// # Errors
     /// Fails if this or a later epoch is sealed, in which case the replica is unchanged. Also fails if the replica has
@@ -234,8 +236,8 @@ impl Partition {
             // epoch came from this leader.
             let leader = &History { end: Offset::MAX, ..leader.clone() };
             let (common, end) = (self.history().common_end(leader), self.watermarks().end);
-            // The log restarts if every record that it shares with the leader has been deleted or is in the object
-            // store.
+            // The local log restarts empty if all records that it shares with the leader have been deleted or are in
+            // the object store.
             let begins_anew = common < begin;
             let at = common.max(begin);
             let committed = shell.machine.borrow().locally_committable_end();
@@ -258,7 +260,7 @@ impl Partition {
                     (*low, replica.local) = (leader.low.max(*low), at);
                 }
             };
-            // Do not seal this epoch, because a follower may follow it again after a restart.
+            // Do not seal this epoch, because the replica may need to follow the same epoch again after a restart.
             self.persist_replica_state(&change, change.sealed, adopt).await?;
             let partition = if cut.is_some() {
                 let (log, partition) = (shell.log, shell.partition);
@@ -296,9 +298,9 @@ impl Partition {
     }
 
     /// Advances the commit point to `offset`, or to the end of the log if that is lower, and acknowledges the appends
-    /// that are now committed. `offset` must be a batch boundary. The leader of `epoch` reports it once enough
-    /// followers have all records below it. An offset below the start of the epoch is ignored: until the followers have
-    /// reached that start, a replica with records of a later epoch could still become the leader.
+    /// that are now committed. `offset` must be a batch boundary. The leader of `epoch` reports an offset once enough
+    /// followers have all records below it. An offset below the epoch's start offset is ignored. Until the followers
+    /// have reached that start offset, a replica with records of a later epoch could still become the leader.
     ///
     /// # Errors
     /// Fails if the partition is not a leader or follower in this epoch.
@@ -336,8 +338,9 @@ impl Partition {
         self.truncate_before(low).await.map_err(ReplicaError::Truncate)
     }
 
-    /// Starts a role change, after waiting for earlier ones. Fails if an epoch after `sealed` is already sealed, or if
-    /// `sealed` is `None` because no epoch precedes `asked`.
+    /// Waits for earlier role changes to finish, then starts a change for the epoch `asked`. `sealed` is the highest
+    /// epoch that may already be sealed. Fails if a later epoch is sealed, or if `sealed` is `None`, which means that
+    /// no epoch precedes `asked`.
     async fn begin_role_change(
         &self,
         asked: Epoch,
@@ -429,7 +432,7 @@ fn previous_epoch(epoch: Epoch) -> Option<Epoch> {
 }
 
 /// Turns an unreplicated partition into a replica if the configuration requires it. All existing records count as
-/// committed. The manifest on disk records this when the first epoch starts.
+/// committed. The change reaches the manifest on disk when the first epoch starts.
 pub(super) fn init_replica_state(config: &PartitionConfig, opened: &mut RecoveredPartition) {
     if config.is_replica {
         let committed = opened.recovered.end;

@@ -53,8 +53,8 @@ impl Partition {
     /// Fails in the same cases as [`Self::truncate_before`].
     pub async fn permit_truncation(&self, offset: Offset) -> Result<(), TruncateError> {
         let marks = self.watermarks();
-        // A follower may not yet know the outcome of transactions whose records its leader has already deleted. A
-        // follower may therefore delete up to the commit point.
+        // A follower may delete up to the commit point instead of the high watermark. Its high watermark can lag,
+        // because it may not yet know the outcome of transactions whose records the leader has already deleted.
         let is_follower = self.shell.machine.borrow().role() == Role::Follower;
         if offset > if is_follower { self.committed() } else { marks.high } {
             return Err(TruncateError::OutOfRange { low: marks.low, high: marks.high });
@@ -189,9 +189,9 @@ impl PartitionShell {
 }
 
 impl PartitionFiles {
-    /// Updates the manifest so that the files of `segments` can be deleted. This is how a full disk regains space, so
-    /// the update must not fail for lack of space. If the disk is full, this function deletes the recycled files, the
-    /// disk space reserve and the rebuildable indexes of these segments, then retries.
+    /// Updates the manifest so that the files of `segments` can be deleted. Deleting segments is how space is freed on
+    /// a full disk, so the update must not fail for lack of space. If the disk is full, this function deletes the
+    /// recycled files, the disk space reserve and the rebuildable indexes of these segments, then retries.
     pub(super) async fn update_to_free<T>(
         &self,
         segments: &[Offset],

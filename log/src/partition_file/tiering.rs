@@ -142,9 +142,8 @@ pub(super) struct TieringState {
     /// The epoch of the last sweep and the time when the next one is due. A sweep is also due when this replica becomes
     /// the leader of a new epoch.
     swept: Cell<Option<(Epoch, Monotonic)>>,
-    /// Whether the object store is known to have no orphaned objects of this partition. This is false after a restart
-    /// even if the log is not tiered now, because it may have been tiered in an earlier run that left objects to
-    /// delete.
+    /// Whether the object store is known to have no orphaned objects of this partition. This is false after a restart,
+    /// even if tiering is now off. An earlier run of the process may have had tiering on, and left objects to delete.
     is_tidy: Cell<bool>,
     /// The start time of the last upload. An upload may complete in the store long after this node has abandoned it.
     sent: Cell<Option<Monotonic>>,
@@ -161,12 +160,12 @@ pub(super) struct TieringState {
 impl Partition {
     /// Runs one tiering round, and returns whether more segments are waiting to be uploaded. A round uploads the oldest
     /// closed segment that is not in the object store. It then deletes the local files of uploaded segments that exceed
-    /// local retention, and the objects of removed segments. Occasionally it also sweeps for orphaned objects. I/O is
-    /// throttled by `pace`. The future may be dropped at any time.
+    /// local retention. It also deletes the objects of removed segments, and occasionally sweeps for orphaned objects.
+    /// I/O is throttled by `pace`. The future may be dropped at any time.
     ///
     /// # Errors
-    /// Returns the error of a failed step after the other steps have been tried. After an object store failure, tiering
-    /// backs off for a while.
+    /// If a step fails, the other steps are still tried, and the error is returned afterwards. After an object store
+    /// failure, tiering backs off for a while.
     pub fn tier<'a>(
         &'a self,
         pace: &'a BackgroundRateLimiter,
@@ -323,8 +322,8 @@ impl PartitionShell {
     }
 
     /// Returns the oldest closed segment that is ready for upload. Corrupt segments are skipped, so that the corruption
-    /// does not become permanent. Segments that are not yet committed are skipped too. So are segments with aborted
-    /// records, because a replica that reads the object could not tell which records were aborted.
+    /// does not become permanent. Uncommitted segments are skipped too. Segments with aborted records are also skipped,
+    /// because a replica that reads the object could not tell which records were aborted.
     fn next_upload(&self, files: &PartitionFiles) -> Option<ClosedSegment> {
         let (manifest, machine) = (files.manifest.get(), self.machine.borrow());
         let is_full = manifest.remote.len() >= REMOTE_SEGMENTS_MAX;
@@ -440,8 +439,8 @@ impl PartitionShell {
         chosen
     }
 
-    /// Deletes the local file of an uploaded segment. Its indexes are kept, because they are small and reduce a lookup
-    /// to one read.
+    /// Deletes the local file of an uploaded segment. The segment's indexes are kept, because they are small and let a
+    /// lookup finish with one read.
     async fn remove_file(&self, files: &PartitionFiles, base: Offset) -> Result<(), IoError> {
         files.readers.forget(base);
         let path = files.dir.join(segment_name(base));
@@ -479,8 +478,8 @@ impl PartitionShell {
         }
     }
 
-    /// Deletes sufficiently old objects that the manifest does not list. It runs once after a start, and then
-    /// periodically.
+    /// Deletes sufficiently old objects that the manifest does not list. The sweep runs once after the partition is
+    /// opened, and then periodically.
     async fn sweep(&self, files: &PartitionFiles, tier: &Tier) -> Result<(), TierError> {
         let epoch = self.object_epoch();
         let swept = files.tiering.swept.get();
@@ -494,8 +493,8 @@ impl PartitionShell {
         let age = i64::try_from(ORPHAN_AGE_MIN.as_micros()).unwrap_or(i64::MAX);
         let oldest = Timestamp::new(time::unix_us().saturating_sub(age));
         let (mut orphans, mut is_tidy) = (Vec::new(), true);
-        // Delete only objects of earlier epochs. The replicas may still agree on objects of this epoch, and objects of
-        // later epochs belong to another leader.
+        // Delete only objects of earlier epochs. An object of this epoch may still be added to the agreed list, and
+        // objects of later epochs belong to another leader.
         let is_earlier = |name: &ObjectName| name.epoch < epoch.max(Epoch::new(1));
         let looked = tier.list(&prefix, |object| {
             let is_stage = object.key.contains('#');

@@ -3,16 +3,16 @@
 //! Hashing never delays an acknowledgement. The task reads synced records like any other reader, from the tail if
 //! possible, and keeps the new nodes in memory until the next checkpoint. The tail may use extra memory for unhashed
 //! records, so that even with a small tail they need not be read back from disk. Records beyond that allowance are
-//! evicted and read from the file. If a CPU is spare, a pool thread hashes sufficiently large reads in place. Otherwise
-//! the core hashes them in chunks and yields between chunks. To create a checkpoint, the task writes and syncs the
-//! nodes, and then writes the state file with the peaks, the statement and the signature. Only then is the checkpoint
-//! published. After a crash at any point, the previous checkpoint is still valid, and the task rehashes the later
-//! records. These are the records of at most one checkpoint interval, plus the task's lag.
+//! evicted and read from the file. If a spare CPU is available and a read is large enough, a pool thread hashes it in
+//! place. Otherwise the core hashes it in chunks and yields between chunks. To create a checkpoint, the task writes and
+//! syncs the nodes, and then writes the state file with the peaks, the statement and the signature. Only then is the
+//! checkpoint published. After a crash at any point, the previous checkpoint is still valid, and the task rehashes the
+//! later records. That work is limited to one checkpoint interval plus the task's lag.
 //!
 //! If the hashing task is idle, the writer wakes it after each write group. If the task already has work scheduled, the
 //! writer wakes it only when enough data has accumulated: enough for a job on a pool thread, or 1 MiB if the core does
-//! the hashing. A wake-up for every group would cost the core more than hashing small groups does. Records that arrive
-//! while a thread is hashing are handled by the next job or at the next checkpoint.
+//! the hashing. For small write groups, waking the task every time would cost the core more than the hashing itself.
+//! Records that arrive while a thread is hashing are handled by the next job or at the next checkpoint.
 
 mod hashing;
 mod nodes;
@@ -47,7 +47,7 @@ use nodes::{NodeAppendPosition, NodeFile};
 use replicas::next_checkpoint;
 pub use restoring::TreeRestore;
 
-/// The number of written bytes after which the task is woken even though it already has work scheduled.
+/// If the hashing task already has work scheduled, the writer wakes it only after this many more bytes are written.
 const WAKE_BYTES: u64 = READ_BYTES_MAX as u64;
 
 /// The time that the task waits for unsynced records to be synced.
@@ -66,7 +66,7 @@ pub(super) struct Tree {
     file: RefCell<Option<Rc<NodeFile>>>,
     /// Notified when the hashing task has work.
     due: Event,
-    /// The total of written bytes at which the writer wakes the hashing task.
+    /// The writer wakes the hashing task when its total of written bytes reaches this value.
     wake_at: Cell<u64>,
     /// The number of bytes read for hashing, from memory and from files.
     read: Cell<(u64, u64)>,
@@ -91,7 +91,7 @@ struct TreeProgress {
     /// Whether the nodes were rebuilt since the partition was opened.
     was_rebuilt: bool,
     fault: Option<TreeFault>,
-    /// Whether the checkpoint published before the partition was opened has been loaded.
+    /// Whether the last checkpoint from before the partition was opened has been loaded from disk.
     is_open: bool,
 }
 
@@ -105,8 +105,8 @@ enum Rebuild {
 }
 
 impl TreeProgress {
-    /// Returns whether the published checkpoint is known, or can never be known. An I/O error does not decide this,
-    /// because the files will be read again.
+    /// Returns whether the published checkpoint has been loaded, or can never be loaded because of a fault. An I/O
+    /// error is not such a fault, because the files will be read again.
     const fn is_decided(&self) -> bool {
         match self.fault {
             Some(TreeFault::Io(_)) | None => self.is_open,
@@ -212,8 +212,8 @@ impl Partition {
     }
 
     /// Creates a new checkpoint if the newest one is older than `age`. If the log is not growing, the new checkpoint
-    /// shows that nothing was appended up to its timestamp. Resolves when the checkpoint is published or cannot be
-    /// created. The future may be dropped.
+    /// attests that nothing more had been appended by the time it was created. Resolves when the checkpoint is
+    /// published or cannot be created. The future may be dropped.
     pub async fn refresh_checkpoint(&self, age: Duration) {
         let Some(tree) = &self.shell.tree else { return };
         let is_old = |published: &PublishedCheckpoint| {
@@ -308,8 +308,8 @@ async fn open_and_grow(
     files: &PartitionFiles,
 ) -> Result<(), TreeFault> {
     let opened = opening::open(partition, tree, files).await;
-    // Publish the stored checkpoint even if the tree cannot grow. Clients may have seen it, and would treat its absence
-    // as a rollback.
+    // Publish the stored checkpoint even if the tree cannot grow. Clients may already have seen that checkpoint, and
+    // would treat its absence as a rollback.
     if partition.shell.machine.borrow().role() != Role::Leader {
         tree.told.set(tree.grown.borrow().published.as_ref().map(|state| state.published));
     }

@@ -100,7 +100,8 @@ fn fail(shell: &PartitionShell, error: &IoError, full: bool) {
     let fault = StorageFault::from(error);
     let (log, partition) = (shell.log, shell.partition);
     if full {
-        // This repeats once per second while the disk is full, so log at debug level. The sink informs the operator.
+        // This error repeats once per second while the disk is full, so log it at debug level. The `Completions` sink
+        // informs the operator.
         tracing::debug!(%log, %partition, %error, "appends are temporarily rejected");
         shell.sink.starved(fault);
         let lost = shell.machine.borrow_mut().handle_no_space(fault, now());
@@ -130,7 +131,7 @@ fn fail(shell: &PartitionShell, error: &IoError, full: bool) {
 fn start_sync(shell: &Rc<PartitionShell>, files: &PartitionFiles) {
     let (shell, head) = (Rc::clone(shell), Rc::clone(&files.head.borrow()));
     let Some(pass) = shell.background.enter() else { return };
-    // The task can be detached because the gate waits for it.
+    // The task can be detached, because closing the partition waits for it through the gate.
     spawn_durable("partition sync", async move {
         match head.file().sync_data().await {
             Ok(()) if shell.is_closed_or_poisoned() => {}
@@ -191,8 +192,8 @@ async fn roll(shell: &Rc<PartitionShell>, files: &PartitionFiles, base: Offset) 
             shell.checkpoint_position.set(0);
             shell.finish_segment(closed, index, before);
         }
-        // The new segment is still unused, so deleting its file returns the disk to a known state. If the file
-        // remained, recovery would assume that the old segment ends where the new one starts.
+        // The new segment is still unused, so deleting its file returns the disk to a known state. The file must not
+        // remain, because recovery would assume that the old segment ends at the new segment's base offset.
         Err(error) => match remove_partial_segment(files, base).await {
             Ok(()) => fail(shell, &error, true),
             Err(error) => fail(shell, &error, false),

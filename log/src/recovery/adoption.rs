@@ -1,13 +1,13 @@
 //! Adoption: rewrites the end of the log to stable storage before recovery declares it durable.
 //!
-//! After the last position that is known to be synced, the scanned data is readable but not necessarily durable. If the
-//! process ended between a write and its sync, a new sync would make the data durable. But if a sync failed, the kernel
-//! may treat the pages as clean: no later sync writes them, and a power failure loses data that was readable until
-//! then. Only rewriting the data covers both cases.
+//! The scanned data after the last known synced position is readable, but not necessarily durable. If the process ended
+//! between a write and its sync, a new sync would make the data durable. But if a sync failed, the kernel may treat the
+//! pages as clean. No later sync then writes them, and a power failure loses data that was readable until then. Only
+//! rewriting the data covers both cases.
 //!
-//! A second scan rereads the bytes and must find the same write groups as the first. The bytes are then written back to
-//! the same position. A faulty second read therefore cannot overwrite correct data, and a torn write only mixes
-//! identical bytes. Adoption can be interrupted at any point and repeated.
+//! A second scan rereads the bytes and must find the same write groups as the first, so a faulty second read cannot
+//! overwrite correct data. The bytes are then written back to the same position, so a torn write only mixes identical
+//! bytes. Adoption can be interrupted at any point and repeated.
 //!
 //! This module does no I/O: the caller supplies bytes and receives verified blocks.
 
@@ -20,7 +20,7 @@ use crate::segment::{BLOCK_BYTES, FilePosition};
 /// The minimum number of verified bytes per write, except for the last write.
 const PIECE_BYTES_MIN: usize = READ_BYTES_MAX;
 
-/// The error that the file returned different bytes than during the first scan.
+/// The error for a file that returned different bytes than it did during the first scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentChanged;
 
@@ -35,7 +35,7 @@ pub(crate) struct BlockRewrite {
 
 impl fmt::Debug for BlockRewrite {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "Piece({} bytes at {})", self.bytes.len(), self.position)
+        write!(formatter, "BlockRewrite({} bytes at {})", self.bytes.len(), self.position)
     }
 }
 

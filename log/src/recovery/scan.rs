@@ -97,8 +97,8 @@ pub(crate) struct ScanEnd {
     pub(crate) offset: Offset,
     /// The newest incarnation that the scan found.
     pub(crate) incarnation: Incarnation,
-    /// The end of the data that is known to be durable, at or before `position`. The data between the two is only known
-    /// to be readable.
+    /// The end of the data that is known to be durable. It is at or before `position`. The data from here to `position`
+    /// is readable, but may not be durable.
     pub(crate) vouched: DurablePoint,
     /// Whether synced records before `offset` are lost. If so, the log must continue in a new segment.
     pub(crate) lost: bool,
@@ -117,7 +117,7 @@ struct MarkSearch {
     at: FilePosition,
     /// The first mark that the search found.
     first: Option<Mark>,
-    /// Whether the search runs to the end of the file, because any mark there may show that records were synced.
+    /// Whether the search continues to the end of the file, because any later mark may show that records were synced.
     whole: bool,
 }
 
@@ -167,12 +167,13 @@ pub(crate) struct Scan {
     incarnation: Incarnation,
     /// The offset below which every record was on stable storage, according to all evidence so far.
     promised: Offset,
-    /// The highest base offset of any commit mark found after a stop.
+    /// The highest base offset of any commit mark found after the position where the scan stopped.
     spoken: Offset,
     /// The position of the last valid commit mark, once a search has covered the whole file.
     last_mark: Option<FilePosition>,
-    /// The accepted commit marks that may not be durable yet. The first entry is the last mark before which all data is
-    /// known to be durable. The queue holds about one entry per write group between two syncs.
+    /// The accepted commit marks that may not be durable yet. All data before the first entry is known to be
+    /// durable, which is not the case for any later entry. The queue holds about one entry for each write group between
+    /// two syncs.
     doubted: VecDeque<DurablePoint>,
     shortened: Option<Mark>,
     state: State,
@@ -244,7 +245,8 @@ impl Scan {
         (in_turn && inside && mark.base_offset == self.offset).then_some(mark)
     }
 
-    /// Returns the commit mark at `position`, if it belongs to this file generation and not to a truncated incarnation.
+    /// Returns the commit mark at `position`, unless it belongs to another generation of the file, or to an incarnation
+    /// whose writes were truncated.
     fn decode_valid_mark(&self, bytes: &[u8], position: FilePosition) -> Option<Mark> {
         let mark = Mark::decode(bytes, position, self.subject.key).ok()?;
         let opening = self.subject.opening.filter(|opening| {
@@ -313,7 +315,7 @@ impl Scan {
             crc = crc32c::crc32c_append(crc, batch.header_bytes());
             let end = position.plus(header.total_len() as u64);
             if shortened.is_some() {
-                // The log was truncated inside this write group, before this batch, so skip the batch.
+                // The log was truncated inside this write group, at a point before this batch. Skip the batch.
             } else if batch.verify().is_ok() {
                 events.push(ScanEvent::Batch { header, position });
             } else {
@@ -352,9 +354,9 @@ impl Scan {
         self.state = State::Mark;
     }
 
-    /// Drops marks from the front of `doubted` while all records before the next mark are known to be synced. A mark
-    /// without records needs no separate proof that it is durable: an incarnation syncs each such mark, and writes no
-    /// further mark after a failure.
+    /// Drops the first mark of `doubted` repeatedly, for as long as all records before the second mark are known to be
+    /// synced. A mark without records needs no separate proof that it is durable: an incarnation syncs each such mark,
+    /// and writes no further mark after a failure.
     fn drop_durable_marks(&mut self) {
         while self.doubted.get(1).is_some_and(|mark| mark.offset <= self.promised) {
             self.doubted.pop_front();

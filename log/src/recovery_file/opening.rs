@@ -66,8 +66,8 @@ impl Recovery<'_> {
         let mut times = None;
         if index.end_offset() > opening.segment {
             let first = first_appended(&head, opening.segment).await?;
-            // If the first append time is unknown, use the earlier of two estimates, so that the segment still ages and
-            // gets rolled.
+            // If the first append time is unknown, estimate it, so that the segment still ages and gets rolled. Use the
+            // earlier of the file's creation time and the last append time.
             let first = first.unwrap_or_else(|| header.created.min(append_max));
             times = Some(AppendTimes { first, last: append_max });
         }
@@ -90,8 +90,9 @@ impl Recovery<'_> {
         let header = self.new_header(rng::entropy_u64(), Some(self.end));
         let head = segment_file::begin(self.dir, self.recycle, &header).await?;
         if !first {
-            // The first segment of a log needs no directory sync here. Writing the next checkpoint makes the names of
-            // both files durable. If only the checkpoint's name survives, nothing is lost, because the log is empty.
+            // Skip this directory sync for the first segment of a log. Writing the next checkpoint makes the names of
+            // both the segment and the checkpoint durable. If a crash preserves only the checkpoint, nothing is lost,
+            // because the log is empty.
             file::sync_dir(self.dir).await?;
         }
         let opening = IncarnationStart {
@@ -205,8 +206,8 @@ async fn first_appended(
 ) -> Result<Option<Timestamp>, OpenError> {
     let start = FilePosition::STREAM_START;
     let block = head.file().read(start.get(), SEGMENT_HEADER_BYTES).await?;
-    // The batch follows one mark, or several if incarnations ended without writing a batch. Marks and batches both
-    // start at multiples of the mark length.
+    // The first batch follows one commit mark, or several marks if earlier incarnations ended without writing a batch.
+    // Marks and batches both start at multiples of the mark length, so try each such position.
     let places = (0..block.len()).step_by(MARK_BYTES);
     let mut headers = places.filter_map(|at| BatchHeader::parse(&block[at..]).ok());
     let first = headers.find(|header| header.covered_from() == segment);

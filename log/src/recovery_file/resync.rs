@@ -1,4 +1,5 @@
-//! Makes the state that an earlier incarnation left durable: the end of the log and the name of its directory.
+//! Makes two things durable that an earlier incarnation may have left unsynced: the end of the log, and the directory
+//! entry of the partition's directory.
 
 use std::path::Path;
 

@@ -59,11 +59,11 @@ impl Recovery<'_> {
     }
 
     /// Returns an upper bound on the end offset of the first local segment, or `None` if that is the newest segment.
-    /// The bound allows for a following segment that exists only in the object store.
+    /// The bound takes into account that the next segment may exist only in the object store.
     fn end_of_first(&self) -> Option<Offset> {
         let next = self.segments.get(1)?.base;
         if self.manifest.replica.is_some() {
-            return Some(next); // The objects may come from other replicas, whose segments have different boundaries.
+            return Some(next); // Ignore the objects, because they may come from other replicas, whose segments have different boundaries.
         }
         let base = self.segments.front()?.base;
         let remote = &self.manifest.remote;
@@ -140,7 +140,8 @@ impl Recovery<'_> {
         for at in 0..self.manifest.remote.len() {
             let remote = self.manifest.remote[at];
             let is_there = bases.binary_search(&remote.base).is_ok();
-            // In a replicated partition, a local file with the same base offset may be a different segment.
+            // Do not delete the file in a replicated partition, where a local file with the same base offset may be a
+            // different segment.
             if is_there && !remote.is_local && self.manifest.replica.is_none() {
                 self.remove_file(remote.base).await?;
                 self.segments.retain(|found| found.base != remote.base);
@@ -148,8 +149,8 @@ impl Recovery<'_> {
             let is_newest = newest == Some(remote.base);
             self.manifest.remote[at].is_local &= is_there || is_newest;
         }
-        // Segments that were corrupt on this disk are now read from the object store. If that copy is corrupt too, the
-        // next reader reports it.
+        // Drop the corruption entries of segments that are now read from the object store. If the store's copy is
+        // corrupt too, the next reader reports it.
         let Manifest { remote, replica, .. } = &self.manifest;
         let is_away = |base: Offset| match replica {
             Some(replica) => base < replica.local,

@@ -1,14 +1,14 @@
-//! Truncates the synced end of a log whose replicas agreed that it is shorter.
+//! Truncates synced records from the end of a log, after its replicas have agreed on a lower end offset.
 //!
-//! The truncation stays in the manifest until it is complete, so each step is idempotent. The segment that contains the
-//! truncation point is scanned as if another segment followed, so the data after that point counts as leftover. If a
-//! write group spans the point, a one-sector write replaces its commit mark with a mark for the remaining batches. The
-//! next incarnation then starts at the truncation point, as it does after a torn write. The higher incarnation number
-//! distinguishes new write groups from the old ones that they overwrite.
+//! The truncation stays in the manifest until it is complete, and each step is idempotent. The segment that contains
+//! the truncation point is scanned as if another segment started at that point, so the scan ignores the later data. If
+//! a write group spans the point, a one-sector write replaces the group's commit mark with a mark for the remaining
+//! batches. The next incarnation then starts at the truncation point, as it does after a torn write. The higher
+//! incarnation number distinguishes new write groups from the old ones that they overwrite.
 //!
-//! A replica that shares no record with its leader's current log restarts at the leader's low watermark, or after the
-//! records in the object store. It then has no local record before the truncation point, and all its segments are
-//! deleted.
+//! If a replica shares no record with its leader's current log, its own log restarts at the leader's low watermark, or
+//! after the records in the object store. The replica then has no local record before the truncation point, and all its
+//! segments are deleted.
 
 use pyralog_runtime::IoError;
 use pyralog_runtime::buffer::BufferMut;
@@ -46,7 +46,8 @@ impl Recovery<'_> {
             self.transactions = Transactions::default();
         }
         let before = self.damages.len();
-        // If a corrupt range spans the truncation point, its remaining part is found again later.
+        // This also drops a corrupt range that spans the truncation point. The part before that point is detected again
+        // later.
         self.damages.retain(|damage| !is_empty && damage.offsets.end < cut.at);
         if self.damages.len() < before {
             let damages = encode_damages(&self.damages);
@@ -66,8 +67,8 @@ impl Recovery<'_> {
         let index = read_index(self.dir, header.generation, subject.segment).await;
         let Some(index) = index else { return Ok(subject) };
         let end = index.start_of(subject.promised).position.get();
-        // Try a short distance first, because most write groups are short. Going back by the maximum group length
-        // guarantees that another group starts before the end.
+        // Look for a commit mark a short distance before `end` first, because most write groups are short. If that
+        // fails, go back by the maximum group length, which guarantees that a group starts before `end`.
         for back in [READ_BYTES_MAX, GROUP_BYTES_MAX] {
             let before = FilePosition::new(end.saturating_sub(back as u64));
             let entry = index.entry_before(before).filter(|entry| entry.position > subject.start);

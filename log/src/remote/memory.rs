@@ -164,7 +164,7 @@ impl MemoryStore {
         self.shared.stats.set(stats);
     }
 
-    /// Executes a call with its injected behaviour. The argument of `done` is true if the call must misbehave.
+    /// Executes a call with its injected behaviour. The callback `done` receives true if the call must misbehave.
     async fn call<T>(
         &self,
         operation: Operation,

@@ -59,7 +59,7 @@ async fn write_all(dir: &Path, batches: &[Vec<u8>]) -> Result<WrittenSegment, Se
     Ok(writer.finish(dir).await?)
 }
 
-/// Scans the file as a recovery would that has no promised records.
+/// Scans the file as recovery would if no records were known to be synced.
 fn scanned(file: &[u8]) -> (Vec<ScanEvent>, crate::recovery::scan::ScanEnd) {
     let header = SegmentHeader::decode(file).unwrap();
     let mut scan = Scan::new(ScanInput {

@@ -62,9 +62,9 @@ impl RemoteSegment {
 }
 
 impl Manifest {
-    /// Replaces the manifest's objects with the agreed objects. An object whose records the replicas agreed to remove
-    /// stays listed until this replica has removed them too. For a newly listed object, `has` returns whether its
-    /// segment is in the local directory.
+    /// Replaces the manifest's objects with the agreed objects. If the replicas agreed to remove an object's records,
+    /// the object stays listed until this replica has removed those records too. The callback `has` must return whether
+    /// the segment of a newly listed object is in the local directory.
     pub(crate) fn adopt(&mut self, agreed: &AgreedObjects, has: impl Fn(&RemoteSegment) -> bool) {
         let before = std::mem::take(&mut self.remote);
         let first = agreed.objects.first().map_or(Offset::MAX, |first| first.base);
@@ -86,7 +86,7 @@ impl Manifest {
         self.replica.as_ref().map_or(Offset::ZERO, |replica| replica.local)
     }
 
-    /// Records that the local segment files that end at or before `offset` are being deleted.
+    /// Notes that this replica is deleting the local segment files that end at or before `offset`.
     pub(crate) fn release_local_before(&mut self, offset: Offset) {
         if let Some(replica) = &mut self.replica {
             replica.local = replica.local.max(offset);

@@ -8,8 +8,8 @@ pub(super) fn log_prefix(cluster: u64, log: LogId) -> String {
     format!("{cluster:016x}/{log}/")
 }
 
-/// Returns the keys of a segment listed in a manifest and of its index, for external tools that inspect the object
-/// store.
+/// Returns the object keys for a segment that a manifest lists, and for that segment's index. It is meant for external
+/// tools that inspect the object store.
 #[must_use]
 pub fn object_keys(
     cluster: u64,

@@ -27,14 +27,14 @@ use crate::segment::FilePosition;
 /// [`REMOTE_BLOCK_BYTES`], so a reader pins at most four times the bytes that it read.
 const SHARED_BYTES_MIN: u64 = REMOTE_BLOCK_BYTES as u64 / 2;
 
-// The `MARK_BYTES` before a batch hold a commit mark or the end of another batch, never a whole batch.
+// The `MARK_BYTES` bytes before a batch hold a commit mark or the end of another batch, never a whole batch.
 const _: () = assert!(MARK_BYTES < HEADER_BYTES);
 
 /// The maximum number of readers tracked per segment to detect sequential access.
 const READERS_MAX: usize = 8;
 
-/// The number of consecutive reads at which read-ahead starts. Two are not enough, because reading a single record may
-/// take two reads: one from the index entry, and one from where that read ended.
+/// Read-ahead starts after this many consecutive reads. Two are not enough, because reading a single record may take
+/// two reads: one from the index entry, and one from where that read ended.
 const RUN_MIN: u32 = 3;
 
 /// A run of sequential reads, each of which started within or at the end of the previous one.
@@ -121,8 +121,8 @@ impl RemoteFile {
 
     /// Copies a byte range of the object into one separate buffer.
     async fn copied(&self, bytes: Range<u64>) -> Result<Vec<Slice>, RemoteError> {
-        // Use the buffer pool, as file reads do: touching memory for the first time costs four times as much as the
-        // copy.
+        // Use the buffer pool, as file reads do. The page faults of newly allocated memory cost four times as much as
+        // the copy.
         let mut copy = BufferMut::with_capacity(within(bytes.end, &bytes));
         let mut at = bytes.start;
         while at < bytes.end {
@@ -140,17 +140,17 @@ impl RemoteFile {
         cuts.partition_point(|cut| cut.saturating_sub(MARK_BYTES as u64) <= position) - 1
     }
 
-    /// Returns the byte range of a block: from the commit mark that may precede its first batch to the first batch of
-    /// the next block. Adjacent blocks therefore overlap by one mark. After a block's last batch, a reader continues at
-    /// that mark, and can read it from the next block alone.
+    /// Returns the byte range of a block. It starts at the commit mark that may precede the block's first batch, and
+    /// ends at the first batch of the next block. Adjacent blocks therefore overlap by one mark. A reader that has
+    /// finished a block's last batch continues at that mark, and because of the overlap it needs only the next block.
     fn range_of(&self, number: usize) -> Range<u64> {
         let cuts = self.cuts.borrow();
         let start = cuts[number].saturating_sub(MARK_BYTES as u64);
         start..cuts.get(number + 1).copied().unwrap_or(self.bytes)
     }
 
-    /// Records a read and returns whether it continues a sequential run. A reader starts where the last complete batch
-    /// of its previous read ended.
+    /// Tracks a read, and returns whether it continues a sequential run. A sequential reader resumes after the last
+    /// complete batch of its previous read, which may be before the end of that read.
     fn track_sequential_read(&self, start: u64, end: u64) -> bool {
         let mut readers = self.readers.borrow_mut();
         let before = readers.iter().position(|before| before.start < start && start <= before.end);
@@ -163,8 +163,8 @@ impl RemoteFile {
     }
 
     /// Starts background downloads of the blocks that are neither cached nor in flight. The requests are issued before
-    /// this call resolves. Otherwise the store would sit idle while the reader occupies the core, which can take a
-    /// millisecond.
+    /// this call resolves. If they were issued later, the store would sit idle while the reader occupies the
+    /// core, which can take a millisecond.
     async fn fetch_ahead(&self, blocks: Range<usize>) {
         let count = self.cuts.borrow().len();
         for number in blocks.start..blocks.end.min(count) {
@@ -225,9 +225,9 @@ fn within(place: u64, range: &Range<u64>) -> usize {
     usize::try_from(place - range.start).expect("a position within a block or a read fits in usize")
 }
 
-/// Returns the block boundaries for an object of `bytes`, aligned with the batches in `index` if there is one. A block
-/// is normally 50% to 100% of [`REMOTE_BLOCK_BYTES`] long. If no batch starts in that range, the block may grow to
-/// 200%. If no batch starts there either, the boundary may fall inside a batch.
+/// Returns the block boundaries for an object of `bytes`, aligned with the batches in `index` if there is an index. A
+/// block normally ends at a batch boundary, and is 50% to 100% of [`REMOTE_BLOCK_BYTES`] long. If no batch starts in
+/// that range, the block may grow to 200%. If no batch starts there either, the block may end inside a batch.
 fn block_boundaries(bytes: u64, index: Option<&Index>) -> Vec<u64> {
     let unit = REMOTE_BLOCK_BYTES as u64;
     let (mut cuts, mut last) = (vec![0], 0);

@@ -1,8 +1,10 @@
-//! Optimistic concurrency for state that any node may change: read to the end, decide, and append unless the log grew.
+//! Optimistic concurrency control for state that any node may change. A writer reads the log to its end, decides on a
+//! change, and appends the change unless the log has grown in the meantime.
 //!
-//! Leaders older than version 0.3 and in-memory logs have no conditional append, and older nodes do not send it. So
-//! writers can also share one producer session. Each writes with the sequence number after the last one that it has
-//! read, and the log accepts each number only once.
+//! A conditional append is not always available: in-memory logs and leaders older than version 0.3 do not support it,
+//! and older nodes do not send it. As a fallback, all writers can share one producer session. Each writer uses the
+//! sequence number after the last one that it has read. The log accepts each number only once, so only one of several
+//! concurrent writers succeeds.
 
 use pyralog_formats::batch::Session;
 use pyralog_formats::ids::{LogId, Offset, SessionId};
@@ -14,8 +16,8 @@ use crate::{Transport, TransportError};
 
 /// State that is built by applying the records of a log in order.
 pub trait State: Default {
-    /// The producer session that all writers share. Without one, the last writer wins on a log that has no conditional
-    /// append.
+    /// The producer session that all writers share. If this is `None` and the log does not support conditional appends,
+    /// the last writer wins.
     const SHARED_SESSION: Option<SessionId> = None;
 
     /// Applies a record. A record without a value deletes the key.
@@ -31,7 +33,8 @@ pub struct Follower<S> {
     position: WritePosition,
 }
 
-/// The position at which a change must be appended if the state that it is based on is still current.
+/// The end of the log at the time that a state was read. A change that is based on that state is appended only if the
+/// log still ends there.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WritePosition {
     end: Offset,
@@ -39,8 +42,9 @@ pub struct WritePosition {
 }
 
 impl<S: State> Follower<S> {
-    /// Applies the new records, and returns the position for a change that is based on the resulting state. Starts over
-    /// if the log was replaced. Dropping the future leaves a valid earlier state.
+    /// Applies the new records to the state. Returns the position at which to append a change that is based on the
+    /// resulting state. If the log was replaced, rebuilds the state from the start. If the future is dropped, the state
+    /// is valid but may be outdated.
     ///
     /// # Errors
     /// Fails if the log is unavailable or corrupt.
@@ -75,8 +79,9 @@ impl<S: State> Follower<S> {
 }
 
 impl WritePosition {
-    /// Appends `records` atomically. Returns `false` if the log has grown: catch up, and decide again. If the transport
-    /// retries requests, the new records can be these same ones.
+    /// Appends `records` atomically. Returns `false` if the log has grown, in which case the caller must catch up and
+    /// decide again. If the transport retries requests, the log may have grown because an earlier attempt appended
+    /// these same records.
     ///
     /// # Errors
     /// Fails if the records exceed one batch, or if the log is unavailable.
@@ -90,7 +95,8 @@ impl WritePosition {
         loop {
             let batch = encode(records, now, session).map_err(T::Error::from_reply)?;
             let error = match append(transport, batch, expected_end).await {
-                // A duplicate is another writer's batch with the same sequence number.
+                // `duplicate` means that another writer has already used this sequence number, so these records were
+                // not appended.
                 Ok(appended) => return Ok(!appended.duplicate),
                 Err(error) => error,
             };

@@ -1,7 +1,7 @@
 //! Fencing for state that has one writer at a time, such as a coordinator.
 //!
-//! Each writer appends as the same producer session. Its successor uses a higher epoch, which fences the old writer.
-//! Appends are not conditional, so many can be in flight, and several journals can share a log.
+//! All writers of a journal use the same producer session. Each new writer uses a higher epoch, which fences the
+//! previous writer. Appends are not conditional, so many can be in flight, and several journals can share a log.
 
 use std::cell::Cell;
 
@@ -68,7 +68,7 @@ impl<T: Transport<Error = ErrorReply>> Journal<T> {
         self.phase.get() == JournalPhase::Over
     }
 
-    /// Marks this writer as replaced, and returns the error for that.
+    /// Marks this writer as replaced, and returns `JournalError::Replaced`.
     pub fn mark_replaced(&self) -> JournalError {
         self.phase.set(JournalPhase::Over);
         JournalError::Replaced
@@ -103,7 +103,7 @@ impl<T: Transport<Error = ErrorReply>> Journal<T> {
         };
         let end = read((FetchFrom::Earliest, None)).await?;
         self.epoch.set(self.epoch.get() + 1);
-        // The previous writer can append until it is fenced.
+        // Fence the previous writer, then read any records that it appended in the meantime.
         let fenced = self.confirm().await?;
         if end < fenced {
             read((FetchFrom::Offset(end), Some(fenced))).await?;
@@ -141,7 +141,7 @@ impl<T: Transport<Error = ErrorReply>> Journal<T> {
                 // Another append of this writer has already used the sequence number.
                 Ok(_) => {}
                 Err(refused) => match (refused.code(), refused.detail) {
-                    // An earlier append was rejected, or arrived after this one.
+                    // The sequence has a gap, because an earlier append was rejected or arrived after this one.
                     (_, ErrorDetail::SequenceGap { expected }) => self.next_sequence.set(expected),
                     (Some(ErrorCode::DuplicateTooOld), _) => {}
                     (Some(ErrorCode::SessionFenced | ErrorCode::UnknownSession), _) => {

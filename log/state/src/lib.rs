@@ -1,11 +1,14 @@
-//! State that is kept in a log: the newest record for each key counts, and replaying the log rebuilds the state.
+//! State that is stored in a log. The newest record for each key holds that key's value, and replaying the log rebuilds
+//! the state.
 //!
 //! A change must be based on the current state. There are two ways to ensure that:
 //!
 //! - With several writers, each [`Follower`] appends on the condition that the log has not grown since it was read.
-//! - With one writer at a time, a [`Journal`] fences its predecessors once, and then appends without waiting.
+//! - With one writer at a time, a [`Journal`] fences the previous writers once. It then appends without waiting for
+//!   earlier appends.
 //!
-//! The package needs no runtime. It sends native requests through a [`Transport`], on a core, a thread or a client.
+//! This crate needs no particular runtime. It sends native protocol requests through a [`Transport`], which may run on
+//! a core, on a thread or in a client.
 
 #![forbid(unsafe_code)]
 

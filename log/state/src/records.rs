@@ -25,7 +25,8 @@ pub struct StateRecord {
 }
 
 /// Calls `visit` for each record from `from` up to `until`, or up to the end of the log. Returns the offset at which to
-/// resume. A batch that its producer has encoded incorrectly is logged and skipped, because no reader can apply it.
+/// resume. If a producer has encoded a batch incorrectly, that batch is logged and skipped, because no reader can apply
+/// it.
 ///
 /// # Errors
 /// Fails if the log is unavailable or corrupt. The records that were visited are then a prefix of the range.
@@ -93,7 +94,7 @@ pub(crate) fn encode(
         .map_err(|error| ErrorReply::new(ErrorCode::InvalidBatch, error.to_string()))
 }
 
-/// Appends a batch on a write quorum. With `expected_end`, the append is conditional.
+/// Appends a batch and waits for a write quorum. If `expected_end` is set, the append is conditional.
 pub(crate) async fn append<T: Transport>(
     transport: &T,
     batch: Vec<u8>,

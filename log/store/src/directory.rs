@@ -2,7 +2,8 @@
 //! and cleanup of interrupted uploads.
 //!
 //! The client writes a staging file (`<name>#1`) next to the object and renames it, but syncs neither the file nor the
-//! rename. The client also hides staging files from listings, so those of a killed process would never be removed.
+//! rename. The client also hides staging files from listings, so the staging files left by a killed process would never
+//! be removed.
 
 use std::io::ErrorKind;
 use std::ops::Range;

@@ -247,7 +247,7 @@ impl Listing for CoreListing {
     fn next(&mut self) -> RemoteFuture<'_, Vec<RemoteObject>> {
         Box::pin(async move {
             let start = |owed: ReplyGuard| {
-                self.questions.try_send(owed).ok(); // Err: dropping `owed` sends an error result
+                self.questions.try_send(owed).ok(); // If sending fails, dropping `owed` sends an error result to the caller.
             };
             match self.end.call(Operation::List, &self.prefix, start).await? {
                 Outcome::Page(page) => Ok(page),

@@ -37,8 +37,8 @@ const IGNORED_VARIABLES: [(&str, &str, &str); 8] = [
 
 const PROFILES: &str = "profiles are not supported; `aws configure export-credentials --format env` prints a profile's variables";
 
-/// Returns the variables that are set, under the clients' names. If two entries have the same meaning, the later one
-/// wins.
+/// Returns the environment variables that are set, renamed to the names that the object store clients use. If two
+/// entries have the same meaning, the later one wins.
 pub(crate) fn variables(config: &StoreConfig) -> Vec<(String, String)> {
     let set = || config.environment.iter().filter(|(_, value)| !value.is_empty());
     let other = set().filter_map(|(name, value)| {
@@ -65,7 +65,8 @@ pub(crate) fn names_plain_server(config: &StoreConfig) -> bool {
     variables(config).iter().any(|(name, value)| is_server(name) && value.starts_with("http://"))
 }
 
-/// Returns the name of a variable whose value was not valid UTF-8, detected by its replacement character.
+/// Returns the name of a variable whose value was not valid UTF-8. Such a value is recognized by the replacement
+/// character U+FFFD.
 pub(crate) fn unreadable(config: &StoreConfig) -> Option<&str> {
     let found = config.environment.iter().find(|(_, value)| value.contains('\u{FFFD}'));
     found.map(|(name, _)| name.as_str())

@@ -3,8 +3,8 @@
 //!
 //! A node has one [`Store`], which owns a small Tokio runtime and one `object_store` client. [`Store::join`] gives each
 //! core a handle, a [`CoreStore`], which implements the log's [`RemoteStore`](pyralog_log::remote::RemoteStore). A core
-//! submits a job to the runtime and receives one message back through a lane of the runtime's mesh. A core's wakers
-//! therefore never cross threads, and a core never blocks on the network. A core has at most
+//! submits a job to the Tokio runtime, and receives the result as one message through a lane of the inter-core mesh. A
+//! core's wakers therefore never cross threads, and a core never blocks on the network. A core has at most
 //! [`limits::CALLS_IN_FLIGHT_MAX`] jobs in flight, and further jobs wait.
 
 #![forbid(unsafe_code)]

@@ -33,14 +33,14 @@ declare_limits! {
 
     /// The allocation granularity of read buffers for a directory store.
     ///
-    /// Block sizes vary by the granularity of the segment index. Rounding buffer sizes up to 64 KiB lets one block
-    /// reuse another's buffer.
+    /// Blocks end at entries of the segment index, so their sizes vary slightly. Rounding buffer sizes up to a multiple
+    /// of 64 KiB lets one block reuse another's buffer.
     pub const MEMORY_UNIT: usize = 64 << 10, "bytes";
 
     /// The number of objects in one page of a listing, which matches S3's page size.
     pub const LIST_PAGE: usize = 1000, "objects";
 
-    /// The connection timeout. A reachable store responds sooner.
+    /// The connection timeout. A reachable store accepts a connection well within this time.
     pub const CONNECT_WAIT: Duration = Duration::from_secs(5), "ms";
 
     /// The timeout for a request that is not part of an upload. It allows for a block of 1 MiB at 35 KB/s.

@@ -51,7 +51,7 @@ impl StoreConfig {
     /// Returns whether an environment variable belongs in [`StoreConfig::environment`].
     #[must_use]
     pub fn takes_variable(name: &str) -> bool {
-        // Azure serves the managed identities of its hosts at `IDENTITY_ENDPOINT`.
+        // On Azure hosts, `IDENTITY_ENDPOINT` holds the address of the managed identity service.
         let prefixes = ["AWS_", "GOOGLE_", "AZURE_"];
         prefixes.iter().any(|prefix| name.starts_with(prefix)) || name == "IDENTITY_ENDPOINT"
     }
@@ -416,7 +416,7 @@ mod tests {
             endpoint: endpoint.clone(),
             ..StoreConfig::new("s3://bucket/x")
         };
-        // The client uses this endpoint whenever it is set.
+        // If `S3Endpoint` is set, the client prefers it to any other endpoint setting.
         let key = AmazonS3ConfigKey::S3Endpoint;
         assert_eq!(s3(&config, Calls::Short).get_config_value(&key), endpoint);
         let config = StoreConfig { endpoint: None, ..config };

@@ -14,15 +14,15 @@ use crate::appends::{SHAPES, Shape};
 pub(crate) const APPENDS: &str = "--appends";
 
 /// The functions whose instructions are counted. None of them calls another. Each is counted in a separate run, because
-/// callgrind follows only the first of several patterns that share a prefix.
+/// callgrind uses only the first function pattern if several share a prefix.
 const COUNTED: [&str; 3] = [
     "pyralog_log::partition_file::Partition::append",
     "pyralog_log::partition*Machine*::poll",
     "pyralog_log::partition*Machine*::written",
 ];
 
-/// The number of appends in the short run and in the long run. Large batches use fewer appends, because they are slower
-/// and their counts are just as stable.
+/// The number of appends in the short run and in the long run. Runs with large batches use fewer appends, because those
+/// appends are slower and their instruction counts are just as stable.
 const RUNS: (usize, usize) = (256, 1280);
 const RUNS_LARGE: (usize, usize) = (32, 96);
 /// The size in bytes above which a batch counts as large.

@@ -1,9 +1,10 @@
-//! Benchmarks proofs of one record among a trillion, in a tree of a billion batches of which only one is real.
+//! Benchmarks the proof of one record among a trillion. The Merkle tree has a billion batches, but only the batch with
+//! that record is actually built.
 //!
-//! All other batches are identical, so a complete subtree of them depends only on its height. The tree therefore needs
-//! 62 nodes, plus one path for the real batch. The benchmark measures what a client does with a proof: decode it, check
-//! the batch slice against its hash, compute the root from that hash, and read the record. It also measures verifying
-//! the root's signature.
+//! All other batches are identical, so the root of a complete subtree of those batches depends only on the subtree's
+//! height. The tree therefore needs only 62 nodes, plus one path for the real batch. The benchmark measures what a
+//! client does with a proof: decode it, check the batch slice against its hash, compute the root from that hash, and
+//! read the record. It also measures verifying the root's signature.
 
 use std::hint::black_box;
 use std::ops::Range;

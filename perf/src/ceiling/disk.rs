@@ -31,8 +31,8 @@ pub(super) const MEASURED: [CeilingName; 6] = [
     CeilingName::DiskRead,
 ];
 
-/// The size of each of the two files. A size that exceeds most device caches would be better, but would not fit a
-/// two-minute run or a small disk.
+/// The size of each of the two files. Ideally it would exceed most device caches, but such files would be too large for
+/// a two-minute run or a small disk.
 pub(super) const FILE_BYTES: u64 = 1 << 30;
 /// The file size when the time budget is short. It is smaller because initialising the file takes one second per GiB.
 pub(super) const FILE_BYTES_SHORT: u64 = 64 << 20;
@@ -171,8 +171,9 @@ impl DiskTestFiles {
         Ok(Sample::rate(per_second(total, time::now().since(began))))
     }
 
-    /// Measures the throughput of synced writes into preallocated, unwritten blocks. Each write marks its blocks as
-    /// written in the file system's journal, and waits for the journal. Stops early at the end of the file.
+    /// Measures the throughput of synced writes into preallocated, unwritten blocks. For each write, the file system
+    /// must journal that the blocks are now written, and the write waits for the journal. Stops early at the end of the
+    /// file.
     pub(super) async fn write_synced_fresh(&self, slice: Duration) -> anyhow::Result<Sample> {
         self.renew().await?;
         self.fresh.sync_data().await?;

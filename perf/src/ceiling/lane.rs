@@ -32,8 +32,8 @@ pub(super) async fn messages(plan: &Plan, slice: Duration) -> anyhow::Result<Sam
         ..MachineConfig::default()
     };
     let cpus = [plan.load_cpu, plan.server_cpu].map(|cpu| u32::try_from(cpu).unwrap_or(u32::MAX));
-    // Blocking-pool threads avoid the CPUs of cores. This thread must start two cores on those CPUs, so it is pinned to
-    // them explicitly.
+    // Threads of the blocking pool normally avoid the CPUs that cores run on. This thread must start two cores on those
+    // CPUs, so pin it to them explicitly.
     let rate = spawn_blocking(move || on_cpus(&cpus, || two_cores(&config, slice))).await???;
     Ok(Sample::rate(rate))
 }

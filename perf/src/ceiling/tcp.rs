@@ -1,8 +1,8 @@
 //! Measures loopback TCP between Pyralog's runtime and a plain thread.
 //!
 //! If the peer thread has its own CPU, it spins instead of sleeping during a transfer. A sleeping thread would be woken
-//! for every few bytes, which costs more than half of the throughput. The measured ceiling would then be so low that a
-//! server could exceed it if its clients do work between reads.
+//! for every few bytes, which would more than halve the throughput. The measured ceiling would then be too low: a
+//! server could exceed it if its clients did work between reads.
 
 use std::hint;
 use std::io::{self, Read as _, Write as _};
@@ -89,7 +89,8 @@ pub(super) async fn send(plan: &Plan, slice: Duration) -> anyhow::Result<Sample>
 }
 
 /// Measures the round-trip time from a blocking load thread to this core, one request at a time. If the thread has its
-/// own CPU, the median is also measured with a spinning thread, and returned as the secondary value.
+/// own CPU, also measures the median while the thread spins instead of blocking, and returns that median as the
+/// secondary value.
 pub(super) async fn echo(plan: &Plan, slice: Duration) -> anyhow::Result<Sample> {
     let (listener, address) = listen()?;
     let spins = !plan.one_cpu();

@@ -85,8 +85,8 @@ impl Measure {
             Self::ByteRate => run.totals.bytes as f64 / run.measured_seconds,
             Self::Latency { name, quantile } => {
                 let latency = run.latency.get(name)?;
-                // If there are too few samples for any to lie above the quantile, the quantile would just be the
-                // maximum, so report no value.
+                // With too few samples, no sample lies above the quantile, and the quantile equals the maximum. Report
+                // no value in that case.
                 let beyond = latency.count as f64 * (1.0 - quantile.share());
                 if *quantile != Quantile::Max && beyond < 1.0 {
                     return None;

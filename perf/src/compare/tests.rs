@@ -22,7 +22,7 @@ fn warned(comparison: &Comparison, text: &str) -> bool {
     comparison.warnings.iter().any(|warning| warning.contains(text))
 }
 
-/// Returns the warnings about two identical files after `change` is applied to the second.
+/// Returns the warnings from comparing two initially identical files, after `change` is applied to the second.
 fn warnings_after(change: impl FnOnce(&mut ResultFile)) -> Vec<String> {
     let first = sample::file(1, 5);
     let mut second = first.clone();
@@ -151,11 +151,9 @@ fn what_only_one_side_has_is_named() {
         ]
     );
     let none = warnings_after(|file| file.runs.clear());
-    assert!(
-        none.contains(
-            &"no scenario has a valid repetition in both: nothing is compared".to_owned()
-        )
-    );
+    assert!(none.contains(
+        &"no scenario has a valid repetition in both results, so nothing is compared".to_owned()
+    ));
 }
 
 /// Returns the warnings for a server that is `factor` times as fast, on a machine whose disk is `disk` times as fast.

@@ -51,7 +51,7 @@ pub(super) fn file_warnings(first: &ResultFile, second: &ResultFile) -> Vec<Stri
                     format!("{name}, repetition {}", u64::from(*repetition) + 1)
                 })
                 .collect();
-            doubts.push(format!("only in the {side}: {}", names.join("; ")));
+            doubts.push(format!("only in the {side} result: {}", names.join("; ")));
         }
     }
     doubts
@@ -98,12 +98,14 @@ pub(super) fn scenario_warnings(name: &str, pairs: &[(&Run, &Run)]) -> Vec<Strin
     doubts
 }
 
-/// Returns warnings about the finished comparison, such as the number of differences expected by chance, or a machine
-/// that changed more than the results.
+/// Returns warnings about the finished comparison. For example, they report how many differences are expected by
+/// chance, or that the machine's ceilings changed more than the results did.
 pub(super) fn outcome_warnings(comparison: &Comparison) -> Vec<String> {
     let mut doubts = Vec::new();
     if comparison.scenarios.is_empty() {
-        doubts.push("no scenario has a valid repetition in both: nothing is compared".to_owned());
+        doubts.push(
+            "no scenario has a valid repetition in both results, so nothing is compared".to_owned(),
+        );
     }
     let lacking: Vec<_> = comparison
         .scenarios

@@ -1,9 +1,9 @@
 //! Waits for acknowledgements, with one task per partition, because a partition responds in order.
 //!
 //! If all records of an arrival go to one partition, only the last record is awaited. Appends to a partition complete
-//! in order, so when the last record is acknowledged, all are. (If an earlier batch fails and the last does not, the
-//! client's own failure counter shows the failure.) If an arrival is spread over several partitions, its last record in
-//! each partition is awaited.
+//! in order, so once the last record is acknowledged, all earlier ones have completed. (If an earlier batch fails and
+//! the last one succeeds, the client's own failure counter still shows the failure.) If an arrival is spread over
+//! several partitions, its last record in each partition is awaited.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -35,8 +35,8 @@ struct MultiPartitionArrival {
     answer: Cell<DeliveryOutcome>,
 }
 
-/// A delivery in its partition's queue. The queue is bounded by the client's buffer in an open loop, and by the permits
-/// in a closed loop.
+/// A delivery in its partition's queue. In an open loop, the client's buffer limits the length of the queue. In a
+/// closed loop, the semaphore's permits limit it.
 struct PendingDelivery<D> {
     delivery: D,
     sent: SentArrival,

@@ -156,7 +156,7 @@ impl IdleConnections {
         let mut connections = Vec::with_capacity(count as usize);
         for number in 0..count {
             let (mut connection, _) = Connection::open(address)
-                .with_context(|| format!("idle connection {number} of {count}"))
+                .with_context(|| format!("cannot open idle connection {number} of {count}"))
                 .map_err(|error| Failure::new(Status::Unavailable, format!("{error:#}")))?;
             // Free the buffer, because the connection receives nothing more.
             connection.received = Vec::new();

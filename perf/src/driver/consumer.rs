@@ -13,8 +13,8 @@ use crate::payload::stamp_of;
 use crate::recorder::{CompletedOperation, LatencyKind};
 use crate::scenario::{Keys, Scenario, Sizes};
 
-/// The time that a tailing consumer waits for new records before it checks whether it has already received all appended
-/// records.
+/// The time that a tailing consumer waits for new records. After this time, it checks whether it has received all
+/// appended records.
 const TAIL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of failures after which a consumer gives up, because the run is then useless.

@@ -32,7 +32,7 @@ pub(crate) struct Frames {
     payload: Vec<u8>,
     records: u64,
     bytes: u64,
-    /// The maximum number of requests in flight, as granted by the server's credit.
+    /// The maximum number of requests in flight, which equals the credit that the server granted.
     in_flight_max: usize,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct FramesThreadContext<'a> {
     /// A callback that receives the statistics of completed seconds.
     pub(crate) tell: &'a mut dyn FnMut(Vec<SecondSlice>),
     pub(crate) give_up_ns: u64,
-    /// The bytes after which this connection stops, or 0 for no limit.
+    /// The number of bytes after which this connection stops sending, or 0 for no limit.
     pub(crate) bytes_max: u64,
 }
 

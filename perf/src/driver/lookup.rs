@@ -1,8 +1,7 @@
-//! A `Target` that looks up the newest record of a key. It sends the key, and the response is the record.
+//! A `Target` that looks up the newest record of a key. It sends the key, and the server responds with the record.
 //!
 //! A [`KeyReader`] looks up one key at a time, so a target has several readers, each called a *lane*. The tasks that
-//! wait for responses treat a lane like a partition: its responses arrive in order, and never wait for those of another
-//! lane.
+//! wait for responses treat a lane like a partition: a lane's responses arrive in order, independently of other lanes.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -48,7 +48,7 @@ pub(crate) struct Producer<T: Target, P> {
     pub(crate) pacer: P,
     pub(crate) records: Records,
     pub(crate) route: Route,
-    /// The bytes after which the producer stops, or 0 for no limit.
+    /// The number of bytes after which the producer stops sending, or 0 for no limit.
     pub(crate) bytes_max: u64,
     pub(crate) local: Rc<ThreadState>,
 }
@@ -164,8 +164,8 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         acks.finish().await
     }
 
-    /// Counts the arrival if it had to wait for room. Unless the arrival is excused, also adds its lateness to the
-    /// histogram.
+    /// Counts a wait if the arrival had to wait for room. Unless the delay is attributed to the server (`excused`),
+    /// also adds the arrival's lateness to the histogram.
     fn note(&self, handed: &SubmittedArrival, excused: bool) {
         let SentArrival { due_ns, handed_ns, records, .. } = handed.sent;
         let mut recorder = self.local.recorder.borrow_mut();
@@ -230,8 +230,8 @@ impl<T: Target, P: Pacer> Producer<T, P> {
         SubmittedArrival { sent, waited }
     }
 
-    /// Periodically yields to the client's tasks. The runtime is single-threaded, so they could not send anything
-    /// otherwise.
+    /// Periodically yields to the client's tasks. The runtime is single-threaded, so those tasks can send only when
+    /// this loop yields.
     async fn yield_periodically(&self, turn: &mut ProducerLoopState, handed: &SubmittedArrival) {
         if self.local.recorder.borrow().window().contains(&handed.sent.due_ns) {
             turn.before.get_or_insert_with(|| self.target.counters());

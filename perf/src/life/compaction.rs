@@ -33,7 +33,8 @@ const UNPACED: u64 = 1 << 50;
 /// The figure names for one budget: throughput, time, passes and memory.
 type Names = [&'static str; 4];
 
-/// The memory budgets: the default, and enough for all keys in one pass (24 bytes per slot, three quarters full).
+/// The two memory budgets: the default, and a budget that holds all keys in one pass (at 24 bytes per slot, with three
+/// quarters of the slots in use).
 const BUDGETS: [(usize, Names); 2] = [
     (
         COMPACTION_MEMORY_BYTES_DEFAULT,
@@ -78,7 +79,7 @@ async fn compact(place: &Path, keys: u64, memory_bytes: usize) -> anyhow::Result
     let storage = Storage::Durable { dir: place.join("partition"), recycle: place.join("recycle") };
     let config = PartitionConfig {
         segment_bytes: SEGMENT_BYTES,
-        // A short segment age allows the last segment to be closed too.
+        // Use a short maximum segment age, so that the last segment is closed too.
         life: SegmentLifecycle {
             segment_age: Some(Duration::from_millis(1)),
             ..SegmentLifecycle::default()

@@ -2,8 +2,9 @@
 //! on one server.
 //!
 //! The server uses its defaults: compaction runs at background priority, and its I/O is limited to
-//! `housekeeping.io_bytes_per_second`. Both runs have a second log with the same records, and differ only in whether
-//! that log is compacted. The server's disk reads during the load confirm that the compaction ran.
+//! `housekeeping.io_bytes_per_second`. Both runs have a second log with the same records. The runs differ only in
+//! whether that log is compacted. To confirm that the compaction ran, the benchmark reports the bytes that the server
+//! read from disk during the load.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ const SETTLE: Duration = Duration::from_millis(300);
 /// The paced rate in records per second, about half of what one core can ingest.
 const PACED: f64 = 400_000.0;
 
-/// The figure names of a load, each without and with a compaction.
+/// The figure names of a load. Each pair holds the name without a compaction, and then the name with one.
 struct Names {
     rate: [&'static str; 2],
     p50: [&'static str; 2],

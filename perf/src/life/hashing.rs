@@ -2,8 +2,8 @@
 //! server.
 //!
 //! The server's core uses the first CPU, and the hashing thread uses the others. If `--server-cpus` names only one CPU,
-//! the core does the hashing when it is otherwise idle. The load generator shares the hashing thread's CPUs, so a host
-//! with two CPUs has none free for hashing. Two more cases are therefore measured: a light load that leaves the load
+//! the core does the hashing when it is otherwise idle. The load generator runs on the same CPUs as the hashing thread,
+//! so on a host with two CPUs the two compete. Two more cases are therefore measured: a light load that leaves the load
 //! generator's CPU mostly idle, and a core without a load generator. The server's core does not spin, so all its CPU
 //! time is real work.
 
@@ -31,7 +31,7 @@ struct Names {
     /// threads.
     core: &'static str,
     threads: &'static str,
-    /// The bytes that the server read from disk.
+    /// The figure name for the bytes that the server read from disk.
     read: &'static str,
     paced_core: &'static str,
     paced_ack: &'static str,

@@ -1,8 +1,8 @@
-//! Measures the time to append commitments to a signed log with one partition, until a signed checkpoint covers them
-//! all.
+//! Measures the time to append commitments to a signed log with one partition. The measurement ends when a signed
+//! checkpoint covers all commitments.
 //!
-//! A commitment is the record that `pyralog notarize` writes: 40 bytes that bind a salt and a file's hash, length and
-//! name. Hashing the file itself is not measured, because it depends only on the speed of BLAKE3.
+//! A commitment is the record that `pyralog notarize` writes: 40 bytes that bind a salt to a file's hash, length and
+//! name. The time to hash the file itself is not measured, because it depends only on the speed of BLAKE3.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -70,8 +70,8 @@ fn time_commitment_creation(count: u64) -> Duration {
     clock.elapsed()
 }
 
-/// Appends `count` commitments. Returns the time until all were acknowledged, and until a signed checkpoint covered
-/// them.
+/// Appends `count` commitments. Returns two durations: the time until all were acknowledged, and the time until a
+/// signed checkpoint covered them.
 async fn notarise(address: &str, count: u64) -> Result<(Duration, Duration), Failure> {
     let client = connect(address).await?;
     remove(&client, LOG).await?;

@@ -2,10 +2,10 @@
 //! client.
 //!
 //! The store is a local directory. Its speed depends on whether the files are in the page cache, so both cases are
-//! measured: *cold* after evicting the files, and *warm* right after reading them all. The log reads from the first
-//! offset and verifies every batch, as a server does for a lagging consumer. The client reads the same objects in the
-//! same 1 MiB ranges, with the same concurrency as the log's read-ahead and the same number of threads as the server.
-//! It does not inspect the data.
+//! measured: *cold* after evicting the files, and *warm* right after reading them all. Reads through the log start at
+//! the first offset and verify every batch, as a server does for a lagging consumer. The store's client reads the same
+//! objects in the same 1 MiB ranges. It uses the same concurrency as the log's read-ahead and the same number of
+//! threads as the server, and does not inspect the data.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;

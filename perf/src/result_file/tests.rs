@@ -127,18 +127,18 @@ fn what_contradicts_itself_is_refused() {
 #[test]
 fn counts_have_limits() {
     let many = refusal_after(|file| file.runs = vec![file.runs[0].clone(); RUNS_MAX + 1]);
-    assert!(many.ends_with("1001 runs, at most 1000"), "{many}");
+    assert!(many.ends_with("1001 runs, but the limit is 1000"), "{many}");
     let long =
         refusal_after(|file| file.runs[0].series.resize_with(SERIES_MAX + 1, Default::default));
-    assert!(long.ends_with("172801 seconds, at most 172800"), "{long}");
+    assert!(long.ends_with("172801 seconds, but the limit is 172800"), "{long}");
     let fine = refusal_after(|file| {
         let buckets = (0..=BUCKETS_MAX as u64).map(|value| (value, 1)).collect();
         file.runs[0].latency.get_mut("ack").unwrap().buckets = buckets;
     });
-    assert!(fine.ends_with("65537 buckets, at most 65536"), "{fine}");
+    assert!(fine.ends_with("65537 buckets, but the limit is 65536"), "{fine}");
     let steps = refusal_after(|file| {
         let step = sample::step(1.0, 1.0, 1000);
         file.runs[0].steps = vec![step; STEPS_MAX + 1];
     });
-    assert!(steps.ends_with("1001 steps, at most 1000"), "{steps}");
+    assert!(steps.ends_with("1001 steps, but the limit is 1000"), "{steps}");
 }

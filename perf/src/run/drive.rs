@@ -180,7 +180,8 @@ impl<T> Default for WindowSamples<T> {
 }
 
 impl<T> WindowSamples<T> {
-    /// Stores `now` if it is the first sample after the start of the measurement window, or the first after its end.
+    /// Stores the sample `now` if it is the first one after the measurement window starts, or the first one after the
+    /// window ends.
     fn record_sample(&mut self, now: T, phase: Phase) {
         match phase {
             Phase::Measured | Phase::Over if self.before.is_none() => self.before = Some(now),

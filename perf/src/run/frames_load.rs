@@ -32,7 +32,7 @@ pub(super) fn spawn(load: &Load) -> Result<Vec<JoinHandle<()>>, Failure> {
                 Err(failure) => load.send_event(Event::Failed(failure)),
             }
             load.progress.producer_ended(0);
-            // If no runtime can be created to wait on, the thread exits immediately.
+            // Waiting needs a Tokio runtime. If one cannot be created, the thread exits immediately.
             block_on_calls(load.released()).ok();
         };
         Builder::new().name(format!("frames-{index}")).spawn(body)

@@ -105,7 +105,7 @@ impl Outcome {
         }
     }
 
-    /// Converts the outcome into a `Run`. The shares of the ceilings and the memory budget are added later.
+    /// Converts the outcome into a `Run`. The memory budget and the shares of the ceilings are added later.
     pub(super) fn into_run(self, scenario: &Scenario, repetition: u32) -> Run {
         Run {
             scenario: scenario.name.clone(),

@@ -12,8 +12,8 @@ pub(super) enum LoadKind {
     Nothing,
     /// A closed loop, in which each request waits for an earlier one.
     Closed,
-    /// A search, which raises the scheduled rate until it is too high. Falling behind is expected, and does not
-    /// invalidate the run.
+    /// A search, which raises the scheduled rate until the server cannot keep up. Falling behind is therefore expected,
+    /// and does not invalidate the run.
     Searched,
     /// An open loop with a fixed schedule.
     Scheduled,
@@ -45,7 +45,7 @@ const GENERATOR_REMEDY: &str = "use more CPUs for the load (--load-cpus), larger
 pub(super) fn check_validity(facts: &ValidityInputs) -> Verdict {
     let invalid = |why: String| Verdict::Invalid(why);
     if facts.server_ended {
-        return invalid("the server ended during the run: see its log".to_owned());
+        return invalid("the server exited during the run: see its log".to_owned());
     }
     if facts.asked != LoadKind::Nothing && facts.totals.records == 0 {
         let names: Vec<&str> = facts.totals.errors.keys().map(String::as_str).collect();
@@ -145,7 +145,7 @@ mod tests {
         let (none, some) = (totals(10, 0), totals(10, 10));
         assert!(refused(&sound(&none)).contains("not one record"));
         let ended = ValidityInputs { server_ended: true, ..sound(&some) };
-        assert!(refused(&ended).contains("ended during the run"));
+        assert!(refused(&ended).contains("exited during the run"));
         let idle = ValidityInputs { asked: LoadKind::Nothing, ..sound(&none) };
         assert_eq!(check_validity(&idle), Verdict::Valid);
     }

@@ -51,7 +51,7 @@ impl Scenario {
             }
         }
         if self.measure.as_millis() < 100 {
-            return Err("measure: at least 100ms".to_owned());
+            return Err("measure: must be at least 100ms".to_owned());
         }
         Ok(())
     }
@@ -68,7 +68,8 @@ impl Scenario {
             ));
         }
         if stamped && matches!(self.record_size, super::Sizes::LogNormal { .. }) {
-            // No minimum applies, because short values are extended to hold the timestamp.
+            // No minimum size applies to a log-normal distribution, because short values are extended to hold the
+            // timestamp.
         } else if min < least {
             return Err(format!(
                 "record_size: must be at least {least} bytes (with tailing consumers, each value \

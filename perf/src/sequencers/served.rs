@@ -1,4 +1,5 @@
-//! Measures a server's request rate for the id service, against pings that are sent and received in the same way.
+//! Measures a server's rate of id requests, and compares it with the rate of pings that are sent and received in the
+//! same way.
 //!
 //! One thread uses one connection. It sends a bundle of requests in one write, reads their responses, and then sends
 //! the next bundle. The client's cost is the same for a ping and for an id, so the ratio reflects the server.

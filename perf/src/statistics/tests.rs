@@ -107,8 +107,8 @@ fn an_interval_that_reaches_one_prevents_a_claim() {
     assert_eq!(Paired::of(&exchanged).unwrap().paired_conclusion(), PairedConclusion::Nothing);
 }
 
-/// Seven pairs are slightly faster and one is a hundred times slower. The interval excludes 1, but the rank test is not
-/// significant.
+/// Seven pairs are slightly faster, and one pair is a hundred times slower. The confidence interval excludes 1, but the
+/// rank test is not significant.
 #[test]
 fn ranks_that_may_be_chance_prevent_a_claim() {
     let mut pairs: Vec<_> = (1..8).map(|at| (1.0, 1.0 + 0.01 * f64::from(at))).collect();
@@ -132,7 +132,8 @@ fn more_pairs_than_the_limit_are_cut() {
     assert_eq!(Paired::of(&vec![(1.0, 2.0); PAIRS_MAX + 1]).unwrap().pairs, PAIRS_MAX);
 }
 
-/// Checks that few of a hundred comparisons report a difference, when each has eight noisy pairs whose true ratio is 1.
+/// Runs a hundred comparisons, each with eight noisy pairs whose true ratio is 1. Only a few of them may report a
+/// difference.
 #[test]
 fn no_difference_is_claimed_about_as_rarely_as_promised() {
     let mut rng = fastrand::Rng::with_seed(7);

@@ -48,7 +48,7 @@ pub(super) async fn dial(
         return Ok((machine, stream));
     }
     let Some(own) = welcome.shards.get(core) else {
-        return Err(DialError::new("it has fewer cores than before"));
+        return Err(DialError::new("the node has fewer cores than before"));
     };
     let own = if own.host.is_empty() {
         SocketAddr::new(stream.peer_addr()?.ip(), own.port).to_string()
@@ -62,7 +62,9 @@ pub(super) async fn dial(
         connect(me, peer, &own).await.map_err(|error| DialError::new(error.problem))?;
     let (machine, welcome) = exchange_hello(me, peer, &mut stream).await?;
     if usize::from(welcome.shard) != core {
-        return Err(DialError::new("the port of one of its cores is served by another core"));
+        return Err(DialError::new(
+            "the port of one of the node's cores is served by a different core",
+        ));
     }
     Ok((machine, stream))
 }
@@ -70,7 +72,7 @@ pub(super) async fn dial(
 /// Tries the addresses that a host name resolves to, and uses the first one that accepts the connection. The handshake
 /// succeeds only if the peer has the expected node's key.
 async fn connect(me: &LocalNode, peer: &Peer, address: &str) -> Result<Stream, DialError> {
-    let mut outcome = Err(DialError::new("its host name resolves to no address"));
+    let mut outcome = Err(DialError::new("the node's host name resolves to no address"));
     for address in resolve(address).await? {
         outcome = Stream::connect(address, StreamOptions::default()).await.map_err(DialError::from);
         if outcome.is_ok() {
@@ -125,7 +127,7 @@ async fn exchange_hello(
             ClientStep::Welcome { welcome, .. } => break welcome,
             ClientStep::Failed(error) => return Err(DialError::new(error.to_string())),
             ClientStep::Reply { .. } => {
-                return Err(DialError::new("it sent a response without a request"));
+                return Err(DialError::new("the node sent a response without a request"));
             }
         };
         // Read no further than the end of this frame, because the link's own reader must receive the bytes after it.
@@ -135,7 +137,7 @@ async fn exchange_hello(
     };
     if welcome.node != peer.node.get() || welcome.cluster != me.cluster {
         let Welcome { node, cluster, .. } = welcome;
-        let problem = format!("node {node} of cluster {cluster} listens at its address");
+        let problem = format!("its address is in use by node {node} of cluster {cluster}");
         return Err(DialError::new(problem));
     }
     Ok((machine, welcome))

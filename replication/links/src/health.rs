@@ -1,8 +1,8 @@
 //! The failure detector, which tracks whether another node's process is alive.
 //!
-//! A response proves that the process is alive. A closed connection is dialled again immediately, and if that
-//! connection is refused, the process has exited. A killed process is thus detected within milliseconds. A node that
-//! merely does not respond may be slow, and counts as unresponsive only after a timeout.
+//! A response proves that the process is alive. When a connection closes, the node is dialled again immediately. If the
+//! new connection is refused, the process has exited. A killed process is thus detected within milliseconds. A node
+//! that merely does not respond may be slow, so it counts as unresponsive only after a timeout.
 
 use std::rc::Rc;
 
@@ -16,7 +16,7 @@ use super::{Health, LinkError, Links, Peer};
 pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
     let (beat, silence) = (links.0.beat, links.0.silence);
     let mut deadline = time::now() + silence;
-    // The incarnation of the node that is known to run a release without `DescribeHealth`.
+    // If the node is known to run a release without `DescribeHealth`, this holds the node's incarnation.
     let mut older_life = None;
     peer.heard.set(time::now());
     while peer.is_member.get() {
@@ -70,7 +70,7 @@ pub(super) async fn watch(links: Links, peer: Rc<Peer>) {
                 deadline = time::now() + silence;
             }
         }
-        // On timeout, the next heartbeat is due.
+        // A timeout only means that the next heartbeat is due.
         time::timeout_at(time::now().next(beat), link_ended).await.ok();
     }
 }

@@ -1,16 +1,16 @@
 //! A core's connections to the other nodes of its cluster. They use the native client protocol.
 //!
-//! Each core opens its own links on demand: one per remote core that it talks to and per kind of traffic. So replicated
-//! bytes never cross cores, and a vote is never delayed by a hundred readers waiting for new records or by a disk that
-//! stalls replication.
+//! Each core opens its own links on demand: one link for each combination of remote core and kind of traffic. As a
+//! result, replicated bytes never cross cores. Also, a Raft vote is never queued behind a hundred readers that wait for
+//! new records, or behind replication to a stalled disk.
 //!
 //! ```text
 //! call -> Link::waiting -> (credit) -> outbox -> socket -> reply -> caller
 //! ```
 //!
-//! The credit granted by the other node bounds the calls in flight. Further calls wait with their callers, and are
-//! discarded if the caller is dropped. A broken link fails its calls, and the next call reconnects. If only the path
-//! between two nodes is broken, their links go through a third node.
+//! The credit that the other node grants limits the number of calls in flight. Further calls wait in a queue, and a
+//! queued call is discarded if its caller is dropped. A broken link fails its calls, and the next call reconnects. If
+//! only the network path between two nodes is broken, their links go through a third node.
 
 #![forbid(unsafe_code)]
 
@@ -57,7 +57,8 @@ pub struct MemberProcess {
     pub life: u64,
     /// The key pair with which the node authenticates to other nodes.
     pub identity: NodeIdentity,
-    /// The inter-node port to use if the configured port is 0: the previous port, if it is free.
+    /// The inter-node port to use if the configured port is 0. This is the port that the node used before, if that port
+    /// is still free.
     pub port: u16,
 }
 
@@ -70,7 +71,8 @@ pub struct LocalNode {
     pub cluster: u64,
     /// The incarnation and the key of this process.
     pub member: MemberProcess,
-    /// Returns the core that executes a request on a node with this many cores, or `None` if any core can.
+    /// Given a request and a node's number of cores, returns the core that executes the request, or `None` if any core
+    /// can.
     pub owner_of: fn(&Request, usize) -> Option<usize>,
     /// The core that the links belong to.
     pub shard: usize,
@@ -125,7 +127,7 @@ enum LinkPurpose {
     Replicas,
     /// Forwarded client requests, and reads between replicas.
     Clients,
-    /// Client requests that the other node routes on behalf of this node.
+    /// Client requests that this node passes on unrouted. The other node routes them on this node's behalf.
     Proxy,
 }
 
@@ -171,15 +173,15 @@ struct Peer {
     key: Cell<PeerKey>,
     /// The node's number of cores, or 0 until it has reported it.
     shards: Cell<usize>,
-    /// Keeps calls in order while they wait for the number of cores.
+    /// Keeps calls in order while they wait for the node to report its number of cores.
     routing: Turns,
     /// The links, by purpose and remote core.
     links: RefCell<BTreeMap<(LinkPurpose, usize), Rc<Link>>>,
     /// Notified when a link that was open has ended.
     link_ended: Event,
     health: Cell<Health>,
-    /// The time of the node's last heartbeat response. Set only on shard 0. `report` holds the health report in that
-    /// response, which an older release does not send.
+    /// The time of the node's last heartbeat response. Set only on shard 0. `report` holds the health report from that
+    /// response. A node on an older release sends no report.
     heard: Cell<Monotonic>,
     report: RefCell<Option<Rc<ClusterHealth>>>,
     /// The member that relays the links to this node, if the direct path is broken.
@@ -241,8 +243,8 @@ impl Links {
         self.0.strange.listen()
     }
 
-    /// Replaces the set of members and resets their reconnect backoff. Calls to other nodes fail. On shard 0 this also
-    /// starts monitoring new members.
+    /// Replaces the set of members and resets their reconnect backoff. Calls to nodes outside the set fail. On shard 0
+    /// this also starts monitoring new members.
     pub fn set_members(&self, nodes: Vec<NodeAddress>) {
         let mut before = self.0.peers.take();
         let mut peers = BTreeMap::new();
@@ -336,7 +338,7 @@ impl Links {
         }
         let owner = (self.0.me.owner_of)(&request, peer.shards.get()).unwrap_or(CONTROL_SHARD);
         let link = self.link(&peer, (purpose, owner))?;
-        drop(turn); // The call is queued before another task runs.
+        drop(turn); // The call is queued before any other task can run.
         let reply = link.call(request, payload).await;
         if reply.is_ok() {
             peer.redial.take();
@@ -354,7 +356,8 @@ impl Links {
         self.peer(node).map_or(0, |peer| peer.shards.get())
     }
 
-    /// Returns the report in a node's last heartbeat, while the node is responsive. Only shard 0 has it.
+    /// Returns the health report from a node's last heartbeat response, if the node is responsive. Only shard 0 has
+    /// these reports.
     #[must_use]
     pub fn report(&self, node: NodeId) -> Option<Rc<ClusterHealth>> {
         let peer = self.peer(node).filter(|peer| matches!(peer.health.get(), Health::Alive { .. }));
@@ -379,8 +382,8 @@ impl Links {
         }
     }
 
-    /// Closes the idle links to a node. If its host has restarted, the next call over such a link would fail with an
-    /// unknown outcome.
+    /// Closes the idle links to a node. If the node's host has restarted, such a link is stale, and the next call over
+    /// it would fail with an unknown outcome.
     pub fn close_idle(&self, node: NodeId) {
         if let Some(peer) = self.peer(node) {
             peer.links
@@ -470,7 +473,7 @@ impl Links {
 }
 
 impl Peer {
-    /// Delays the next connection attempt with exponential backoff, up to `max`. Zero resets the backoff.
+    /// Delays the next connection attempt with exponential backoff, up to `max`. A `max` of zero resets the backoff.
     fn pause(&self, max: Duration) {
         let failures = if max.is_zero() { 0 } else { self.redial.get().failures.saturating_add(1) };
         let pause = Backoff { min: REDIAL_PAUSE, max }.delay_without_jitter(failures);

@@ -16,8 +16,8 @@ declare_limits! {
     /// The number of consecutive frames that must fit in [`RECEIVE_BYTES`] before a grown receive buffer shrinks.
     pub const SMALL_FRAMES_TO_SHRINK: u32 = 64, "frames";
 
-    /// The longest slice of records that is copied into the send buffer after its response header. Copying saves a
-    /// system call and a packet, and releases the write group buffer. Longer slices are sent without copying.
+    /// The maximum length of a slice of records that is copied into the send buffer, after its response header. Copying
+    /// saves a system call and a packet, and releases the write group buffer. Longer slices are sent without copying.
     pub const COPY_BYTES_MAX: usize = 16 << 10, "bytes";
 
     /// The initial backoff before an unreachable node is dialled again. It doubles with each attempt, but never exceeds

@@ -219,7 +219,9 @@ impl Link {
                     self.complete_call(correlation, reply, payload);
                 }
                 ClientStep::Failed(error) => return Err(error.to_string()),
-                ClientStep::Welcome { .. } => return Err("it sent a second Welcome".to_owned()),
+                ClientStep::Welcome { .. } => {
+                    return Err("the node sent a second Welcome".to_owned());
+                }
             }
         }
     }
@@ -255,7 +257,7 @@ impl Link {
 
     async fn read(&self, socket: &mut ReadHalf, bytes: &mut [u8]) -> Result<usize, String> {
         match socket.read(bytes).await {
-            Ok(0) => Err("it closed the connection".to_owned()),
+            Ok(0) => Err("the node closed the connection".to_owned()),
             Ok(count) => {
                 self.received.set(self.received.get() + 1);
                 Ok(count)
@@ -280,9 +282,9 @@ impl Link {
         self.send();
     }
 
-    /// Resolves when the other node seems dead: it has outstanding requests but sends nothing for `silence`, and then
-    /// nothing for another `silence` after being pinged. Without this check, calls to a host that has lost power would
-    /// never end.
+    /// Resolves when the other node seems dead. If requests are outstanding and the node sends nothing for `silence`,
+    /// it is pinged. It seems dead if it then sends nothing for another `silence`. Without this check, calls to a host
+    /// that has lost power would never end.
     async fn watch(&self, silence: Duration) {
         let mut was_asked = false;
         loop {

@@ -11,7 +11,8 @@ use pyralog_runtime::buffer::Slice;
 
 use crate::limits::COPY_BYTES_MAX;
 
-/// The bytes that one socket write combines. The limit keeps progress visible and lets other tasks use the core.
+/// The number of bytes at which a socket write takes no further pieces. The limit keeps progress visible and lets other
+/// tasks use the core.
 pub const SEND_BYTES: usize = 1 << 20;
 /// The maximum number of pieces in one socket write.
 pub const SEND_PIECES: usize = 32;
@@ -48,8 +49,8 @@ impl Piece {
     }
 }
 
-/// The send queue of one connection. The protocol state machine bounds its size, by admitting no request whose response
-/// would not fit.
+/// The send queue of one connection. Its size is bounded, because the protocol state machine admits a request only if
+/// the response fits.
 #[derive(Debug, Default)]
 pub struct Outbox {
     pieces: VecDeque<Piece>,

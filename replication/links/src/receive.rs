@@ -1,9 +1,9 @@
 //! The receive buffer of one connection.
 //!
 //! Small frames share the buffer. For a larger frame, the buffer grows to exactly that frame's size, and it keeps that
-//! size while such frames keep arriving. Reads stop at the end of the buffer, so a large frame is followed by at most
-//! the start of the next frame. Only those trailing bytes are ever moved to the front of the buffer, never a large
-//! frame's payload.
+//! size while such frames keep arriving. A read stops at the end of the buffer, so after a large frame the buffer holds
+//! at most the start of the next frame. Only those trailing bytes are ever moved to the front of the buffer. A large
+//! frame's payload is never moved.
 //!
 //! ```text
 //! | consumed | filled: whole frames, then the beginning of one | room |
@@ -50,7 +50,7 @@ impl ReceiveBuffer {
         len <= self.bytes.len()
     }
 
-    /// Returns the bytes above the default size that a frame of `len` bytes requires.
+    /// Returns the number of bytes by which the buffer must exceed its default size to hold a frame of `len` bytes.
     #[must_use]
     #[inline]
     pub fn growth(len: usize) -> u64 {
@@ -72,7 +72,7 @@ impl ReceiveBuffer {
         self.hold = Some(hold);
     }
 
-    /// Returns the free space to receive into, which is never empty. Ensures that `at_least` bytes fit, counted from
+    /// Returns the free space for the next read, which is never empty. Ensures that `at_least` bytes fit, counted from
     /// the first unconsumed byte.
     ///
     /// # Panics

@@ -1,10 +1,10 @@
 //! Reaches a node through a third one while the direct path to it is broken.
 //!
-//! A relayed link is a connection to a third node that starts with a [`Relay`] request. That node forwards all further
-//! requests in order over its own direct links. Heartbeats, Raft, replication and forwarded requests all use this
-//! route, so the layers above see a fully connected cluster and no leader has to change. The alternative would be to
-//! move all leaders to a node that reaches all others, but that overloads the node and fails as soon as two links are
-//! broken.
+//! A relayed link is a connection to a third node, on which the first request is [`Relay`]. The third node forwards all
+//! further requests in order over its own direct links. Heartbeats, Raft, replication and forwarded requests all use
+//! this route. The layers above therefore see a fully connected cluster, and no leader has to change. The alternative
+//! would be to move all leaders to a node that reaches all others. That would overload the node, and would fail as soon
+//! as two links are broken.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const DIRECT_PROBES: u32 = 3;
 /// Once the direct path works again, a relayed link is closed when it becomes idle, or at the latest after this many
 /// `cluster.silence` periods. The wait is needed because closing a busy link fails its calls.
 const RETIRE_SILENCES: u32 = 10;
-/// The interval at which such a link is checked for being idle.
+/// The interval between checks of whether a relayed link that is due to close has become idle.
 const IDLE_POLL: Duration = Duration::from_millis(10);
 
 /// Maintains the route to a node until the node leaves the cluster. Runs on shard 0.
@@ -37,7 +37,7 @@ pub(super) async fn maintain(links: Links, peer: Rc<Peer>) {
     let (beat, silence) = (links.0.beat, links.0.silence);
     let (mut probed, mut direct_probes) = (time::now(), 0);
     while peer.is_member.get() {
-        // On timeout, the next check is due.
+        // A timeout only means that the next check is due.
         time::timeout_at(time::now().next(beat), links.health_changed()).await.ok();
         // Start early enough to have a relay before the node counts as unresponsive.
         let heard = peer.heard.get();
@@ -125,8 +125,8 @@ pub(super) async fn connect(
     Ok((machine, stream))
 }
 
-/// Sends [`Relay`] and returns the target's number of cores. No other request may be sent before the response, because
-/// a node that refuses to relay would execute that request itself.
+/// Sends [`Relay`] and returns the target's number of cores. Send no other request until the response arrives. If the
+/// third node refused to relay, it would execute that request itself.
 async fn request_relay(
     machine: &mut ClientConnection,
     stream: &mut Stream,
@@ -154,7 +154,7 @@ async fn request_relay(
     }
 }
 
-/// Resolves when a link that was opened through `relay` should end, because the route has changed.
+/// Resolves when the route has changed, so that a link that was opened through `relay` should end.
 pub(super) async fn until_outdated(links: &Links, peer: &Peer, relay: Option<NodeId>, link: &Link) {
     while peer.relay.get() == relay {
         peer.rerouted.listen().await;

@@ -395,7 +395,7 @@ fn another_node_at_the_same_address_is_refused() {
     let caller = Caller::new(&world, vec![NodeAddress { node: two, ..server.address() }]);
     let error = caller.run(&world, LONG, call(caller.links.clone(), two, Stats {}.into(), &[]));
     let error = error.unwrap().unwrap_err().to_string();
-    assert!(error.ends_with("node 3 of cluster 9 listens at its address"), "{error}");
+    assert!(error.ends_with("its address is in use by node 3 of cluster 9"), "{error}");
     world.run_for(SILENCE * 2);
     assert_eq!(caller.links.health(two), Health::Silent);
     let error = caller.call(&world, &server, Stats {}, &[]).unwrap_err().to_string();

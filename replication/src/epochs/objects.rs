@@ -1,9 +1,9 @@
 //! The list of objects that each partition has in the object store. A new leader needs this list. See
 //! `docs/internals/decisions/0017-tiered-replicas.md`.
 //!
-//! The list is kept in the Raft group, not only in the replicas' manifests. The next leader is the replica with the
-//! most records, which may not have the newest manifest. The start of an epoch goes through the same Raft log as the
-//! list, so a new leader knows all objects of earlier epochs.
+//! The list is kept in the Raft group, not only in the replicas' manifests. This is because the next leader is the
+//! replica with the most records, and that replica may not have the newest manifest. Epoch starts and changes to the
+//! list go through the same Raft log, so a new leader knows all objects of earlier epochs.
 
 use std::collections::BTreeMap;
 

@@ -13,8 +13,8 @@ pub(super) struct ElectionBackoff {
 }
 
 impl ElectionBackoff {
-    /// Returns whether an attempt may start now, and if so delays the next one. The backoff doubles each time, and
-    /// resets once a further backoff period passes without an attempt.
+    /// Returns whether an attempt may start now. If so, starts the backoff for the next attempt. The backoff doubles
+    /// with each attempt. It resets if it has expired and a further backoff period passes without an attempt.
     pub(super) fn attempt(&mut self, now: Monotonic, [min, max]: [Duration; 2]) -> bool {
         if now < self.next {
             return false;

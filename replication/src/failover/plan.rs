@@ -50,7 +50,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Proposes the epoch that the leader reported as established, and discards reports about past epochs.
+    /// Proposes `Establish` for the epoch that the leader reported as established, and discards reports about past
+    /// epochs.
     pub(super) fn establish(&mut self, partition: Partition<'_>, case: &mut PartitionFailover) {
         let Some(current) = partition.current else { return };
         if case.given_up < current.epoch {
@@ -68,8 +69,9 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Returns whether the epoch after one with these quorum sets may have different replicas. It may if the previous
-    /// reassignment has finished, or can never finish because one of its new replicas was removed.
+    /// Returns whether the next epoch may have different replicas, given the current epoch's quorum sets. This is
+    /// allowed if the previous reassignment has finished, or if it can never finish because one of its new replicas was
+    /// removed.
     pub(super) fn may_change(&self, quorums: &[Quorum]) -> bool {
         let newest = quorums.last().into_iter().flat_map(|set| &set.replicas);
         let is_stuck = newest.into_iter().any(|node| self.view.removed.contains(node));
@@ -125,7 +127,8 @@ impl<'a> Plan<'a> {
         Some(leader)
     }
 
-    /// Returns the best replica that is eligible to lead the next epoch, unless a better one may still respond.
+    /// Returns the best replica that is eligible to lead the next epoch. Returns `None` if no replica is eligible, or
+    /// while a better replica may still respond.
     pub(super) fn choose_leader(
         &mut self,
         partition: Partition<'_>,
@@ -146,8 +149,8 @@ impl<'a> Plan<'a> {
         let preference = |node: &NodeId| {
             let has_given_up = last.is_some_and(|last| last.leader == *node);
             // The last leader may have given up because of corrupt records. In that case, prefer the eligible replica
-            // with the shortest log. It has nothing to send to a write quorum, so its own corrupt records cannot block
-            // it.
+            // with the shortest log. A write quorum needs no records from that replica, so it can lead even if some of
+            // its own records are corrupt.
             let rank = last.and_then(|_| answers.get(node)).map(|own| own.rank);
             let place = order.iter().position(|other| other == node).unwrap_or(order.len());
             let is_avoided = (self.view.avoids)(partition.key, *node);
@@ -203,8 +206,8 @@ impl<'a> Plan<'a> {
 /// A committed record was stored on a write quorum of some set. Call a replica *suspect* if it may have had a record
 /// that the candidate lacks: it has a higher rank, has not responded, or has lost records. The candidate may lead if no
 /// write quorum consists only of suspect replicas. If no further replica can ever respond, nothing more can be learned,
-/// and the highest-ranked replica may lead. Any committed record that it lacks was then lost by a whole write quorum. A
-/// rank includes corrupt records, because corruption never proves that a record is uncommitted.
+/// so the highest-ranked replica may lead. If that replica lacks a committed record, a whole write quorum has lost the
+/// record. A rank includes corrupt records, because corruption never proves that a record is uncommitted.
 fn has_committed_records(
     rank: (Epoch, Offset),
     sets: &[Quorum],
@@ -219,9 +222,8 @@ fn has_committed_records(
             && answers.values().all(|other| other.rank <= rank)
 }
 
-/// Returns the highest low watermark of the replicas if the next leader still has records below it, and zero otherwise.
-/// The next leader may have missed a truncation, because a truncation is acknowledged once any write quorum has applied
-/// it.
+/// Returns the highest low watermark of the replicas, or zero if the next leader has no records below that offset. The
+/// next leader may have missed a truncation, because a truncation is acknowledged once any write quorum has applied it.
 fn low_watermark_for(leader: NodeId, replies: &BTreeMap<NodeId, Reply>) -> Offset {
     let low_of = |(node, reply): (&NodeId, &Reply)| match reply {
         Reply::Sealed(sealed) => Some((sealed.low, *node == leader)),

@@ -27,7 +27,7 @@ impl Leader {
         let ConfirmationRounds { turns, begun, last } = &self.rounds;
         let before = begun.get();
         let _turn = turns.take().await;
-        // Only a round that started after this call can confirm leadership for it.
+        // This call needs a round that started after it. An earlier round cannot confirm the leadership.
         if last.get().0 <= before {
             begun.set(begun.get() + 1);
             let round = begun.get();
@@ -50,8 +50,9 @@ impl Leader {
                 Some((node, Ok(()))) => confirmed.push(node),
                 Some((_, Err(FollowError::Unreachable))) => {}
                 Some((node, Err(_))) => {
-                    // The follower has restarted or has sealed the epoch, so wake its replication task. Without
-                    // appends, that task would never notice, and would neither send a new `follow` request nor resign.
+                    // The follower has restarted or has sealed the epoch, so wake its replication task. If there were
+                    // no appends, that task would never notice. It would then neither send a new `follow` request nor
+                    // make the leader resign.
                     let refusing = self.peers.iter().filter(|peer| peer.node == node);
                     refusing.for_each(|peer| peer.is_following.set(false));
                     self.moved.notify_all();

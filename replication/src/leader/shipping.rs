@@ -26,15 +26,15 @@ const MESSAGE_BYTES_MAX: usize = GATHER_LARGE_BYTES;
 const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 /// Idle time after which the commit point is sent in a separate message. No client waits for that message.
 const COMMIT_AFTER: Duration = Duration::from_millis(50);
-/// The backoff between failed calls. `call_again` ends a backoff early.
+/// The backoff between failed calls. `LeaderHandle::retry_followers` ends a backoff early.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(1), max: Duration::from_secs(5) };
 /// Number of consecutive failures that are tolerated before a warning is logged. A restart or an election causes one or
 /// two.
 const FAILURES_BEFORE_WARNING: u32 = 3;
 
-/// Time that a follower may lag before appends with `acks=all` stop waiting for it, in multiples of
-/// `Leadership::silence`. This limit is needed because a follower with a stalled disk still responds to the leader, so
-/// it never counts as unresponsive.
+/// Maximum time that a follower may lag, in multiples of `Leadership::silence`. After this time, appends with
+/// `acks=all` stop waiting for the follower. The limit is needed because a follower with a stalled disk still responds
+/// to the leader, so it never counts as unresponsive.
 const LAG_SILENCES: u32 = 3;
 
 /// An event that the replication task waits for, in addition to changes of the log.
@@ -56,7 +56,7 @@ struct ReplicationStream<'a> {
     events: FuturesUnordered<LocalBoxFuture<'a, Event>>,
     /// Every record below this offset has been sent.
     next: Offset,
-    /// The first batches of an append whose remaining batches have not been read yet.
+    /// The batches read so far of an append that has only been read in part.
     begun: Vec<Slice>,
     /// Every record below this offset has been read.
     read: Offset,
@@ -200,7 +200,7 @@ impl<'a> ReplicationStream<'a> {
                 self.events.push(Box::pin(async { Event::Read(read.await) }));
             }
         } else if self.unanswered > 0 {
-            // The pending response may make another message unnecessary.
+            // Wait for the pending response, which may make another message unnecessary.
         } else if peer.position(log.level).reached < self.next {
             // The follower's disk is slow, or a producer requested a higher durability level than the log's. Poll the
             // follower's progress.

@@ -2,8 +2,8 @@
 //!
 //! A node reports itself as the leader only once its state machine has applied everything that earlier leaders
 //! committed. Reads rely on confirmation by a quorum ([`Group::confirm`]), never on openraft's leader lease. A member
-//! can therefore start an election as soon as the leader's process is known to be dead ([`Group::report_dead_node`]),
-//! without waiting for the lease to expire.
+//! therefore need not wait for the lease to expire. It can start an election as soon as the leader's process is known
+//! to be dead ([`Group::report_dead_node`]).
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -43,8 +43,8 @@ const PROPOSAL_SILENCES: u32 = 5;
 /// Time allowed for a member to store a snapshot chunk and, after the last chunk, to restore its state machine.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Delay between the candidacies of two members after their leader died. It covers two fsyncs on a slow disk, so that
-/// one member is elected before the next one tries.
+/// After the leader has died, the delay between the elections that two successive members start. It covers two fsyncs
+/// on a slow disk, so that one member is elected before the next one tries.
 const ELECTION_STAGGER: Duration = Duration::from_millis(50);
 
 /// The backoff with which openraft retries an unreachable member.
@@ -55,8 +55,8 @@ const BACKOFF: &str = "20ms 40ms 80ms ...500ms";
 pub struct Timing {
     /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// Another member starts an election within this time after the leader stops responding. Must be at least six
-    /// heartbeats.
+    /// The maximum time from when the leader stops responding until another member starts an election. Must be at least
+    /// six heartbeat intervals.
     pub silence: Duration,
     /// The number of entries between snapshots. The same number of entries is retained in the log, so that members that
     /// were offline can catch up.
@@ -75,9 +75,9 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Builds the openraft configuration. Before starting an election, a voter waits for the leader lease, which equals
-    /// the maximum election timeout, and then for a random election timeout. The two waits together take at most
-    /// `silence`.
+    /// Builds the openraft configuration. Before starting an election, a voter first waits for the leader lease to
+    /// expire, and then for a random election timeout. The lease equals the maximum election timeout. The two waits
+    /// together take at most `silence`.
     fn config(&self, group: GroupId) -> Config {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let (heartbeat, silence) = (millis(self.heartbeat), millis(self.silence));
@@ -320,7 +320,8 @@ impl<S: StateMachine> Group<S> {
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
                 ProposeError::NotLeader { leader: forward.leader_id }
             }
-            // Other members may have the entry, even if the group has since stopped on this node.
+            // The outcome is unknown, because other members may have the entry even if the group has since stopped on
+            // this node.
             RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) | RaftError::Fatal(_) => {
                 ProposeError::Unknown
             }
@@ -394,8 +395,8 @@ impl<S: StateMachine> Group<S> {
     /// Former voters remain as learners. Must be called on the leader.
     ///
     /// # Errors
-    /// See [`ProposeError`]. After [`ProposeError::Unknown`], the group may need both the old and the new voters.
-    /// Repeat the call to complete the change.
+    /// See [`ProposeError`]. After [`ProposeError::Unknown`], the group may be in joint consensus, where decisions need
+    /// both the old and the new voters. Repeat the call to complete the change.
     pub async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), ProposeError> {
         let status = self.status();
         for node in &voters {
@@ -438,8 +439,8 @@ impl<S: StateMachine> Group<S> {
             // candidates in the same term.
             time::sleep(steps(before)).await;
             group.start_election(LeaderTransfer::new(vote, group.0.node, None)).await;
-            // The first candidate loses if it lacks entries, and its vote for itself then blocks the others for that
-            // term. All members therefore try again, starting with the lowest id.
+            // The first candidate loses if it is missing entries. Because it has voted for itself, the other members
+            // cannot win that term either. All members therefore try again, starting with the lowest id.
             time::sleep(steps(2 * (living - before) - 1)).await;
             if group.status().leader.is_none_or(|leader| leader == node) {
                 group.start_election(group.transfer_request(group.0.node)).await;
@@ -476,8 +477,8 @@ impl<S: StateMachine> Group<S> {
                     if !voters.contains(&to) {
                         return Err(ProposeError::NotVoter { node: to });
                     }
-                    // The request is sent again if the target lost the election because this node appended an entry in
-                    // the meantime.
+                    // If this node appends an entry in the meantime, the target loses the election. The loop then sends
+                    // the request again.
                     let consent = self.transfer_request(to);
                     let stands = peer.send_request::<bool>(Request::HandOver { consent }).await;
                     has_consent = matches!(stands, Ok(true));

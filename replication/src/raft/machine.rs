@@ -20,13 +20,13 @@ pub trait StateMachine: 'static {
     /// The result of applying a command.
     type Outcome: 'static;
 
-    /// Applies the next command. A command that cannot be executed must change nothing and report this in the
-    /// outcome, so that all members reach the same state. A command may be applied twice if its sender retried after an
-    /// unknown outcome.
+    /// Applies the next command. If the command cannot be executed, it must change nothing and report the failure in
+    /// the outcome, so that all members reach the same state. A command may be applied twice if its sender retried
+    /// after an unknown outcome.
     fn apply(&self, command: &[u8]) -> LocalBoxFuture<'_, Self::Outcome>;
 
-    /// Returns whether this command, once applied, must still be applied after a restart, even if no other member
-    /// responds then. This costs one extra fsync before the command is applied.
+    /// Returns whether the effect of this command must survive a restart, even if no other member is reachable after
+    /// the restart. This costs one extra fsync before the command is applied.
     fn must_outlast_restart(&self, _command: &[u8]) -> bool {
         false
     }
@@ -117,8 +117,8 @@ impl RaftStateMachine<Types> for Applier {
             let outcome = match entry.payload {
                 EntryPayload::Blank => None,
                 EntryPayload::Normal(Command(command)) => {
-                    // Flush the commit index first. openraft has saved an index that covers all these entries, and a
-                    // restart replays the log up to that index.
+                    // Flush the commit index before applying the command. The index that openraft has saved covers all
+                    // these entries, and a restart replays the log up to that index.
                     if !is_commit_durable && self.machine.must_outlast_restart(&command) {
                         self.store.flushed().await?;
                         is_commit_durable = true;

@@ -76,11 +76,11 @@ impl RaftStore {
             if !state.is_contiguous() {
                 return Err(StoreError::damaged(
                     dir,
-                    &format!("log entries of group {group} are missing"),
+                    &format!("log entries of Raft group {group} are missing"),
                 ));
             }
             if state.purged.is_some_and(|last| !store.snapshots.covers(*group, last)) {
-                let what = format!("the snapshot of group {group} is missing or outdated");
+                let what = format!("the snapshot of Raft group {group} is missing or outdated");
                 return Err(StoreError::damaged(dir, &what));
             }
         }
@@ -119,8 +119,8 @@ impl RaftStore {
     /// written. The previous snapshot is then kept.
     pub async fn save_snapshot(&self, group: GroupId, snapshot: StoredSnapshot) -> io::Result<()> {
         if !self.log.groups().contains_key(&group) {
-            // Add the Raft group to the log before saving its snapshot. Recovery treats the snapshot of an unknown
-            // group as a leftover from a removed group.
+            // Add the Raft group to the log before saving its snapshot. If the log does not contain the group, recovery
+            // treats the snapshot as a leftover from a removed group.
             self.log.change(group, Change::Committed(None))?;
             self.log.flushed().await?;
         }
@@ -227,8 +227,8 @@ impl RaftLogStorage<Types> for GroupLog {
         self.log.flushed().await
     }
 
-    /// Records the commit index. It is written with the next entries, or before applying a command that [must survive a
-    /// restart](super::StateMachine::must_outlast_restart).
+    /// Records the commit index. The index is written together with the next entries. It is written earlier if a
+    /// command that [must survive a restart](super::StateMachine::must_outlast_restart) is about to be applied.
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
         self.log.change(self.group, Change::Committed(committed))
     }

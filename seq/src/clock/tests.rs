@@ -175,8 +175,8 @@ quickcheck! {
             let reading = read(&mut clock, wall_ms, passed_ms);
             let ran = reading.time_ms - last.time_ms;
             last = reading;
-            // Unless the reading follows the wall clock, it advances at most at double speed. It does so when it makes
-            // up for a period at half speed.
+            // While the reading does not follow the wall clock, it advances at most at double speed. Double speed
+            // occurs when the reading makes up for a period at half speed.
             match reading.state {
                 State::Steady => reading.time_ms <= (wall_ms + BACK_MS_MAX).max(floor_ms),
                 State::Regressed { by_ms } => by_ms > BACK_MS_MAX && ran <= pass,

@@ -138,7 +138,7 @@ fn ids_that_were_ready_and_not_taken_are_not_lost() {
 }
 
 #[test]
-#[should_panic(expected = "2 ids of 1 that are ready")]
+#[should_panic(expected = "requested 2 ids, but only 1 are prepared")]
 fn taking_more_than_is_ready_panics() {
     let mut minter = opened("1");
     minter.ready(2, START_MS).unwrap();
@@ -147,7 +147,7 @@ fn taking_more_than_is_ready_panics() {
 }
 
 #[test]
-#[should_panic(expected = "1 ids of 0 that are ready")]
+#[should_panic(expected = "requested 1 ids, but only 0 are prepared")]
 fn nothing_is_ready_after_a_refusal() {
     let mut minter = opened("1");
     minter.ready(2, START_MS).unwrap();
@@ -227,7 +227,7 @@ fn a_server_that_is_started_again_and_again_does_not_run_away_from_its_clock() {
         let mut minter = Minter::new(&slots("1"), floor_ms, now_ms(wall_ms));
         for passed_ms in [0, lived_ms] {
             let now_ms = now_ms(wall_ms + passed_ms);
-            minter.ready(5, now_ms).ok(); // A failure still records the demand for the next extension.
+            minter.ready(5, now_ms).ok(); // Even a failed call records the demand for the next extension.
             if minter.poll_extend(now_ms).is_some() {
                 minter.extended();
             }
@@ -401,7 +401,7 @@ quickcheck! {
         let mut world = MinterModel::after(&steps);
         for shard in 0..SHARDS {
             world.step(&Step::Extended { shard, ok: true });
-            // Like a disciplined clock, never lag behind the issued ids by more than a slot may run ahead.
+            // Like a `DisciplinedClock`, the time never lags the issued ids by more than an id slot's maximum lead.
             world.now_ms = world.now_ms.max(world.minters[shard].newest >> SEQUENCE_BITS);
             let refused = world.minters[shard].ready(READY_COUNT_MAX, world.now_ms);
             if refused == Err(NotReady::NotDurable) {

@@ -377,7 +377,7 @@ impl Model {
         let asked = self.line.drain(..).sum::<u64>() + std::mem::take(&mut self.refused);
         let from = self.dealt_below.max(self.raised);
         assert!(self.disk <= from + asked + self.block(), "a crash skips too much");
-        // The restart resets both values, because an unacknowledged raise may be lost.
+        // Reset both values on a restart, because a raise that was not acknowledged may be lost.
         self.raised = self.disk;
         self.dealt_below = self.dealt_below.max(self.disk);
         self.obelisk = Obelisk::new(self.mode, self.disk);

@@ -22,7 +22,7 @@ pub enum ObeliskError {
         /// The obelisk's directory.
         directory: PathBuf,
     },
-    /// The file has a lower value than it had before: it is an old copy, or has lost its length. Continuing would
+    /// The file has a lower value than it had before, because it is an old copy or has been truncated. Continuing would
     /// reissue numbers. To recover, raise the obelisk above every number that was ever issued.
     CameBackShorter {
         /// The obelisk's directory.
@@ -53,7 +53,7 @@ pub enum ObeliskError {
     /// All 64-bit numbers are used up.
     Exhausted,
     /// The operating system rejected the operation, for example because of a full disk or a limit. Nothing has changed,
-    /// and it can be retried.
+    /// and the operation can be retried.
     Refused(IoError),
     /// The obelisk could not be opened.
     Unopened(IoError),

@@ -42,7 +42,7 @@ impl DirectoryContents {
     /// | any | newer | an older release is reading the files | `Newer` |
     /// | any | corrupt | a disk fault or tampering; never a crash, because replacement is atomic | `Unattested` |
     /// | none, or only an empty first one | missing | a new obelisk, or an interrupted creation | `Create` |
-    /// | any others | missing | the sidecar was lost, and the stride with it | `Unattested` |
+    /// | any others | missing | the sidecar was lost, so the stride is unknown | `Unattested` |
     /// | none | valid | the generation file was lost: it is always created before the sidecar | `CameBackShorter` |
     /// | value below the bound | valid | the file was truncated, or an old one was restored | `CameBackShorter` |
     /// | value at or above the bound | valid | normal operation, or a crash at any point | `GoOn` |
@@ -78,7 +78,7 @@ impl DirectoryContents {
 
     /// Returns the highest value of any generation file.
     fn value(&self, stride: u64) -> u64 {
-        // A value beyond `u64` was never issued. It only means that no numbers are left.
+        // Saturate, because a value beyond `u64` was never issued. Such a value only means that no numbers are left.
         let value_of =
             |one: &Generation| u64::from(one.number).saturating_mul(stride).saturating_add(one.len);
         self.generations.iter().map(value_of).max().unwrap_or(0)
@@ -126,7 +126,7 @@ mod tests {
                 [Decision::Unattested, on(69, 0), shorter(69, 70), shorter(69, 200)],
             ),
             (&[(0, 63), (3, 8)], [Decision::Unattested, on(200, 0), on(200, 70), on(200, 200)]),
-            // The older file was extended beyond its generation externally. The highest value wins.
+            // Another program extended the older file beyond the range of its generation. The highest value wins.
             (&[(0, 90), (1, 1)], [Decision::Unattested, on(90, 0), on(90, 70), shorter(90, 200)]),
         ];
         for (generations, decisions) in rows {

@@ -1,10 +1,10 @@
 //! The sidecar: a 64-byte file next to the generation file. It stores an obelisk's settings and a value that the
 //! obelisk has reached.
 //!
-//! A file length has no checksum. A copy that did not preserve the length, an old backup or a manual `truncate` leaves
-//! a file that looks valid but would reissue numbers. To detect such a shortened file, the obelisk periodically writes
-//! its value (the *bound*) to the sidecar. The sidecar is not a second counter: it does not cover the numbers issued
-//! since its last update, and it cannot detect that both files were restored from a backup.
+//! A file length has no checksum. After a copy that did not preserve the length, a restore from an old backup, or a
+//! manual `truncate`, the file looks valid but would reissue numbers. To detect such a shortened file, the obelisk
+//! periodically writes its value (the *bound*) to the sidecar. The sidecar is not a second counter. It does not cover
+//! the numbers issued since its last update, and it cannot detect that both files were restored from a backup.
 //!
 //! ```text
 //!   0       8     12        14       15     16      24          32            36      40           64

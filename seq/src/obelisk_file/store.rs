@@ -18,9 +18,9 @@
 //! # Who owns it
 //!
 //! Ownership is based on locks on the generation files. The owner always holds the lock of at least one file in the
-//! directory, because it locks the next file before it unlinks the old one. A caller that opens the obelisk lists the
-//! files, locks all of them, and lists them again. If the list is unchanged, there is no other owner, because that
-//! owner's lock would have made the locking fail.
+//! directory, because it locks the next file before it unlinks the old one. To open the obelisk, a caller lists the
+//! files, locks all of them, and lists them again. If the list is unchanged, there is no other owner: another owner
+//! would have held one of these locks.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -124,8 +124,8 @@ impl Store {
             SidecarState::Newer { version } => {
                 return Err(decision_error(stock.directory, Decision::Newer { version }));
             }
-            // Probe again, because the obelisk may be on a different file system now. The stride may shrink but must
-            // not grow, or generation numbers would go backwards.
+            // Probe the file size limit again, because the obelisk may be on a different file system now. The stride
+            // may shrink but must not grow, or generation numbers would go backwards.
             SidecarState::Sound(found) => Sidecar {
                 stride: found.stride.min(probe_stride(&stock.directory, options)?),
                 ..found
@@ -135,7 +135,7 @@ impl Store {
                 Sidecar { stride, mode: options.mode, bound: 0 }
             }
         };
-        // Go beyond the value that was found, so that this extension's own sync makes the value durable.
+        // Extend beyond the value that was found, so that the sync of this extension makes the value durable.
         let target = value.max(stock.facts.value_at_least().saturating_add(1));
         let (number, len) = generation_and_len(target, sidecar.stride)?;
         let newest = match stock.files.pop_if(|(newest, _)| *newest == number) {
@@ -344,8 +344,8 @@ impl LockedFiles {
     }
 }
 
-/// Returns the value of the obelisk `name` in `parent`, even if it is open elsewhere. The value is at least the one
-/// that its owner found on opening.
+/// Returns the value of the obelisk `name` in `parent`, even if the obelisk is open elsewhere. The result is at least
+/// the value that the owner found when it opened the obelisk.
 pub(super) fn peek(parent: &Path, name: &str) -> Result<u64, ObeliskError> {
     let directory = parent.join(name);
     let mut tries = 1;

@@ -37,8 +37,8 @@ fn child(name: &str, place: &Path) -> Command {
     command
 }
 
-/// Starts a child while no other test has a counter open, because the child briefly inherits the locks of all open
-/// files.
+/// Starts a child process once no other test has a counter open. The wait is needed because the child briefly inherits
+/// the locks of all open files.
 fn spawn(mut command: Command) -> Child {
     let _alone = FORKS.write().unwrap_or_else(PoisonError::into_inner);
     command.stdout(Stdio::piped()).spawn().unwrap()

@@ -24,7 +24,7 @@ pub(crate) fn run<F: Future<Output = ()> + 'static>(main: impl Fn() -> F + Clone
     }
 }
 
-/// Locked for reading by tests that close and reopen counters, and for writing while a child process is started.
+/// Tests that close and reopen counters hold the read lock. Starting a child process takes the write lock.
 pub(crate) static FORKS: RwLock<()> = RwLock::new(());
 
 /// Runs `test` with a temporary directory under `target`.

@@ -91,9 +91,9 @@ fn a_generation_that_is_full_gives_way_to_the_next_and_far_raises_skip_some() {
     });
 }
 
-/// Runs `step` repeatedly on a prepared obelisk, crashing at a different disk call each time, and checks the recovered
-/// value. The value must lie between the last durable value and the requested value. If the step completed, it must
-/// equal the requested value.
+/// Runs `step` repeatedly on a prepared obelisk. Each run crashes at a different disk call, and then checks the
+/// recovered value. The recovered value must lie between the last durable value and the requested value. If the step
+/// completed, the recovered value must equal the requested value.
 fn crash_at_every_call<F>(before: &'static [u64], at_most: u64, step: fn(Rc<Cell<u64>>) -> F)
 where
     F: Future<Output = ()> + 'static,
@@ -168,8 +168,8 @@ fn a_death_at_any_call_of_a_raise_leaves_no_less_than_was_durable() {
 
 #[test]
 fn an_orderly_end_gives_back_what_was_reserved_and_not_used() {
-    // The cases set `unused_from` inside the current generation, at its start, and in a previous generation whose file
-    // is deleted.
+    // The cases put `unused_from` in three places: inside the current generation, at its start, and in an earlier
+    // generation whose file is deleted.
     for (seed, (reached, unused_from, found)) in
         [(12, 5, 5), (12, 0, 0), (12, 12, 12), (12, 40, 12), (20, 18, 18), (20, 9, 16)]
             .into_iter()

@@ -44,8 +44,8 @@ impl Oracle {
         self.dealt.insert(range.start, (range.end, self.life));
     }
 
-    /// Returns the most numbers skipped per restart. Each gap between two issued ranges is divided by the number of
-    /// restarts between them.
+    /// Returns the largest count of numbers skipped per restart. Each gap between two issued ranges is divided by the
+    /// number of restarts between them.
     fn skipped_per_life(&self) -> u64 {
         let (mut most, mut end, mut life) = (0, 0, 0);
         for (start, (next_end, next_life)) in &self.dealt {
@@ -157,8 +157,8 @@ fn run_without_faults(world: &Simulation, node: NodeId, mode: Mode, oracle: &Rc<
     });
 }
 
-/// Runs many simulations, and returns the most numbers skipped per restart. Simulations in which an extension was
-/// rejected do not count.
+/// Runs many simulations, and returns the largest count of numbers skipped per restart. Simulations in which an
+/// extension was rejected do not count.
 fn run_simulations(mode: Mode) -> u64 {
     let (mut gap_max, mut dealt, mut struck) = (0, 0, BTreeMap::<DiskFault, u64>::new());
     for seed in 0..seeds() {
@@ -268,7 +268,7 @@ fn dealing_never_waits_once_a_reservation_is_there() {
         let counter = Counter::open(DIRECTORY, NAME, options(mode, 1 << 43)).await.unwrap();
         assert_eq!(counter.try_take(count(1)), None, "nothing is reserved yet");
         counter.take(count(1)).await.unwrap();
-        // At 500 numbers every 2 ms a block lasts 40 ms, and a sync finishes within half of that.
+        // At 500 numbers every 2 ms, a block lasts 40 ms. A sync finishes within half of that time.
         for _ in 0..1000 {
             assert!(counter.try_take(count(500)).is_some(), "{:?}", counter.stat());
             time::sleep(Duration::from_millis(2)).await;

@@ -45,7 +45,8 @@ impl Accounts {
         after.map(|(_, entry)| &entry.account)
     }
 
-    /// Returns the password verifier for a name, or a decoy if the name has none. Returns `None` if no user exists.
+    /// Returns the password verifier for a name, or a decoy verifier if the name has no password. Returns `None` if no
+    /// user exists.
     #[must_use]
     pub fn verifier(&self, name: &str) -> Option<Verifier> {
         let any = self.all.values().find_map(|entry| entry.verifier.as_deref())?;
@@ -180,7 +181,7 @@ impl Accounts {
             ChangeAccount::Remove(_) => {
                 let holder = self.after("").find(|it| it.roles.iter().any(|role| role == name));
                 return holder.map_or(Ok(None), |user| {
-                    Err(format!("{} has the role {name}: revoke it first", user.name))
+                    Err(format!("{} still has the role {name}: revoke the role first", user.name))
                 });
             }
             ChangeAccount::Password(_, verifier) if account.kind == AccountKind::User => {
@@ -225,7 +226,7 @@ impl Accounts {
             _ if grants.len() > ACCOUNT_GRANTS_MAX || roles.len() > ACCOUNT_ROLES_MAX => {
                 Err(format!(
                     "{name} can have at most {ACCOUNT_GRANTS_MAX} grants and {ACCOUNT_ROLES_MAX} \
-                     roles: use prefixes and roles"
+                     roles: combine grants by using prefixes and roles"
                 ))
             }
             AccountKind::Role if !is_plain || expires.is_some() => {

@@ -1,8 +1,8 @@
 //! Loads the server's TLS certificate from files, and reloads it when they change.
 //!
-//! All listeners of a program share one [`Certificates`]. Each connection uses the configuration that
-//! [`Certificate::rustls`] returns when it is accepted. A thread reads the files every
-//! [`CERTIFICATE_PERIOD`] and compares their contents, because modification times do not reveal a retargeted symlink.
+//! All listeners of a program share one [`Certificates`]. When a connection is accepted, it gets its configuration from
+//! [`Certificate::rustls`]. A thread reads the files every [`CERTIFICATE_PERIOD`] and compares their contents, because
+//! modification times do not reveal a retargeted symlink.
 
 mod x509;
 
@@ -46,9 +46,9 @@ pub struct TlsConfig {
     pub certificate: Option<PathBuf>,
     /// The private key of the server certificate.
     pub key: Option<PathBuf>,
-    /// The CAs that are trusted to sign client certificates. The CA in [`FOLDER`] is deliberately not the default. Its
-    /// private key is stored next to it, so anyone with a copy of the data directory could issue a client certificate
-    /// and gain access.
+    /// The CAs that are trusted to sign client certificates. The CA in [`FOLDER`] is deliberately not the default,
+    /// because its private key is stored in the same directory. Anyone with a copy of the data directory could then
+    /// issue a client certificate and gain access.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -197,8 +197,8 @@ impl Certificates {
         self.0.as_ref()?.state.borrow().current.clone()
     }
 
-    /// Returns whether a client at this address must use TLS, which is the case if there is a certificate and the
-    /// client is on another host. The caller handles the exception for `--insecure`.
+    /// Returns whether a client at this address must use TLS. It must if the server has a certificate and the client is
+    /// on another host. The caller handles the exception for `--insecure`.
     #[must_use]
     pub fn are_required_of(&self, client: IpAddr) -> bool {
         !client.to_canonical().is_loopback() && self.current().is_some()
@@ -221,7 +221,7 @@ impl State {
                 tracing::info!(%file, expires, "loaded a certificate for new connections");
                 Self { current: Some(Arc::new(new)), refused: None }
             }
-            // A deleted file must not open the server to plaintext connections.
+            // Keep the current certificate, because deleting a file must not open the server to plaintext connections.
             Ok(None) => {
                 let gone = |old: &Certificate| tls_error(&old.file, "the file no longer exists");
                 Self { refused: current.as_deref().map(gone), current }
@@ -312,7 +312,7 @@ impl Files {
             tls_error(&self.key.path, problem)
         })?;
         rustls.ignore_client_order = true;
-        // A resumed TLS session would stay valid after the trusted CAs change.
+        // Disable session resumption, because a resumed TLS session would stay valid after the trusted CAs change.
         rustls.session_storage = Arc::new(NoServerSessionStorage {});
         rustls.send_tls13_tickets = 0;
         Ok(Certificate {

@@ -2,12 +2,12 @@
 //!
 //! Shard 0 proposes a command and appends it to the catalog's partition. Once the command is synced, shard 0 sends it
 //! to all cores, which call [`Catalog::apply`] in order. The state depends only on the commands, never on a clock,
-//! randomness or a node setting. A replay after a restart therefore reaches the same state, and a cluster can commit
-//! commands through Raft instead, without a change to this module. If a command is no longer valid when it is applied,
-//! every core rejects it in the same way, and only the catalog version changes.
+//! randomness or a node setting. A replay after a restart therefore reaches the same state. For the same reason, a
+//! cluster can commit commands through Raft instead, without a change to this module. If a command is no longer valid
+//! when it is applied, every core rejects it in the same way, and only the catalog version changes.
 //!
-//! Log ids are allocated in order and never reused, even after a deletion. So a directory or a producer session of a
-//! deleted log is never mistaken for one of a new log with the same name. Id 0 is the catalog itself.
+//! Log ids are allocated in order and never reused, even after a deletion. A deleted log's directory or producer
+//! sessions are therefore never attributed to a new log with the same name. Id 0 is the catalog itself.
 
 #![forbid(unsafe_code)]
 
@@ -56,7 +56,7 @@ pub enum Command {
         /// The log's encryption key, wrapped with a master key.
         key: WrappedKey,
     },
-    /// Replaces the wrapping of an encrypted log's key.
+    /// Replaces the stored key of an encrypted log with the same key, newly wrapped.
     Rewrap {
         /// The id of the log.
         id: LogId,
@@ -164,8 +164,8 @@ pub enum Refusal {
         /// The current number of partitions.
         now: u32,
     },
-    /// Partitions cannot be added, because the log indexes or compacts by key, which requires all records of a key in
-    /// one partition.
+    /// Partitions cannot be added, because the log indexes or compacts by key. Both features require all records of a
+    /// key to be in one partition.
     KeysWouldPart {
         /// The feature of the log that prevents the change.
         feature: &'static str,
@@ -181,7 +181,7 @@ pub enum Refusal {
     Space(String),
     /// The node has reached the maximum number of logs.
     TooManyLogs,
-    /// The logs and accounts together would exceed the bytes available in a snapshot.
+    /// The logs and accounts together would no longer fit in a Raft snapshot.
     TooLarge,
     /// The node would exceed the maximum number of partitions.
     TooManyPartitions {
@@ -209,7 +209,7 @@ impl fmt::Display for Refusal {
             ),
             Self::KeysWouldPart { feature } => write!(
                 formatter,
-                "cannot add partitions to a log with {feature}: keys would move to other \
+                "cannot add partitions to a log with {feature}, because keys would move to other \
                  partitions, away from their earlier records. Create a log with more partitions \
                  and copy the records"
             ),

@@ -1,7 +1,7 @@
 //! Serializes the whole catalog. The nodes of a cluster exchange this snapshot instead of the full command history.
 //!
 //! Each log is stored as the command that would create it in its current state, so this module needs no configuration
-//! format of its own. Each account is stored as the command that would add it, in a log entry with id 0.
+//! format of its own. Each account is stored as the command that would add it, in an entry with log id 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 

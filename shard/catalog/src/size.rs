@@ -1,8 +1,9 @@
 //! Limits the size of a saved catalog, so that the snapshot of the global Raft group always fits in its file.
 //!
-//! A catalog that reaches the limits on logs, accounts and grants would be ten times as large as a snapshot may be, so
-//! the catalog also has a limit in bytes. This limit applies only to proposed commands; stored commands are applied
-//! regardless of their size. A catalog that is over the limit accepts every command that does not make it larger.
+//! If a catalog reached the limits on logs, accounts and grants, it would be ten times the maximum size of a snapshot.
+//! The catalog therefore also has a limit in bytes. This limit applies only to proposed commands; stored commands are
+//! applied regardless of their size. A catalog that is over the limit accepts every command that does not make it
+//! larger.
 
 use pyralog_wire::message::{Account, ChangeAccount, WrappedKey};
 use pyralog_wire::rights::Grant;
@@ -10,8 +11,8 @@ use pyralog_wire::rights::Grant;
 use super::{Catalog, Command, Refusal};
 use crate::limits::CATALOG_BYTES_MAX;
 
-/// Upper bounds on the bytes that [`Catalog::save`] writes for each item, excluding its strings. A test compares them
-/// with the encoding.
+/// Upper bounds on the bytes that [`Catalog::save`] writes for each item, excluding the item's strings. A test checks
+/// these bounds against the actual encoding.
 const LOG_BYTES: usize = 160;
 const KEY_BYTES: usize = 160;
 const SPACE_BYTES: usize = 224;

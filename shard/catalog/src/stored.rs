@@ -8,8 +8,8 @@
 //! would reject such a command, continue without it, and then allocate different ids. Each command is written with the
 //! lowest safe version, so earlier releases can still open a data directory that has no newer command. Version 6 marks
 //! an account change, which is stored in the wire layout. A release without accounts refuses to start when it finds
-//! one, instead of serving the logs to every client. For the same reason, commands that carry a log's encryption key
-//! have version 7. Version 8 adds key-value spaces.
+//! version 6, instead of serving the logs to every client. Similarly, commands that carry a log's encryption key have
+//! version 7, so that a release without encryption refuses to start. Version 8 adds key-value spaces.
 //!
 //! Enums are stored with numbers defined here, so that a change in a library or in the wire protocol cannot change the
 //! meaning of an old catalog. The tests contain golden bytes, which are never removed.
@@ -62,7 +62,7 @@ enum StoredCommand<C> {
     Alter { id: u64, config: C },
     Delete { id: u64 },
     AddPartitions { id: u64, partitions: u32 },
-    // These variants are boxed, because a larger variant would change the stored layout of all variants.
+    // Box these variants, because a larger variant would change the stored layout of all variants.
     CreateEncrypted(Box<(String, i64, C, WrappedKey)>),
     Rewrap(Box<(u64, WrappedKey)>),
     CreateSpace(Box<(Vec<u8>, SpaceConfig)>),
@@ -191,7 +191,7 @@ pub fn encode(command: &Command) -> Result<Vec<u8>, MalformedCommand> {
         .map_err(MalformedCommand::Archive)
 }
 
-/// Returns whether releases before version 5 reject a log with this name.
+/// Returns whether releases that predate format version 5 reject a log with this name.
 #[must_use]
 pub fn is_new_name(name: &str) -> bool {
     name.starts_with('_') && !matches!(name, POSITIONS_LOG | VIEWS_LOG)

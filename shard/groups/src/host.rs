@@ -35,8 +35,7 @@ pub trait Host {
         false
     }
 
-    /// Logs that a client sent something that cannot be accepted. A client may cause this method to be called
-    /// continuously.
+    /// Logs that a client sent unacceptable input. A client can trigger this call continuously.
     fn complain(&self, _client: &str, _problem: &str) {}
 }
 

@@ -24,6 +24,6 @@ pub use host::{Answer, Host};
 /// A partition, identified by its log and its index.
 pub type PartitionKey = (LogId, u32);
 
-/// The producer sessions in which coordinators write to the offsets log. Any client that appends in one of them can
-/// fence its coordinator.
+/// The producer sessions in which coordinators write to the offsets log. A client that appended in one of these
+/// sessions could fence the session's coordinator.
 pub const COORDINATOR_SESSIONS: [SessionId; 2] = [shares::COORDINATOR, transactions::COORDINATOR];

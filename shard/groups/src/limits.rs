@@ -11,14 +11,16 @@ declare_limits! {
     /// Maximum number of non-empty groups on a core. Each needs a few hundred bytes, plus the memory for its members.
     pub const GROUPS_MAX: usize = 10_000, "groups";
 
-    /// Maximum number of members in a group. Members beyond a log's partition count would be idle.
+    /// Maximum number of members in a group. If a group has more members than its log has partitions, the extra members
+    /// are idle.
     pub const MEMBERS_MAX: usize = 1024, "members";
 
-    /// Maximum length of a regular expression in a subscription. It fits four topic names of the maximum length.
+    /// Maximum length of a regular expression in a subscription. It is long enough for four topic names of the maximum
+    /// length.
     pub const PATTERN_BYTES_MAX: usize = 1024, "bytes";
 
-    /// Maximum memory for a compiled regular expression. It allows 64 bytes per character of the longest pattern, and
-    /// as much again for repetitions. For comparison, `orders-.*` needs 1 KiB.
+    /// Maximum memory for a compiled regular expression. It allows 64 bytes per character of the longest pattern,
+    /// doubled to allow for repetitions. For comparison, `orders-.*` needs 1 KiB.
     pub const PATTERN_MEMORY_MAX: usize = 128 << 10, "bytes";
 
     /// Maximum number of partitions that share groups read. A partition counts once for each group that reads it. Each
@@ -35,7 +37,7 @@ declare_limits! {
     /// Maximum duration of a record lock. It equals the longest that can be configured in Kafka.
     pub const SHARE_LOCK_MAX: Duration = Duration::from_hours(1), "ms";
 
-    /// Maximum length of a share group id or member id. It fits four log names.
+    /// Maximum length of a share group id or member id. It is long enough for four log names.
     pub const SHARE_NAME_BYTES_MAX: usize = 1024, "bytes";
 
     /// Maximum number of known transactional ids. Each needs a few hundred bytes.
@@ -48,8 +50,8 @@ declare_limits! {
     /// Maximum number of partitions in a native transaction or in a snapshot. Each needs 20 bytes in a message.
     pub const TRANSACTION_PARTITIONS_MAX: usize = 10_000, "partitions";
 
-    /// Maximum number of offsets that a native transaction commits. With the longest group names, their records need
-    /// 600 KB of the one batch that commits them.
+    /// Maximum number of offsets that a native transaction commits. All are written in one batch, in which they need
+    /// 600 KB if the group names have the maximum length.
     pub const TRANSACTION_OFFSETS_MAX: usize = 2048, "offsets";
 
     /// Maximum time for which a snapshot delays new transactions on its logs. Most transactions are much shorter.

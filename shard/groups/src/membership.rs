@@ -1,8 +1,8 @@
 //! The members of consumer groups and share groups, as a state machine without clock or I/O.
 //!
 //! In a classic group, one member computes the assignment. In all other groups, the server does. Membership is kept on
-//! the core that owns the committed offsets, and is stored in the same log for the next coordinator. The caller must
-//! append the batches from [`Groups::take_changes`] before it sends a response.
+//! the core that owns the committed offsets. It is also stored in the offsets log, so that the next coordinator can
+//! restore it. The caller must append the batches from [`Groups::take_changes`] before it sends a response.
 
 mod assignors;
 mod classic;

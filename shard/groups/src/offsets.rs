@@ -106,8 +106,8 @@ impl dyn Host {
         self.read_latest_record(offsets_log, key, Committed::of).await
     }
 
-    /// Scans the offsets log for the entries of the groups that `wanted` selects. The entries for readers of
-    /// `pyralog consume --group` hold no offset, and have the value `None`.
+    /// Scans the offsets log for the entries of the groups that `wanted` selects. An entry that describes a reader of
+    /// `pyralog consume --group` holds no offset, so its value is `None`.
     ///
     /// # Errors
     /// Fails if the offsets log is unavailable.

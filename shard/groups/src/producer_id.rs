@@ -12,8 +12,8 @@
 //! unbound   any other                   1 | producer id      producer epoch
 //! ```
 //!
-//! Native clients choose their session ids freely. They still cannot write to a bound session, because it has high
-//! epochs that accounts with limited rights may not use.
+//! Native clients choose their session ids freely. They still cannot write to a bound session, because bound sessions
+//! use a range of high epochs, and accounts with limited rights may not use that range.
 
 use pyralog_formats::batch::{BatchHeader, Session};
 use pyralog_formats::ids::SessionId;
@@ -28,7 +28,7 @@ const UNBOUND_SESSION: u64 = 1 << 63;
 pub enum Owner<'a> {
     /// A user and its tokens.
     User(&'a str),
-    /// Every account that may write under this transactional id.
+    /// A transactional id. Every account that may write under this id shares the producer id.
     Transaction(&'a str),
 }
 
@@ -72,8 +72,8 @@ pub(crate) fn generate(random: u64, binds: bool) -> i64 {
     if binds { bound(random) } else { unbound(random) }
 }
 
-/// Returns the id that replaces `producer_id` once its epochs are used up. It is deterministic, so that the coordinator
-/// recognizes a producer that has not received it.
+/// Returns the id that replaces `producer_id` once its epochs are used up. The result is deterministic, so that the
+/// coordinator can recognize a producer that has not received its new id.
 pub(crate) fn successor(producer_id: i64) -> i64 {
     let mut hash = [0; 8];
     blake3::Hasher::new().update(&producer_id.to_le_bytes()).finalize_xof().fill(&mut hash);
@@ -89,7 +89,8 @@ fn unbound(random: u64) -> i64 {
     if is_bound(id) { id >> 1 } else { id }
 }
 
-/// Identifies a session as a producer id: by its own id if it is unbound, and otherwise by a negative number.
+/// Converts a session id to a producer id. An unbound session yields its producer's id, and any other session yields a
+/// negative number.
 #[must_use]
 pub fn from_session(session: SessionId) -> i64 {
     (session.get() ^ UNBOUND_SESSION).cast_signed()

@@ -7,16 +7,16 @@
 //! ```
 //!
 //! Membership is kept in [`Groups`], as for other groups. This module is the coordinator of the queues, and runs on the
-//! same core. It handles only offsets, and the connections read the records. An acknowledgement is
-//! confirmed once it is in the offsets log. Those that arrive during a write are batched into the next write. Locks are
-//! not stored, so the next coordinator redelivers locked records.
+//! same core. It handles only offsets; the members' connections read the records themselves. An acknowledgement is
+//! confirmed once it is in the offsets log. Acknowledgements that arrive during a write are batched into the next
+//! write. Locks are not stored, so the next coordinator redelivers locked records.
 //!
 //! A queue is loaded from the offsets log when a member first fetches from it, and is unloaded when no member reads its
 //! topic. A tool that changes or deletes the offsets of an empty group therefore need not notify the coordinator.
 //!
 //! Unlike in Kafka, a queue is not kept on the core of its partition. Keeping it there would save one message per
-//! fetch. However, it would need a second fencing mechanism against former leaders, and a way to learn about membership
-//! changes and offset resets.
+//! fetch. However, that core would need a second fencing mechanism against former leaders, and a way to learn about
+//! membership changes and offset resets.
 
 mod admin;
 pub(crate) mod queue;
@@ -51,8 +51,8 @@ pub use settings::{DEFAULTS, LOCK_MS_DEFAULT, SettingOverrides};
 /// The producer session in which the share group coordinator writes to the offsets log.
 pub(crate) const COORDINATOR: SessionId = SessionId::new(u64::from_le_bytes(*b"PYSHRCOO"));
 
-/// A member's request: the records that it has finished, and the partitions it wants records from. The fields are
-/// applied in order.
+/// A member's request. It lists the records that the member has finished, and the partitions from which it wants more
+/// records. The fields are applied in order.
 #[derive(Debug, Default)]
 pub struct Exchange {
     /// The group id.
@@ -84,7 +84,7 @@ pub struct Exchanged {
     pub rejected: Vec<(PartitionKey, CoordinatorError)>,
     /// The acquired offsets of each partition in ascending order, each with the number of its delivery attempt.
     pub acquired: Vec<(PartitionKey, Vec<(u64, u16)>)>,
-    /// Whether records may become available even if none are appended.
+    /// Whether the member may be able to acquire records later, even if no new records are appended.
     pub is_busy: bool,
 }
 
@@ -104,8 +104,8 @@ pub struct Shares {
 
 /// The loaded queues of one share group.
 struct Group {
-    /// The group's incarnation, which changes each time the group has been empty. Its offsets may have been changed in
-    /// the meantime.
+    /// The group's incarnation, which changes whenever a member joins while the group is empty. The group's offsets may
+    /// have been changed while it was empty.
     incarnation: u64,
     settings: Settings,
     /// The queues by partition, each with its topic name for log messages.
@@ -157,7 +157,7 @@ impl Shares {
             let members = members.borrow();
             let present =
                 members.share_group(name).filter(|it| it.incarnation() == group.incarnation);
-            // A queue with locks is kept, because a member may acknowledge after it has left.
+            // Keep a queue that has locked records, because a member may still acknowledge them after it has left.
             let is_read = |log| present.is_some_and(|it| it.topic(log).is_some());
             group.queues.retain(|(log, _), (_, queue)| is_read(*log) || queue.is_locked(now));
             if present.is_some() {
@@ -185,8 +185,8 @@ impl Shares {
             if let Err(refused) = self.load(request, members).await {
                 tracing::debug!(%refused, "cannot load the offsets of a share group");
             }
-            // Persist the start offset of the newly loaded queues now. Otherwise a group that starts at the latest
-            // offset would skip records after a restart.
+            // Persist the start offset of the newly loaded queues now. If it were lost in a restart, a group that
+            // starts at the latest offset would skip the records appended in between.
             self.write().await?;
         }
         let (answer, has_changed) = self.apply_exchange(request, &members.borrow(), now);
@@ -254,8 +254,8 @@ impl Shares {
         (answer, has_changed)
     }
 
-    /// In the `chosen` queues, releases the locks for which `over` returns `true`, and drops records that have no
-    /// delivery attempts left. Stages the changed queues for writing, and returns whether any queue changed.
+    /// In the `chosen` queues, releases the locks for which `over` returns `true`, and drops the records that have no
+    /// delivery attempts left. Stages the changed queues for writing. Returns whether any queue changed.
     fn expire_and_stage(
         &self,
         name: &str,
@@ -307,8 +307,7 @@ impl Shares {
         else {
             return Ok(());
         };
-        // The queues of the group's previous incarnation are dropped, and their staged changes are written before
-        // anything is loaded.
+        // Drop the queues of the group's previous incarnation, and write their staged changes before loading anything.
         self.groups
             .borrow_mut()
             .retain(|known, group| known != name || group.incarnation == incarnation);
@@ -414,8 +413,8 @@ pub fn is_name(name: &str) -> bool {
     (1..=SHARE_NAME_BYTES_MAX).contains(&name.len())
 }
 
-/// Builds the record that stores a queue, or deletes it if `queue` is `None`. Other readers see an ordinary committed
-/// offset.
+/// Builds the record that stores a queue, or that deletes it if `queue` is `None`. To other readers of the offsets log,
+/// the record looks like an ordinary committed offset.
 fn queue_record(group: &str, partition: PartitionKey, queue: Option<&Queue>) -> StateRecord {
     StateRecord {
         key: offset_key(group, partition).encode(),

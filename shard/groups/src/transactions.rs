@@ -8,9 +8,9 @@
 //!
 //! Records are appended to their partitions immediately, and become visible once a commit marker follows them in the
 //! partition. To end a transaction, the coordinator first persists the outcome, then writes the markers to the
-//! partitions, and then applies the transaction's offset commits. The next coordinator completes any of these steps
-//! that are unfinished. Transaction states are stored as records in the offsets log, alongside the records of groups,
-//! and both coordinators run on the same core. The transaction coordinator writes to that log in its own producer
+//! partitions, and then applies the transaction's offset commits. After a failover, the next coordinator completes any
+//! unfinished steps. Transaction states are stored as records in the offsets log, alongside the records of groups. The
+//! transaction coordinator runs on the same core as the group coordinator, and writes to that log in its own producer
 //! session. Its successor uses a higher epoch, which fences the old coordinator.
 
 mod connections;
@@ -105,7 +105,7 @@ impl Transactions {
         self.journal.is_over()
     }
 
-    /// Returns the state of all transactional ids. The caller must drop it before it awaits anything.
+    /// Returns the state of all transactional ids. The caller must drop the returned `Ref` before any `await`.
     ///
     /// # Errors
     /// Fails if the coordinator is not ready.
@@ -114,8 +114,8 @@ impl Transactions {
         Ok(self.all.borrow())
     }
 
-    /// Returns whether any of the groups that `wanted` selects may have offset commits pending in a transaction. A
-    /// member that started at their committed offsets would reread records that the transaction has processed.
+    /// Returns whether any of the groups that `wanted` selects may have offset commits pending in a transaction. If so,
+    /// a member that started at the committed offsets would reread records that the transaction has processed.
     pub async fn has_pending_offsets(&self, wanted: impl Fn(&str) -> bool) -> bool {
         let Ok(all) = self.states().await else { return true };
         all.values().flat_map(|it| &it.offsets).any(|offset| wanted(&offset.group))
@@ -146,7 +146,7 @@ impl Transactions {
             Stage::Ending(outcome) => self.finish(id, found, outcome).await.map(drop),
             // Another transaction may have begun while this task waited for the lock.
             _ if found.due_ms() > now => Ok(()),
-            // The producer may have died or may only be slow.
+            // Fence the producer, because it may only be slow rather than dead.
             Stage::Ongoing => self.abort_and_fence(id, found).await,
             Stage::Empty | Stage::Ended(_) => self.persist_state(id, None, Vec::new()).await,
         }
@@ -215,8 +215,9 @@ impl Transactions {
         RefMut::map(self.connections.borrow_mut(), |all| all.entry(id.to_owned()).or_default())
     }
 
-    /// Assigns a transactional id to a producer in a new epoch, and aborts the id's open transaction. A producer that
-    /// passes its `previous` epoch continues, and a new producer fences the previous owner.
+    /// Assigns a transactional id to a producer in a new epoch, and aborts the id's open transaction. An existing
+    /// producer passes its `previous` epoch and keeps the id. A new producer passes `None` and fences the previous
+    /// owner.
     ///
     /// # Errors
     /// Fails if the arguments are invalid, `previous` is fenced, or the state cannot be changed now.
@@ -248,15 +249,15 @@ impl Transactions {
         (next.timeout_ms, next.changed_ms) = (timeout_ms, self.host.now_ms());
         let producer = next.producer();
         self.persist_state(id, Some(next), Vec::new()).await?;
-        // A late duplicate of this request gets the current epoch, and fences nothing.
+        // A late duplicate of this request leaves the epoch unchanged, so it must not reset the known connections.
         if epoch_before != Some(producer) {
             *self.connections(id) = ProducerConnections::new(from);
         }
         Ok(producer)
     }
 
-    /// Ends the open transaction of a transactional id. Returns the id's new state, with the producer id and epoch for
-    /// the producer that had the `previous` epoch.
+    /// Ends the open transaction of a transactional id, and returns the id's new state. That state holds the producer
+    /// id and epoch that the caller must use from now on.
     async fn bump_epoch(
         &self,
         id: &str,
@@ -270,8 +271,8 @@ impl Transactions {
         if let Stage::Ending(outcome) = found.stage {
             found = self.finish(id, found, outcome).await?;
         }
-        // A producer with the previous epoch has timed out, or is retrying after a lost response. It gets the current
-        // epoch.
+        // Increment the epoch unless the producer is one epoch behind. Such a producer has timed out or is retrying
+        // after a lost response, so it gets the current epoch.
         if previous.is_none_or(|previous| previous == found.producer()) {
             found.epoch = found.epoch.saturating_add(1);
         }
@@ -363,8 +364,8 @@ impl Transactions {
         if next == before { Ok(()) } else { self.persist_state(id, Some(next), Vec::new()).await }
     }
 
-    /// Commits or aborts a transaction, and keeps the producer's epoch. `from` is the request's connection, and whether
-    /// its client retries this request.
+    /// Commits or aborts a transaction, and keeps the producer's epoch. `from` is the request's connection, and
+    /// `can_retry` is whether its client retries this request.
     ///
     /// # Errors
     /// Fails like [`Self::add_offsets`], or if the transaction has another outcome.
@@ -431,7 +432,7 @@ impl Transactions {
         marker: &[u8],
     ) -> Result<(), CoordinatorError> {
         // A transaction's records become visible once its marker is on stable storage, so request `synced` durability
-        // first. An in-memory log rejects that level, so fall back to the log's own durability.
+        // first. An in-memory log rejects that level. In that case, fall back to the log's own durability.
         for durability in [Some(Durability::Synced), None] {
             let append =
                 Append { log, partition: partition.into(), durability, acks: Acks::Quorum };

@@ -2,7 +2,7 @@
 //! subscriber.
 //!
 //! A subscriber's connection polls its mailbox with a blocking command. Messages therefore reach other cores and nodes
-//! like any other reply.
+//! in the same way as any other reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,7 +40,7 @@ struct Mailbox {
     mail: ReplyWriter,
     names: BTreeSet<(usize, Box<[u8]>)>,
     listener: Option<(Ticket, SpaceAnswered)>,
-    /// The last time that the mailbox had a listener, in milliseconds.
+    /// The last time at which the subscriber was known to be listening, in milliseconds.
     heard: u64,
 }
 
@@ -81,7 +81,8 @@ impl Channels {
         Self { is_first, ..Self::default() }
     }
 
-    /// Publishes a message. Returns the number of its recipients that this partition knows about.
+    /// Publishes a message. Returns the number of recipients, counting only the subscribers that this partition knows
+    /// about.
     pub(crate) fn publish(&mut self, channel: &[u8], message: &[u8], is_spread: bool) -> usize {
         if let Some(deferred) = &mut self.deferred {
             deferred.bytes += channel.len() + message.len() + 128;
@@ -147,8 +148,8 @@ impl Channels {
         }
     }
 
-    /// Registers a request that waits for messages in a client's mailbox. If an earlier request was already waiting, it
-    /// is replaced, and its reply is returned.
+    /// Registers a request that waits for messages in a client's mailbox. If an earlier request was already waiting,
+    /// replaces that request and returns the reply to it.
     pub(crate) fn listen(
         &mut self,
         client: u64,

@@ -87,7 +87,7 @@ pub enum CommandRouting {
     Split(Merge),
     /// Runs on every partition.
     Everywhere(Merge),
-    /// Runs on the connection, unless it is part of a transaction or script.
+    /// Runs on the connection. In a transaction or script, a command that has a handler runs on the partition instead.
     Session,
     /// An internal command that only the server sends.
     Internal,
@@ -127,13 +127,13 @@ pub(crate) const fn grows(name: &'static str, arity: i8, keys: Keys, run: Run) -
 const MISSING: [(&str, &str); 6] = [
     (
         "save bgsave bgrewriteaof lastsave dump restore migrate",
-        "a space is persisted in its log, which `pyralog backup` copies",
+        "a key-value space is persisted in its log, which `pyralog backup` copies",
     ),
     (
         "replicaof slaveof sync psync replconf failover wait waitaof",
-        "`pyralog log alter --replicas` replicates a space",
+        "`pyralog log alter --replicas` replicates a key-value space",
     ),
-    ("move swapdb", "each database is a space of its own"),
+    ("move swapdb", "each database is a separate key-value space"),
     ("fcall fcall_ro", "EVAL runs scripts"),
     (
         "debug monitor slowlog latency shutdown module lolwut",
@@ -165,7 +165,7 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
     tables.into_iter().flatten()
 }
 
-/// Returns the command with this name, in any case.
+/// Returns the command with this name. The name is case-insensitive.
 #[must_use]
 pub fn named(name: &[u8]) -> Option<&'static Command> {
     // No command name is longer than the 16 bytes of a `u128`.
@@ -244,7 +244,8 @@ impl Command {
             Keys::Counted(at) => (&[], counted(at.into()), 1),
             Keys::FirstAndCounted => (&words[1..2], counted(2), 1),
             Keys::Streams => {
-                // The search skips the group and consumer names, which may also be `streams`.
+                // Skip the group and consumer names when searching for `STREAMS`, because either name may also be
+                // `streams`.
                 let rest =
                     behind(b"streams", if words[1].eq_ignore_ascii_case(b"group") { 4 } else { 1 });
                 (&[], &rest[..rest.len() / 2], 1)
@@ -306,7 +307,7 @@ const POP_BYTES_MAX: usize = crate::limits::REPLY_BYTES_MAX - 2 * crate::limits:
 
 /// Returns the byte limit for popped values. A standalone command pops fewer values than requested if they would not
 /// fit in one reply. In a transaction or script there is no limit, because the next command may rely on the number of
-/// values popped. An oversized reply then causes a rollback.
+/// values popped. If the reply becomes too large, the transaction or script is rolled back.
 fn pop_room(call: &CommandContext<'_>) -> usize {
     if call.table.is_in_transaction() { usize::MAX } else { POP_BYTES_MAX }
 }

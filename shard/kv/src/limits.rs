@@ -15,11 +15,12 @@ declare_limits! {
     /// Maximum size of a string, an element or a stream entry. Each is stored as a record value.
     pub const VALUE_BYTES_MAX: usize = pyralog_formats::limits::VALUE_BYTES_MAX, "bytes";
 
-    /// Maximum size of a command or transaction. It must fit into one request payload together with the preceding
-    /// commands.
+    /// Maximum size of a command or transaction. The command must fit into one request payload, together with the
+    /// earlier commands of the same request.
     pub const COMMAND_BYTES_MAX: usize = 15 << 20, "bytes";
 
-    /// Maximum size of a reply. It must fit into one response payload together with the preceding replies.
+    /// Maximum size of a reply. The reply must fit into one response payload, together with the earlier replies of the
+    /// same response.
     pub const REPLY_BYTES_MAX: usize = 15 << 20, "bytes";
 
     /// Maximum number of words in a command: its name and its arguments.
@@ -38,11 +39,12 @@ declare_limits! {
     pub const PATTERN_BYTES_MAX: usize = 1 << 10, "bytes";
 
     /// Maximum size of a partition's changes that are waiting to be appended to its log. Above this size, writes are
-    /// rejected. Even a small command can add a lot, because changing one bit of a long string writes the whole string.
+    /// rejected. Even a small command can produce a large change, because changing one bit of a long string writes the
+    /// whole string.
     pub const WAITING_BYTES_MAX: usize = 256 << 20, "bytes";
 
-    /// Maximum size of the changes and messages of one transaction or script, counting 128 extra bytes for each. They
-    /// stay in memory until the commit.
+    /// Maximum size of the changes and messages of one transaction or script. Each change or message counts as 128
+    /// bytes more than its size. They stay in memory until the commit.
     pub const TRANSACTION_BYTES_MAX: usize = WAITING_BYTES_MAX, "bytes";
 
     /// Maximum number of keys in a partition. The table addresses each key with 26 bits.
@@ -65,16 +67,16 @@ declare_limits! {
     /// Maximum memory used by the scripts of a partition.
     pub const SCRIPT_BYTES_MAX: usize = 64 << 20, "bytes";
 
-    /// Maximum number of values in one `cjson` or `cmsgpack` document. Each uses about 128 bytes outside the
-    /// interpreter during conversion.
+    /// Maximum number of values in one `cjson` or `cmsgpack` document. During conversion, each value uses about 128
+    /// bytes outside the interpreter.
     pub const SCRIPT_VALUES_MAX: usize = SCRIPT_BYTES_MAX / 128, "values";
 
     /// Maximum number of scripts cached per partition. Clients resend a script that is no longer cached.
     pub const SCRIPTS_MAX: usize = 1000, "scripts";
 
     /// Duration of the lease on a blocking command that another node has forwarded. If that node does not renew the
-    /// lease in time, the command pops nothing. The duration exceeds the time for which a running script can delay a
-    /// renewal. It does not exceed the time needed to detect a failed link.
+    /// lease in time, the command pops nothing. The lease is longer than the time for which a running script can delay
+    /// a renewal. It is no longer than the time needed to detect a failed link.
     pub const WAIT_LEASE: Duration = Duration::from_secs(2), "ms";
 
     /// Maximum time for which a request is retried while no partition leader can accept it. It is longer than a

@@ -21,8 +21,8 @@ use crate::scripts::Scripts;
 use crate::table::{Changes, ImplicitKeyEvent, JournalMode, Table, UnrecognizedRecordError};
 use crate::words::{CommandError, Words, check_value, exceed, printable_argument};
 
-/// Once a request's replies reach this size, or its execution has taken `STEP_TIME`, its remaining commands are
-/// deferred to the next request.
+/// The size limit for the replies to one request. Once the replies reach this size, or the request has run for
+/// `STEP_TIME`, the remaining commands are deferred to the next request.
 const STEP_BYTES: usize = 256 << 10;
 const STEP_TIME: Duration = Duration::from_micros(500);
 
@@ -51,7 +51,7 @@ pub struct PartitionPosition {
 pub struct PartitionResponse {
     /// The id of the request.
     pub ticket: Ticket,
-    /// The number of commands and bytes of the request that were executed.
+    /// The executed part of the request, as a number of commands and a number of bytes.
     pub answered: SpaceAnswered,
     /// The encoded replies, one per executed command.
     pub replies: Vec<u8>,
@@ -63,7 +63,7 @@ pub struct PartitionResponse {
 /// The condition that a blocked command is waiting for.
 pub(crate) struct BlockCondition {
     keys: BTreeSet<Box<[u8]>>,
-    /// The type that one of the keys must have to wake the command. With `None`, any change wakes it.
+    /// The command wakes only if one of the keys has this type. With `None`, any change wakes the command.
     kind: Option<&'static str>,
     deadline: u64,
     command: Vec<u8>,
@@ -74,8 +74,8 @@ struct Waiter {
     asked: AskSpace,
     answered: SpaceAnswered,
     wait: BlockCondition,
-    /// The time in milliseconds after which the client is considered disconnected. It is `u64::MAX` until the first
-    /// renewal.
+    /// The expiry time of the lease, in milliseconds. After this time, the client is considered disconnected. It is
+    /// `u64::MAX` until the first renewal.
     lease: u64,
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct CommandContext<'c> {
     pub(crate) table: &'c mut Table,
     pub(crate) out: &'c mut ReplyWriter,
     pub(crate) channels: &'c mut Channels,
-    /// The script cache and interpreter, or `None` while a script is calling the command.
+    /// The script cache and interpreter, or `None` if the command was called from a script.
     pub(crate) scripts: Option<&'c mut Scripts>,
     pub(crate) settings: &'c mut Settings,
     pub(crate) config: &'c SpaceConfig,
@@ -190,7 +190,7 @@ impl CommandContext<'_> {
             command.run.filter(|_| !(is_inner && partitions > 1 && command.is_about_all()))
         else {
             return exceed(format_args!(
-                "'{}' is not allowed in a transaction or script of this space",
+                "'{}' is not allowed in a transaction or script of this key-value space",
                 printable_argument(words[0])
             ));
         };
@@ -287,7 +287,7 @@ impl CommandContext<'_> {
     }
 
     /// Blocks the command for up to `ms` milliseconds (0 means forever), and retries it whenever one of `keys` changes.
-    /// The reply that the command has already written is used only in contexts where blocking is not allowed.
+    /// Where blocking is not allowed, the client instead gets the reply that the command has already written.
     pub(crate) fn wait(&mut self, keys: Words<'_>, kind: Option<&'static str>, ms: u64) {
         let deadline = if ms == 0 { u64::MAX } else { self.table.now().saturating_add(ms) };
         let keys = keys.iter().map(|key| Box::from(*key)).collect();
@@ -339,8 +339,8 @@ impl Owner {
     fn call<'c>(&'c mut self, asked: AskSpace, out: &'c mut ReplyWriter) -> CommandContext<'c> {
         let Self { table, channels, scripts, settings, config, place, waiters, answers } = self;
         scripts.budget.reset();
-        // Track implicit events also while clients are blocked, because a client that waits for any change of a key
-        // must be woken when the key expires.
+        // Track implicit key events if notifications are enabled or clients are blocked. A client that waits for any
+        // change of a key must also be woken when the key expires.
         table.fates = (!settings.events.is_empty() || waiters.len() > 0).then(Vec::new);
         CommandContext {
             table,
@@ -357,9 +357,9 @@ impl Owner {
         }
     }
 
-    /// Executes the first commands of a request. The [response](Self::take_responses) is available at once, unless the
-    /// request is a single command that blocks. The callback `has_gone` returns whether a request was cancelled, so
-    /// that no element is popped for a cancelled request.
+    /// Executes the first commands of a request. The [response](Self::take_responses) is available immediately, unless
+    /// the request is a single command that blocks. The callback `has_gone` returns whether a request was cancelled. No
+    /// element is popped for a cancelled request.
     pub fn run(
         &mut self,
         ticket: Ticket,
@@ -412,7 +412,7 @@ impl Owner {
         self.waiters.add(Waiter { ticket, asked, answered, wait, lease: u64::MAX });
     }
 
-    /// Finishes a command by retrying the commands that are blocked on the keys it changed.
+    /// After a command has run, retries the commands that are blocked on the keys that it changed.
     fn retry_blocked_commands(&mut self, has_gone: &dyn Fn(Ticket) -> bool) {
         while let Some(key) = self.waiters.changed.pop_front() {
             for client in self.waiters.by_key.get(&key).cloned().unwrap_or_default() {
@@ -523,8 +523,8 @@ impl Owner {
         self.table.journal.version
     }
 
-    /// Enables change tracking because a client is reading the log. From now on, an in-memory space writes the names of
-    /// changed keys to its log.
+    /// Enables change tracking, which is needed once a client reads the log. From then on, an in-memory key-value space
+    /// writes the names of changed keys to its log.
     pub fn enable_change_tracking(&mut self) {
         if self.table.journal.keeps == JournalMode::Nothing {
             self.table.journal.keeps = JournalMode::Keys;
@@ -551,8 +551,8 @@ impl Owner {
         self.table.is_loading()
     }
 
-    /// Returns the keys to [load early](Self::load_key_early) so that a request can run while the log is being replayed.
-    /// Returns `None` if the request must wait until the replay ends.
+    /// Returns the keys that must be [loaded early](Self::load_key_early) for a request to run while the log is being
+    /// replayed. Returns `None` if the request must wait until the replay ends.
     #[must_use]
     pub fn keys_to_load<'p>(&self, mut payload: &'p [u8]) -> Option<Vec<&'p [u8]>> {
         let (mut words, mut keys) = (Vec::new(), Vec::new());
@@ -570,7 +570,7 @@ impl Owner {
         Some(keys)
     }
 
-    /// Loads a key ahead of the replay from its newest record. `newest` is `None` if the key has no record.
+    /// Loads a key from its newest record, ahead of the replay. `newest` is `None` if the key has no record.
     ///
     /// # Errors
     /// Fails if the record is not a valid record of a key-value space.
@@ -590,7 +590,8 @@ impl Owner {
         self.table.replay(record)
     }
 
-    /// Runs one step of the work that completes loading after the last record. Returns whether more steps remain.
+    /// Runs one step of the work that remains after the last record has been replayed. Returns whether more steps
+    /// remain.
     ///
     /// # Errors
     /// Fails if the records are inconsistent with each other.

@@ -14,8 +14,8 @@ pub struct ReplyWriter {
     pub bytes: Vec<u8>,
     /// Whether the client has chosen RESP3.
     pub is_resp3: bool,
-    /// The offset at which the current reply starts. Once a reply exceeds the size limit, writing stops and the reply
-    /// is unusable.
+    /// The offset at which the current reply starts. If a reply exceeds the size limit, nothing more is written to it,
+    /// and it is unusable.
     pub start: usize,
 }
 

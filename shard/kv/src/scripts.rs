@@ -23,8 +23,8 @@ use crate::reply::ReplyWriter;
 use crate::words::{CommandError, Words, integer, lower, refuse};
 use budget::{ScriptBudget, is_out_of_memory, out_of_memory};
 
-/// The scripting commands. They need only read permission, because each command that a script calls is authorized
-/// separately.
+/// The scripting commands. They require only the read permission, because each command that a script calls is
+/// authorized separately.
 pub(crate) const COMMANDS: &[Command] = &[
     reads("eval", -3, Keys::Counted(2), |call, words| {
         call.atomically(words, |call, words| run(call, words, false, true))

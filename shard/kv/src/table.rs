@@ -36,8 +36,8 @@ pub(crate) use sorted::Sorted;
 use store::{NewValue, Object, Store};
 pub(crate) use value::{CollectionType, Hashes, Lists, Sets, SortedSets, Streams};
 
-/// The number of versions per millisecond. When a table is loaded, its first version is this number times the
-/// milliseconds since the start of 2026. Versions therefore stay below 2^53 for 69 years.
+/// The number of versions per millisecond. When a table is loaded, its first version is this number multiplied by the
+/// milliseconds since the start of 2026. At this rate, versions stay below 2^53 for 69 years.
 const VERSIONS_PER_MS: u64 = 4096;
 const YEAR_2026_MS: u64 = 1_767_225_600_000;
 
@@ -48,7 +48,7 @@ pub(crate) struct WrongType;
 /// The expiry to give a key that is being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expiry {
-    /// The key expires after the default TTL of the space, if it has one.
+    /// The key expires after the default TTL of the key-value space, if one is set.
     Usual,
     /// The key keeps its current expiry.
     Kept,
@@ -56,7 +56,7 @@ pub(crate) enum Expiry {
     At(u64),
 }
 
-/// An implicit event on a key, which no command reports itself.
+/// An event on a key that happens as a side effect, so that no command reports it explicitly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ImplicitKeyEvent {
     New,
@@ -388,8 +388,8 @@ impl Table {
         Ok(result)
     }
 
-    /// Returns about `count` keys with their types, starting at `cursor`, and the next cursor. A key that exists
-    /// throughout a scan is returned exactly once.
+    /// Scans from `cursor`, and returns about `count` keys with their types, together with the next cursor. A key that
+    /// exists throughout a scan is returned exactly once.
     pub(crate) fn scan(
         &mut self,
         cursor: u64,

@@ -252,8 +252,8 @@ impl DirectFile {
         }
     }
 
-    /// Writes `frozen`, without its first `skip` bytes, at `position` in one transfer. All offsets and lengths must be
-    /// multiples of 4 KiB. Returns the number of bytes written.
+    /// Writes `frozen` at `position` in one transfer, skipping the first `skip` bytes of the buffer. All offsets and
+    /// lengths must be multiples of 4 KiB. Returns the number of bytes written.
     pub(crate) async fn write_once(
         &self,
         position: u64,

@@ -210,7 +210,7 @@ impl fmt::Debug for Buffer {
 /// A range of bytes from a buffer or from the result of a file read. The slice keeps that memory alive, and clones
 /// share it.
 ///
-/// For a slice of a file, the memory address equals the file position modulo 4096.
+/// If the slice was read from a file, its memory address and its file position are equal modulo 4096.
 #[derive(Clone)]
 pub struct Slice {
     keeper: SliceOwner,
@@ -245,7 +245,7 @@ impl Slice {
     }
 
     /// Creates a slice for `range` of `bytes`, which are shared with another owner, such as a cache. While the slice
-    /// lives, only the range counts as memory in use. However, the slice keeps all of `bytes` alive, so their owner
+    /// lives, only `range` counts as memory in use. However, the slice keeps all of `bytes` alive, so the other owner
     /// must limit that memory. The bytes need not be aligned.
     ///
     /// # Panics

@@ -17,13 +17,13 @@ pub use turns::{Turn, Turns};
 use std::collections::VecDeque;
 use std::task::Waker;
 
-/// The wakers of waiting futures. Each is stored under a key that its future releases when it is dropped.
+/// The wakers of waiting futures. Each waker is stored under a key, which the future releases when it is dropped.
 #[derive(Debug, Default)]
 struct Waiters {
     slots: Vec<Slot>,
     vacant: Vec<usize>,
     /// The key and turn number of each waiting future, in the order in which the futures started waiting. Stale entries
-    /// remain until they reach the front or outnumber the slots.
+    /// are removed when they reach the front, or when they outnumber the waker slots.
     order: VecDeque<(usize, u64)>,
     turns: u64,
 }
@@ -40,8 +40,8 @@ enum Slot {
 }
 
 impl Waiters {
-    /// Stores `waker` under `key`, and allocates a key if there is none. A future that is already waiting keeps its
-    /// position.
+    /// Stores `waker` under `key`. If `key` is `None`, allocates a key first. A future that is already waiting keeps
+    /// its position in the queue.
     fn park(&mut self, key: &mut Option<usize>, waker: &Waker) {
         let index = *key.get_or_insert_with(|| {
             self.vacant.pop().unwrap_or_else(|| {

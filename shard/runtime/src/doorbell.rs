@@ -6,8 +6,8 @@
 //! rings between two runs of that task cause a single wake-up.
 //!
 //! The pulse thread (see `limits::PULSE_PERIOD`) works around a glommio defect in which the bell's task is runnable but
-//! does not run. In that state the task's normal waker has already been consumed, so the pulse thread has its own
-//! waker, which is never consumed.
+//! does not run. In that state, the task's normal waker has already been consumed. The pulse thread therefore has a
+//! separate waker, which is never consumed.
 
 use crossbeam_queue::ArrayQueue;
 use futures_util::task::AtomicWaker;
@@ -21,16 +21,16 @@ pub(crate) struct Bell {
     rung: AtomicBool,
     /// The waker of the bell's task. It is empty between a ring and the task's next run.
     waker: AtomicWaker,
-    /// The waker that the pulse thread uses for the bell's task. The queue holds at most one waker, which the pulse
-    /// thread takes out only while using it.
+    /// The waker that the pulse thread uses for the bell's task. The queue holds at most one waker. The pulse thread
+    /// takes the waker out, uses it, and puts it back.
     pulse: ArrayQueue<Waker>,
     /// Whether `pulse` has been filled, so that `retire` has a waker to remove.
     armed: AtomicBool,
     stirred: ActivityFlag,
 }
 
-/// Whether a task of the core has run since the pulse last checked. The flag has its own cache lines, because the core
-/// reads it on every task run and other threads write the neighboring fields.
+/// Whether a task of the core has run since the pulse thread last checked. The flag has its own cache lines, because
+/// the core reads the flag on every task run, while other threads write the neighboring fields.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct ActivityFlag(AtomicBool);
@@ -66,7 +66,8 @@ impl Bell {
         self.rung.swap(false, Ordering::SeqCst)
     }
 
-    /// Returns whether the bell's task has run, so that a ring or a pulse can wake the core. Callable from any thread.
+    /// Returns whether the bell's task has run at least once. Only then can a ring or a pulse wake the core. Callable
+    /// from any thread.
     pub(crate) fn is_armed(&self) -> bool {
         self.armed.load(Ordering::SeqCst)
     }
@@ -99,7 +100,7 @@ impl Bell {
         drop(self.waker.take());
         if self.armed.load(Ordering::SeqCst) {
             while self.pulse.pop().is_none() {
-                // The pulse thread is between its pop and its push, which takes only a few instructions.
+                // The pulse thread has taken the waker out, and puts it back within a few instructions.
                 std::thread::yield_now();
             }
         }

@@ -36,7 +36,7 @@ pub enum IoErrorKind {
     ConnectionRefused,
     /// The peer reset the connection, or the connection was aborted before it was accepted.
     ConnectionReset,
-    /// The peer authenticated with a key that is not trusted here, or it does not trust our key.
+    /// The peer authenticated with a key that this node does not trust, or the peer does not trust this node's key.
     Untrusted,
     /// The deadline passed.
     TimedOut,

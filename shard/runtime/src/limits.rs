@@ -11,10 +11,10 @@ pub const ALIGNMENT_BYTES: usize = 4096;
 /// with one slot each. No available host has more than a few hundred hardware threads.
 pub const SHARDS_MAX: usize = 1024;
 
-/// Period of the pulse thread. The thread wakes an executor once none of the executor's tasks has run for two, four and
-/// eight consecutive periods.
+/// Period of the pulse thread. While none of an executor's tasks runs, the thread wakes the executor after two, four
+/// and eight periods.
 ///
-/// The pulse works around glommio's parking defect, in which an executor sleeps despite runnable tasks, and limits the
+/// The pulse works around glommio's parking defect, in which an executor sleeps despite runnable tasks. It limits the
 /// resulting delay to three periods. The defect occurs only after the core has already waited [`PREEMPT_TIMER`] for a
 /// CPU. Each pulse costs the core a wake-up, a reactor iteration and its spin time: 160 us in total if the spin time is
 /// 50 us.
@@ -26,8 +26,8 @@ pub const PULSE_PERIOD: Duration = Duration::from_millis(10);
 /// arrives, and only if the core then gets no CPU time for [`PREEMPT_TIMER`].
 pub const PULSE_PERIOD_AT_REST: Duration = PULSE_PERIOD.saturating_mul(PULSES_AT_REST);
 
-/// Number of pulse periods without a running task after which a core counts as idle. An idle core is woken once per
-/// this many periods.
+/// A core counts as idle once no task has run for this many pulse periods. It is also the number of periods between two
+/// wake-ups of an idle core.
 pub(crate) const PULSES_AT_REST: u32 = 10;
 
 /// Preemption timer of every executor. With a timer below 2 ms, executors hung within seconds in tests. With 2 ms or
@@ -48,8 +48,8 @@ pub const BACKGROUND_RUN_TIME_MAX: Duration = Duration::from_micros(200);
 pub const BACKGROUND_REST_FACTOR: u32 = 20;
 
 /// Number of blocking pool threads per core. Most blocking calls wait for a sync, and the disk executes concurrent
-/// syncs together: eight threads create 1,000 partitions in a third of the time that two need. One slow call, such as
-/// removing a large file, does not delay the others.
+/// syncs together: eight threads create 1,000 partitions in a third of the time that two need. Several threads also
+/// keep one slow call, such as removing a large file, from delaying the others.
 pub const BLOCKING_THREADS: usize = 8;
 
 /// Number of `io_uring` rings per core. Each ring registers the core's buffers, and the kernel counts the buffers as

@@ -168,7 +168,7 @@ impl MemlockReport {
     }
 }
 
-/// The stop flag, and the `Bell` of every core to wake when the flag is set.
+/// The stop flag, and every core's `Bell`, which wakes that core when the flag is set.
 #[derive(Debug)]
 pub(crate) struct Stop {
     requested: AtomicBool,

@@ -2,8 +2,8 @@
 //!
 //! A process belongs to one cgroup per controller (v1) or to a single cgroup (v2), and the limit of every ancestor
 //! cgroup also applies. `/proc/self/cgroup` gives the cgroup's path as the host sees it. That path may not exist inside
-//! a container, which sees its own cgroup as the root. This module therefore reads every limit that exists between that
-//! path and the root, and uses the lowest.
+//! a container, which sees its own cgroup as the root. This module therefore reads the limit at each level from that
+//! path up to the root, and uses the lowest that it finds.
 
 use std::path::{Path, PathBuf};
 
@@ -41,7 +41,7 @@ fn group_limit(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u
 mod tests {
     use super::*;
 
-    /// Returns the limit of a process in `groups` on a system that has only `files`.
+    /// Returns the memory limit of a process in the cgroups `groups`, on a system where only `files` exist.
     fn found(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
         group_limit(groups, |path| {
             let file = files.iter().find(|(name, _)| Path::new(name) == path);

@@ -19,8 +19,8 @@ pub use identity::{NodeIdentity, PeerKey};
 pub use secure::Peers;
 pub use std::net::Shutdown;
 
-/// Maximum number of buffers passed to the kernel in one call. The kernel accepts 1024, but after a partial send all
-/// unsent buffers must be processed again, so a lower limit is cheaper.
+/// Maximum number of buffers passed to the kernel in one call. The kernel accepts 1024, but a lower limit is cheaper,
+/// because all unsent buffers must be processed again after a partial send.
 const PARTS_MAX: usize = 64;
 
 /// Options of a listener.
@@ -315,8 +315,8 @@ pub struct WriteHalf {
 
 impl WriteHalf {
     /// Waits for room for at least one byte, writes as much of `parts` as fits, and returns the number of bytes
-    /// written. The future may be dropped before it completes, and then nothing counts as written. After such a drop on
-    /// an encrypted stream, the next write must start with the same bytes.
+    /// written. If the future is dropped before it completes, nothing counts as written. On an encrypted stream, the
+    /// next write after such a drop must start with the same bytes.
     ///
     /// # Errors
     /// Fails if the connection is broken.

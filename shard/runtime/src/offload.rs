@@ -3,14 +3,14 @@
 //! Use this for long computations that only read bytes, such as hashing. It pays off only if a CPU is free for the pool
 //! thread ([`has_spare_cpu`]). If the thread shared a core's CPU, it would preempt foreground work for milliseconds,
 //! whereas a background task yields within microseconds. Each core offloads one job at a time, so that the pool's other
-//! work, such as fsyncs, never waits in a queue of these jobs.
+//! work, such as fsyncs, never queues behind offloaded jobs.
 
 use crate::buffer::{Slice, lend};
 use crate::channel;
 use crate::task::{Panicked, spawn_blocking};
 use crate::world;
 
-/// Returns whether this process may use more CPUs than it runs cores.
+/// Returns whether this process may use more CPUs than it has cores (shard threads).
 ///
 /// # Panics
 /// Panics if called outside a core.
@@ -50,7 +50,7 @@ impl Turn {
         let lent = lend(slices, ());
         let read = move || call(&lent.iter().map(|bytes| &**bytes).collect::<Vec<_>>());
         let outcome = spawn_blocking(read).await;
-        world::current().loans.release_returned(); // Release the slices now, without waiting for the bell's task.
+        world::current().loans.release_returned(); // Release the lent slices now, instead of waiting for the core's wake-up task to do so.
         outcome
     }
 }

@@ -20,7 +20,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `universe` | the state of one simulation: time, tasks, scheduled events, nodes |
-//! | `body` | the types that this crate's public types wrap: core, task, timer, file, socket |
+//! | `backend` | the types that this crate's public types wrap: core, task, timer, file, socket |
 //! | `simulation` | the interface for tests: nodes, faults, time |
 //! | `files` | operations on paths and whole files |
 //! | `disk` | a disk with torn writes, bit rot and loss of unsynced data |

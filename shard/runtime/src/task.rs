@@ -59,7 +59,7 @@ impl Panicked {
         } else {
             "a panic without a message".to_owned()
         };
-        // Dropping a payload may panic too, and that panic must not end the core either.
+        // Dropping the panic payload may cause a second panic, which must not end the core either.
         if catch_unwind(AssertUnwindSafe(move || drop(payload))).is_err() {
             tracing::error!("dropping a panic payload caused another panic");
         }
@@ -304,9 +304,9 @@ where
     spawn_contained(Some(class), None, Box::pin(future))
 }
 
-/// Spawns a task that owns durable state, in the class of the running task. If the task panics, `name` and the message
-/// are logged and written to standard error, and the process aborts. All acknowledged data is on disk at that point, so
-/// the process can be restarted.
+/// Spawns a task that owns durable state, in the class of the running task. If the task panics, `name` and the panic
+/// message are logged and written to standard error, and the process aborts. All acknowledged data is on disk at that
+/// point, so the process can be restarted.
 ///
 /// # Panics
 /// Panics if called outside a core.
@@ -332,8 +332,8 @@ pub async fn yield_now() {
     loop {
         let before = world.runs_of_others.get();
         backend::yield_to_reactor().await;
-        // Throttle background tasks here, because glommio's queue shares cannot: a task that waits for the reactor
-        // leaves its queue, and glommio resets the accounting of an empty queue.
+        // Throttle background tasks here, because glommio's queue shares cannot throttle them. A task that waits for
+        // the reactor leaves its queue, and glommio resets the accounting of an empty queue.
         let others_ran = world.runs_of_others.get() != before;
         if !background || !others_ran || time::now().since(started) >= rest {
             return;
@@ -386,7 +386,7 @@ fn spawn_blocking_erased(
         let Some(pass) = world.blocking.enter() else { return Err(Panicked::cancelled()) };
         let (sender, receiver) = oneshot();
         // Wait in a separate task that outlives the caller, because the pool thread sends its result to this core even
-        // if the caller is dropped. Catch panics, because a panic on that thread would leave the caller waiting
+        // if the caller is dropped. Catch panics, because a panic on the pool thread would leave the caller waiting
         // forever.
         let asking = world.body.spawn(world.class.get(), async move {
             let call = move || catch_unwind(AssertUnwindSafe(call)).map_err(Panicked::from_payload);

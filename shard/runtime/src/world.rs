@@ -137,7 +137,7 @@ fn listen(world: &Rc<CoreContext>) -> backend::Handle {
 }
 
 impl CoreContext {
-    /// Records that a task of `class` is about to be polled.
+    /// Notes that a task of `class` is about to be polled.
     pub(crate) fn begin_run(&self, class: Class) {
         self.run_started.set(time::now());
         self.class.set(class);

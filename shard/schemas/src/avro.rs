@@ -74,7 +74,8 @@ impl Schema {
         Ok(schema)
     }
 
-    /// Checks that each default value matches the type of its field. Registries have not always required this.
+    /// Checks that each default value matches the type of its field. Schema registries have not always enforced this
+    /// rule.
     pub(crate) fn check_defaults(&self) -> Result<(), String> {
         match self.defaults.iter().find(|(_, kind, value)| !self.is_valid_default(kind, value)) {
             Some((field, _, value)) => Err(format!(
@@ -134,7 +135,7 @@ impl Schema {
 
     fn read_object(&mut self, object: &Map<String, Value>, space: &str) -> Result<Type, String> {
         let inner = |name| object.get(name).ok_or(format!("the attribute {name} is missing"));
-        let kind = object.get("type").ok_or("the attribute type is missing")?;
+        let kind = object.get("type").ok_or("the attribute `type` is missing")?;
         match kind.as_str() {
             Some("record" | "error") => self.read_record(object, space),
             Some("enum") => {
@@ -487,8 +488,8 @@ mod tests {
         assert!(reads(&one, &two) && !reads(&two, &one) && reads(&two, &safe));
     }
 
-    /// The type `X` differs between the schemas. The fields that define it have different names and are never compared,
-    /// so the difference must be found through the field that only references `X`.
+    /// The type `X` differs between the two schemas. The fields that define `X` have different names, so they are never
+    /// compared. The difference must therefore be found through the field that only references `X`.
     #[test]
     fn types_are_compared_also_where_they_are_only_mentioned() {
         let of = |first: &str, kind: &str| {
@@ -512,7 +513,8 @@ mod tests {
         };
         assert!(reads(&list("int", ""), &list("long", "")));
         assert!(!reads(&list("long", ""), &list("int", "")));
-        // Once the outer list is known to be incompatible, the inner list must count as incompatible too.
+        // The list type is recursive. Once the outer list is known to be incompatible, the nested reference to it must
+        // count as incompatible too.
         let maybe = |list: &str| format!(r#"["null",{list}]"#);
         let more = r#",{"name":"new","type":"int"}"#;
         assert!(!reads(&maybe(&list("int", "")), &maybe(&list("int", more))));

@@ -1,8 +1,8 @@
 //! Checks whether every document that one JSON Schema accepts is also accepted by another.
 //!
 //! Each keyword of the reader's schema must be implied by the writer's schema. The check cannot prove every
-//! implication; for example, it does not compare patterns. An unproven keyword counts as incompatible, and the error
-//! message says so.
+//! implication; for example, it does not compare patterns. If the implication cannot be proven for a keyword, the
+//! schemas count as incompatible, and the error message reports that the proof failed.
 
 use std::cmp::Ordering;
 use std::ptr;
@@ -128,7 +128,9 @@ fn check(schema: &Value) -> Result<(), String> {
                 parts.iter().try_for_each(check)?;
             }
             ("items" | "additionalProperties" | "not" | "if" | "then" | "else", _) => check(value)?,
-            ("properties", _) => return Err(format!("properties cannot be {value}")),
+            ("properties", _) => {
+                return Err(format!("the keyword `properties` must be an object, but is {value}"));
+            }
             ("allOf" | "anyOf" | "oneOf" | "required" | "enum", _) if !value.is_array() => {
                 return Err(format!("{keyword} cannot be {value}"));
             }
@@ -308,7 +310,10 @@ fn check_simple_keyword(
             let is_allowed =
                 |it: &&str| allowed.contains(it) || *it == "integer" && allowed.contains(&"number");
             return match types.iter().find(|it| !is_allowed(it)) {
-                Some(other) => Err(format!("{other} is not allowed, only {value}")),
+                Some(other) => Err(format!(
+                    "the writer's schema allows {other}, but the reader's schema allows only \
+                     {value}"
+                )),
                 None => Ok(()),
             };
         }
@@ -318,9 +323,12 @@ fn check_simple_keyword(
                 value => value == it,
             };
             return match values(writer).map(|values| values.into_iter().find(|it| !allowed(it))) {
-                Some(Some(other)) => Err(format!("{other} is not allowed, only {value}")),
+                Some(Some(other)) => Err(format!(
+                    "the writer's schema allows {other}, but the reader's schema allows only \
+                     {value}"
+                )),
                 Some(None) => Ok(()),
-                None => Err(format!("only {value} is allowed")),
+                None => Err(format!("the reader's schema allows only {value}")),
             };
         }
         "required" => {

@@ -103,7 +103,7 @@ impl AfterCheck {
     /// Returns the changes to write and the response to send afterwards, given the `problems` that the check found.
     ///
     /// # Errors
-    /// Fails if the new schema is invalid, or is to be registered although it is incompatible.
+    /// Fails if the new schema is invalid, or if the request registers it and it is incompatible.
     pub fn apply_check_result(
         self,
         asked: &RegistryRequest,
@@ -357,8 +357,8 @@ fn resolve_references(
     schema: &Arc<Schema>,
 ) -> Result<ResolvedSchema, RegistryError> {
     let mut parts: Vec<(String, Arc<Schema>)> = Vec::new();
-    // A stack of the schemas that remain to be added. An entry's flag is set once its references have been pushed above
-    // it, so a schema is added after the schemas that it references.
+    // A stack of the schemas that remain to be added. An entry's flag is set once the schemas that it references have
+    // been pushed above it. Each schema is therefore added after the schemas that it references.
     let mut open = vec![(String::new(), Arc::clone(schema), false)];
     while let Some((name, schema, is_ready)) = open.pop() {
         if !is_ready && parts.iter().any(|(known, _)| *known == name) {

@@ -2,7 +2,7 @@
 //!
 //! A pair of types is assumed to be compatible while its children are compared. If the pair turns out to be
 //! incompatible, everything that relied on the assumption is compared again, until a fixed point is reached. The result
-//! is therefore exact, even for a type such as a union, of which only one alternative has to match.
+//! is therefore exact, even for unions, where only one alternative has to match.
 
 use std::collections::{HashMap, HashSet};
 

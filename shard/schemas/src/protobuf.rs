@@ -1,8 +1,8 @@
 //! Checks whether messages written with one Protobuf schema can be read with another without loss.
 //!
 //! Readers match messages by name and fields by number, so field names do not matter. Fields may be added and removed,
-//! and a field's type may change to a type that can hold all values of the old type. A schema is either source text or,
-//! as Python clients send it, a base64-encoded file descriptor.
+//! and a field's type may change to a type that can hold all values of the old type. A schema is either source text or
+//! a base64-encoded file descriptor, which is what Python clients send.
 
 use std::fmt;
 

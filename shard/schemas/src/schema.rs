@@ -18,8 +18,8 @@ pub(crate) enum Format {
     Protobuf,
 }
 
-/// The compatibility level, which determines how a new version must be compatible with the existing versions of its
-/// subject.
+/// The compatibility level, which determines the compatibility that a new version must have with the existing versions
+/// of its subject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub(crate) enum CompatibilityLevel {
@@ -144,7 +144,8 @@ fn canonical_bytes(format: Format, text: &str) -> Vec<u8> {
 }
 
 impl ResolvedSchema {
-    /// Returns a Protobuf schema in the format of [`protobuf::Schema::serialized`], and any other schema as its text.
+    /// Returns a Protobuf schema in the format of [`protobuf::Schema::serialized`]. For any other kind of schema,
+    /// returns its text.
     pub(crate) fn serialized(&self) -> Result<String, String> {
         Ok(match self.parse()? {
             ParsedSchema::Protobuf(schema) => schema.serialized(),

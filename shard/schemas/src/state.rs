@@ -208,7 +208,7 @@ impl State {
         own.or(self.modes.get(&None)).copied().unwrap_or_default()
     }
 
-    /// Returns the ids of the schemas that reference a version and are not deleted.
+    /// Returns the ids of the undeleted schemas that reference the given version of `subject`.
     pub(crate) fn referrers(&self, subject: &str, version: u32) -> BTreeSet<u32> {
         let refers = |it: &Reference| it.subject == subject && it.version == version;
         let versions = self.subjects.values().flat_map(Versions::values);
@@ -251,7 +251,8 @@ impl Change {
         Self { key: Key::version(subject, version), value: None }
     }
 
-    /// Creates the record that soft-deletes the versions of a subject up to `version`. They can still be looked up.
+    /// Creates the record that soft-deletes the versions of a subject up to `version`. Soft-deleted versions can still
+    /// be looked up.
     pub(crate) fn delete(subject: &str, version: u32) -> Self {
         let key = Key::DeleteSubject { subject: subject.to_owned(), magic: 0 };
         Self { key, value: Some(json!({ "subject": subject, "version": version })) }

@@ -56,11 +56,11 @@ pub(crate) struct Access {
 pub(crate) enum CompletionAction {
     #[default]
     Nothing,
-    /// Checks again that the principal may read this log before its records are sent, because a fetch may wait for a
-    /// minute.
+    /// Checks again, before fetched records are sent, that the principal may read this log. The permission may have
+    /// been revoked, because a fetch can wait for a minute.
     Deliver(LogId),
-    /// Charges the reply to the quota. The reply is delivered even if the login has ended, because it may hold the only
-    /// copy of a popped value.
+    /// Charges the reply to the quota. The reply is delivered even if the login session has ended, because it may hold
+    /// the only copy of a value that was popped from a key-value space.
     Charge,
     /// Writes this change to the audit log, with the account that made it.
     Record(Box<audit::AuditedChange>),
@@ -180,8 +180,8 @@ pub(crate) async fn authenticate_guest(
     }
 }
 
-/// Responds to account requests that the server itself has sent, which have no principal. Returns any other request to
-/// the caller. The server has no account and has all rights.
+/// Responds to account requests that the server itself has sent. These have no principal, because the server has no
+/// account and has all rights. Returns any other request to the caller.
 fn answer_for_server(pending: PendingRequest, request: &Request) -> Option<PendingRequest> {
     let answer = match request {
         Request::Login(_) => Err(ErrorCode::NoAccounts.into()),
@@ -193,8 +193,8 @@ fn answer_for_server(pending: PendingRequest, request: &Request) -> Option<Pendi
     None
 }
 
-/// Delays a request until a new member has caught up with its cluster. Before that, its catalog may lack the accounts,
-/// so it would forward the request unchecked, with the node's own authority.
+/// Delays a request until this node, if it is a new member, has caught up with its cluster. Until then, its catalog may
+/// lack the accounts. The node would then forward the request unchecked, with its own authority.
 async fn until_joined(shard: &Shard, kind: Kind) -> Result<(), ErrorReply> {
     let deadline = time::now() + LEADER_WAIT;
     let is_own = matches!(
@@ -230,8 +230,7 @@ pub(crate) fn charge(shard: &Shard, visitor: &Principal, reply: CoreReply) -> Co
     reply
 }
 
-/// Authorizes a waiting request again. Returns how long the authorization stays valid, provided that the catalog does
-/// not change.
+/// Authorizes a waiting request again. Returns how long the authorization stays valid if the catalog does not change.
 ///
 /// # Errors
 /// Fails if the login has ended or the permission was revoked.

@@ -70,8 +70,8 @@ pub(crate) struct Cluster {
     host: Host,
     /// The bootstrap information that the node had before it contacted other members.
     first: RefCell<BootstrapInfo>,
-    /// The members that were found at a seed address, with that address. It overrides the address that the cluster has
-    /// committed for the member.
+    /// The members that were found at a seed address, each with that address. The seed address overrides the address
+    /// that the cluster has committed for the member.
     moved: RefCell<BTreeMap<NodeId, String>>,
     global: Group<machine::GlobalStateMachine>,
     machine: Rc<machine::GlobalStateMachine>,
@@ -81,12 +81,14 @@ pub(crate) struct Cluster {
     assessment: RefCell<health::Assessment>,
     /// Serializes changes that depend on partition placement, so that each one sees the result of the previous one.
     placing: Turns,
-    /// Notified when cluster state that decisions depend on has changed.
+    /// Notified when there is a change to the cluster state that this node's decisions depend on.
     changed: Event,
     clocks: RefCell<DiskClocks>,
-    /// The members that have reported this node's disk clock to the current process.
+    /// The members that have reported, since this process started, the value that they have seen of this node's disk
+    /// clock.
     witnesses: RefCell<BTreeSet<NodeId>>,
-    /// Whether this node must stop, because the other members have removed it or its data directory is an old copy.
+    /// Whether this node must stop, either because the other members have removed it or because its data directory is
+    /// an old copy.
     must_stop: Cell<bool>,
 }
 
@@ -125,8 +127,8 @@ impl Transport for LinkTransport {
 }
 
 impl Cluster {
-    /// Opens the global Raft group, without starting any task. Afterwards this core's catalog and directory reflect the
-    /// last change that the node knows to be committed.
+    /// Opens the global Raft group, without starting any task. Afterwards this core's catalog and `Directory` (its view
+    /// of the cluster) reflect the last change that the node knows to be committed.
     ///
     /// # Errors
     /// Returns a one-sentence message if the stored state cannot be used.
@@ -232,8 +234,8 @@ impl Cluster {
             let addresses = self.addresses();
             let health: Vec<_> =
                 addresses.iter().map(|address| self.links.health(address.node)).collect();
-            // The calls below make every partition led by this node contact its replicas. Make them only when addresses
-            // or health change, not on every epoch change.
+            // The calls below make every partition that this node leads contact its replicas. Call them only when the
+            // members' addresses or health change, not on every epoch change.
             let now = Some((addresses, health));
             if known != now {
                 self.broadcast_member_addresses();

@@ -31,8 +31,8 @@ pub use redis::RedisConfig;
 /// The complete configuration of a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerConfig {
-    /// The client address that all shards share. With port `P`, shard `i` also listens on `P + 1 + i`. Port 0 selects
-    /// any free port, also for each shard's own port.
+    /// The client address that all shards share. With port `P`, shard `i` also listens on `P + 1 + i`. With port 0, any
+    /// free ports are chosen, both for the shared address and for each shard.
     pub listen: SocketAddr,
     /// The host advertised to clients for all shards. With `None`, clients keep the host that they connected to.
     pub advertised: Option<String>,
@@ -50,7 +50,8 @@ pub struct ServerConfig {
     pub redis: Option<RedisConfig>,
     /// The certificate files for client TLS.
     pub tls: TlsConfig,
-    /// Whether every protocol serves remote hosts even without accounts and TLS. The native protocol always does.
+    /// Whether every protocol serves remote hosts even without accounts and TLS. The native protocol serves them
+    /// regardless of this setting.
     pub insecure: bool,
     /// The time for which an idle core polls for work before it parks. Zero parks immediately.
     pub spin: Duration,
@@ -70,7 +71,8 @@ pub struct ServerConfig {
     pub limits: ServerLimits,
     /// The settings for communication between nodes, used if the node belongs to a cluster.
     pub cluster: ClusterConfig,
-    /// The interval at which a partition of a log with proofs creates a signed checkpoint, if it has grown.
+    /// The interval between signed checkpoints for each partition of a log with proofs. A checkpoint is created only if
+    /// the partition has grown.
     pub checkpoint_interval: Duration,
     /// The settings of background maintenance.
     pub housekeeping: HousekeepingConfig,
@@ -125,8 +127,8 @@ pub struct TierConfig {
     pub store: StoreConfig,
     /// The size of each core's cache for data read from the object store, in bytes.
     pub cache_bytes: u64,
-    /// Whether a copy of a data directory may take over the original's objects in the object store. The original must
-    /// then never run again.
+    /// Whether a copy of a data directory may take over the original's objects in the object store. If it does, no
+    /// server may ever run on the original again.
     pub accept_copy: bool,
 }
 
@@ -182,14 +184,14 @@ impl DataConfig {
 }
 
 /// The default time for which an idle core polls for work before it sleeps. Polling avoids waking the thread, which on
-/// a virtual machine costs at least 30 us and was measured at up to 150 us. The default is long enough for a client
-/// that waits for each response to send its next request. An idle core wakes a hundred times a second, so polling costs
-/// it 0.5 % of a CPU.
+/// a virtual machine costs at least 30 us and was measured at up to 150 us. The default gives a synchronous client
+/// enough time to receive a response and send its next request. An idle core wakes a hundred times a second, so polling
+/// costs it 0.5 % of a CPU.
 const SPIN: Duration = Duration::from_micros(50);
 
 /// The default size of a core's I/O buffer pool, in bytes. Half of the pool is for the tail caches, and the rest is for
 /// reads and for write groups that wait for the disk. A smaller pool would run out, and buffers would then come from
-/// the heap, where the first access to each page is expensive on a virtual machine.
+/// the heap. On a virtual machine, the first access to each heap page is expensive.
 const IO_BYTES: usize = 256 << 20;
 
 /// The memory budgets of each core, in bytes.
@@ -203,7 +205,7 @@ pub struct MemoryConfig {
     /// `memory` durability wait for the disk. Zero selects the default: an eighth of the host's or container's memory,
     /// but at most 8 GiB, divided among the cores.
     pub unwritten_bytes_max: u64,
-    /// The limit on fetched records that wait for slow sockets.
+    /// The limit on the bytes of fetched records that are waiting to be written to slow sockets.
     pub fetched_bytes_max: u64,
     /// The total size of the tail caches, split over the core's partitions.
     pub tail_bytes: u64,
@@ -364,8 +366,10 @@ impl ServerConfig {
         let (harm, cure) = match (has_accounts, has_certificate) {
             (true, true) => return None,
             (true, false) => ("nothing is encrypted", "`pyralog tls init`"),
-            (false, true) => ("need no account", "`pyralog user add NAME`"),
-            (false, false) => ("need no account", "`pyralog user add NAME` and `pyralog tls init`"),
+            (false, true) => ("they need no account", "`pyralog user add NAME`"),
+            (false, false) => {
+                ("they need no account", "`pyralog user add NAME` and `pyralog tls init`")
+            }
         };
         Some(format!("other machines can reach {open}, and {harm}: run {cure}"))
     }

@@ -1,9 +1,9 @@
 //! A client connection: its protocol state machine, its send queue and its deadlines.
 //!
-//! Three tasks on the connection's core work on a connection: a reader ([`crate::connection::reader`]), a writer
+//! Three tasks serve a connection, all on its core: a reader ([`crate::connection::reader`]), a writer
 //! ([`crate::connection::writer`]), and the task that completes a request. They communicate through [`Connection`]. The
-//! completing task encodes each response into the outbox immediately and wakes the writer, so all responses of a group
-//! commit together cost one wake-up and one system call.
+//! completing task immediately encodes each response into the outbox and wakes the writer. All responses of one group
+//! commit therefore share one wake-up and one system call.
 //!
 //! Deadlines need no timer per request, because the core's watchdog checks all connections periodically
 //! ([`Connection::overdue`]).
@@ -73,7 +73,7 @@ pub(crate) struct Connection {
     /// The key with which the peer node authenticated, and the `Links` that can check whether this key belongs to a
     /// member.
     node: OnceCell<(Links, PeerKey)>,
-    /// Set once the other node has requested that this node relay its requests.
+    /// Set once the peer node has requested that this node relay the peer's requests to a third node.
     pub(crate) relay: Cell<Option<Relay>>,
     protocol: RefCell<Protocol>,
     /// Notified when there is data to send, or when the connection ends.
@@ -173,7 +173,7 @@ impl Connection {
         (!self.is_member()).then(|| self.visitor.rights(shard).err()).flatten()
     }
 
-    /// Returns the error for a client that is still not logged in after the handshake timeout.
+    /// Returns an error if the client is still not logged in after the handshake timeout.
     pub(crate) fn is_late_for_login(&self, shard: &Shard, now: Monotonic) -> Option<ErrorReply> {
         let since = self.accepted.max(shard.access.open_until.get());
         let is_late = now.since(since) > shard.config.limits.handshake_timeout;
@@ -329,8 +329,8 @@ impl Connection {
         self.grown.set(grown);
     }
 
-    /// Returns whether the watchdog has requested that this idle connection's receive buffer be shrunk, and clears the
-    /// request.
+    /// Returns whether the watchdog has flagged this idle connection's receive buffer for shrinking, and clears the
+    /// flag.
     pub(crate) fn take_shrink(&self) -> bool {
         self.shrink.replace(false)
     }
@@ -346,7 +346,7 @@ impl Connection {
             return past(self.accepted, limits.handshake_timeout)
                 .then_some(MissedDeadline::Handshake);
         }
-        // A frame that waits for credit is delayed by the server, not by the client, so it does not time out.
+        // A frame that waits for credit does not time out, because the server is delaying it, not the client.
         let reading = protocol.machine.may_read();
         if reading && self.frame_since.get().is_some_and(|since| past(since, limits.frame_timeout))
         {
@@ -356,7 +356,7 @@ impl Connection {
         idle.then_some(MissedDeadline::Idle)
     }
 
-    /// Requests that a grown receive buffer be shrunk if the connection has been idle for `silence`.
+    /// If the connection has been idle for `silence`, requests that its enlarged receive buffer be shrunk.
     pub(crate) fn shrink_if_silent(&self, now: Monotonic, silence: Duration) {
         if self.grown.get() && now.since(self.received.get()) > silence {
             self.shrink.set(true);

@@ -74,8 +74,7 @@ impl Identity {
     }
 }
 
-/// The node id and cluster id that a data directory must have according to the settings. A new directory gets these
-/// ids.
+/// The node id and cluster id that the settings require of a data directory. A new directory gets these ids.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ExpectedOwner {
     /// The required node id, if any.
@@ -91,8 +90,8 @@ struct NodeFile {
     node_id: u64,
     cluster_id: u64,
     created_us: i64,
-    /// The CRC32C of the numbers above (little-endian), in hexadecimal. Without it, one flipped bit could change a
-    /// digit and make the server a node of another cluster. Files from earlier releases have no checksum.
+    /// The CRC32C of the numbers above (little-endian), in hexadecimal. Without it, one flipped bit could change an
+    /// id, so that the server appeared to belong to another cluster. Files from earlier releases have no checksum.
     crc: Option<String>,
 }
 
@@ -186,7 +185,7 @@ impl DataDir {
     /// Marks the directory as that of a cluster member. The member's files must already exist.
     ///
     /// # Errors
-    /// Fails on an I/O error, and then nothing has changed.
+    /// Fails on an I/O error. Nothing has changed in that case.
     pub(crate) fn become_member(&mut self) -> Result<(), DataDirError> {
         write_node_file(&self.path, self.identity, FORMAT_OF_MEMBERS)?;
         self.is_member = true;
@@ -228,7 +227,7 @@ impl PendingDataDir {
     /// Durably turns the directory into a data directory.
     ///
     /// # Errors
-    /// Fails on an I/O error, and then the directory is not a data directory.
+    /// Fails on an I/O error. In that case the directory has not become a data directory.
     pub fn finish(self, identity: Identity) -> Result<DataDir, DataDirError> {
         create_subdirectories(&self.path)?;
         write_node_file(&self.path, identity, FORMAT)?;
@@ -252,7 +251,7 @@ fn create_subdirectories(path: &Path) -> Result<(), DataDirError> {
 
 /// Syncs all subdirectories of `folder`. A crashed process may have moved files into them without a sync. Those files
 /// are visible, but a power failure could still undo the move and bring back a replaced segment. Partitions sync only
-/// the subdirectory that is in use now, which is not enough because earlier releases used one subdirectory per core.
+/// the subdirectory that is in use now. That is not enough, because earlier releases used one subdirectory per core.
 fn sync_folders(folder: &Path) -> Result<(), DataDirError> {
     let entries = blocking::list_dir(folder).map_err(|source| failed(folder, source))?;
     for entry in entries.iter().filter(|entry| entry.is_dir) {
@@ -323,8 +322,8 @@ fn take_lock(directory: &Path) -> Result<FileLock, DataDirError> {
     match lock.write(format!("{}\n", blocking::process_id()).as_bytes()) {
         Ok(()) => Ok(lock),
         Err(error) if error.kind() == ErrorKind::StorageFull => {
-            // A full disk must not stop a node from serving its data. If the directory is new, the start still fails
-            // later, when `node.toml` is written.
+            // Ignore a full disk, because it must not stop a node from serving its data. If the directory is new, the
+            // start still fails later, when `node.toml` is written.
             Ok(lock)
         }
         Err(source) => Err(failed(&path, source)),
@@ -337,7 +336,10 @@ fn read_node_file(directory: &Path) -> Result<Option<(Identity, u32)>, DataDirEr
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(failed(&path, source)),
         Ok(bytes) if bytes.len() > NODE_FILE_BYTES_MAX => {
-            return Err(damaged(directory, format!("longer than {NODE_FILE_BYTES_MAX} bytes")));
+            return Err(damaged(
+                directory,
+                format!("the file is longer than {NODE_FILE_BYTES_MAX} bytes"),
+            ));
         }
         Ok(bytes) => bytes,
     };

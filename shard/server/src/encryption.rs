@@ -1,9 +1,9 @@
 //! Encryption at rest: the sources of master keys, and the two places where records are encrypted and decrypted.
 //!
 //! The core that owns a partition encrypts appended records and decrypts fetched ones. All lower layers (files,
-//! replicas, the object store and backups) see only encrypted bodies. Besides running the cipher, an append or a fetch
-//! costs one more copy and one more checksum. `docs/internals/decisions/0022-encryption-at-rest.md` explains why
-//! encryption happens at this layer.
+//! replicas, the object store and backups) see only encrypted batch bodies. In addition to the cipher itself,
+//! encryption costs each append or fetch one more copy and one more checksum.
+//! `docs/internals/decisions/0022-encryption-at-rest.md` explains why encryption happens at this layer.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -107,7 +107,7 @@ fn run(program: &Path, name: &str) -> Result<Vec<u8>, String> {
     std::thread::spawn(move || {
         let mut bytes = Vec::new();
         let most = MASTER_KEY_BYTES_MAX as u64 + 1;
-        stdout.and_then(|stdout| stdout.take(most).read_to_end(&mut bytes).ok()); // After a read error, the key is rejected as too short.
+        stdout.and_then(|stdout| stdout.take(most).read_to_end(&mut bytes).ok()); // A read error is ignored here, because the key is then rejected as too short.
         sender.send(bytes).ok(); // An error means that the receiver has timed out.
     });
     let printed = printed.recv_timeout(KEY_COMMAND_WAIT);

@@ -49,14 +49,15 @@ pub(crate) struct Coordinator {
     groups: RefCell<Groups>,
     transactions: RefCell<Option<Rc<Transactions>>>,
     shares: RefCell<Option<Rc<Shares>>>,
-    /// The term for which the groups are loaded.
+    /// The coordinator term for which the consumer groups are loaded.
     term: Cell<Option<Term>>,
     /// The lock that is held while groups are loaded or stored.
     storage: Turns,
     /// The lock that is held while an append is submitted to the offsets log.
     appending: Turns,
     waiting: RefCell<BTreeMap<Ticket, OnceSender<RebalanceResult>>>,
-    /// The number of times that the state was dropped, so that a request can tell whether its state is still loaded.
+    /// The number of times that the coordinator's cached state was dropped. A request uses this count to detect whether
+    /// the state that it saw is still loaded.
     unloads: Cell<u64>,
     /// Wakes the expiry task, because its next deadline may have moved earlier.
     changed: Event,
@@ -71,8 +72,8 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    /// Makes the coordinator recheck its term, because another node may now lead the offsets log, or may have led it
-    /// since the last check.
+    /// Makes the coordinator recheck its term. Another node may lead the offsets log now, or may have led it since the
+    /// last check.
     pub(crate) fn recheck_term(&self) {
         self.changed.notify_all();
     }
@@ -114,7 +115,7 @@ impl Coordinator {
         }
         let mut batches = self.groups.borrow_mut().take_changes(shard.wall());
         if !is_upgraded(shard) {
-            batches.clear(); // A coordinator of an earlier release would not keep them up to date.
+            batches.clear(); // Store nothing, because a coordinator of an earlier release would not keep the stored groups up to date.
         }
         let appends = batches.into_iter().map(async |(name, batch)| {
             match term.append(shard, batch).await {
@@ -136,7 +137,8 @@ impl Coordinator {
     }
 }
 
-/// One request's access to the coordinator, which fails once the state that it has seen is dropped.
+/// One request's access to the coordinator. The access fails once the coordinator drops the state that the request has
+/// seen.
 struct ActiveCoordinator {
     shard: Rc<Shard>,
     term: Term,
@@ -230,7 +232,8 @@ impl ActiveCoordinator {
         if self.shard.coordinator.unloads.get() == self.unloads { Ok(()) } else { Err(deposed()) }
     }
 
-    /// Runs `change` on the groups. A response that exposes their state must wait for [`Self::settle`].
+    /// Runs `change` on the consumer groups. Any response that exposes group state must first wait for
+    /// [`Self::settle`].
     fn with_groups<T>(
         &self,
         change: impl FnOnce(&mut Groups, Context<'_>) -> T,
@@ -240,7 +243,8 @@ impl ActiveCoordinator {
         let (random, session) = (rng::entropy_u64(), session_timeout(shard));
         let context = Context { now: now(), random, topics: &CatalogTopics(&catalog), session };
         let outcome = change(&mut shard.coordinator.groups.borrow_mut(), context);
-        // The watching task delivers the responses that have become ready, and its next deadline may have moved.
+        // Wake the `watch` task, which delivers the responses that have become ready. Its next deadline may also have
+        // moved.
         shard.coordinator.changed.notify_all();
         start_watching(shard);
         Ok(outcome)
@@ -286,7 +290,7 @@ fn feature_level(shard: &Shard) -> u32 {
     shard.directory.as_ref().map_or(FEATURE_LEVEL, |it| it.members().level())
 }
 
-/// Returns whether all nodes have the [`LEVEL_OF_STORED_GROUPS`].
+/// Returns whether all nodes support the feature level [`LEVEL_OF_STORED_GROUPS`].
 fn is_upgraded(shard: &Shard) -> bool {
     feature_level(shard) >= LEVEL_OF_STORED_GROUPS
 }
@@ -338,7 +342,7 @@ async fn watch(shard: Rc<Shard>) {
             }
         }
         let storing = Rc::clone(&shard);
-        // The task ends with the append. A failure unloads the coordinator.
+        // The task ends when its append to the offsets log completes. If the append fails, the coordinator is unloaded.
         spawn(async move { storing.coordinator.store(&storing, term).await.ok() }).detach();
         let Some(next) = next else { break };
         let sleeping = time::sleep(next.saturating_sub(now()));

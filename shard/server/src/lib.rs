@@ -4,12 +4,12 @@
 //! `Shard` and shares nothing. Each connection, partition and counter belongs to one core, and cores
 //! send each other owned messages (`shard::message`).
 //!
-//! An append of a frame of `n` bytes on the core that owns the partition has these costs:
+//! On the core that owns the partition, appending a frame of `n` bytes has these costs:
 //!
 //! | operation | count |
 //! |---|---|
 //! | system calls to receive | one per filled receive buffer; the buffer grows to the frame size |
-//! | copies of the payload after the kernel's | one, into the write group's direct-I/O buffer |
+//! | copies of the payload, besides the kernel's copy | one, into the write group's direct-I/O buffer |
 //! | checksum passes over the payload | one |
 //! | messages between cores, tasks | none |
 //! | system calls to respond | one per connection and group commit |

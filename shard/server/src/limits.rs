@@ -31,8 +31,8 @@ declare_limits! {
     /// One fetch may use at most the core's free fetch budget divided by this number. Each further slow reader thus
     /// gets a smaller share, and no reader gets the whole budget.
     pub const FETCH_GRANT_SHARE: u64 = 8, "divisor";
-    /// The maximum size of a fetch that is forwarded to another core. It is small because the fetch holds its budget
-    /// while it waits at the tail.
+    /// The maximum size of a fetch that is forwarded to another core. It is small because such a fetch holds its memory
+    /// budget while it waits for new records.
     pub const FORWARDED_FETCH_BYTES_MAX: u32 = 1 << 20, "bytes";
     /// The time for which a fetch waits for memory budget on its core before it fails with `Busy`.
     pub const GRANT_WAIT: Duration = Duration::from_secs(5), "ms";
@@ -47,8 +47,8 @@ declare_limits! {
     /// The maximum number of requests in flight from all threads that are not cores. This is enough for a few dozen
     /// readers that each wait on many partitions.
     pub const THREAD_REQUESTS_MAX: usize = 4096, "requests";
-    /// The maximum bytes of appends in flight from threads that are not cores: two payloads of the largest size, or the
-    /// same total in small ones.
+    /// The maximum bytes of appends in flight from threads that are not cores. It equals two payloads of the maximum
+    /// size.
     pub const THREAD_APPEND_BYTES_MAX: usize = 2 * wire::PAYLOAD_BYTES_MAX as usize, "bytes";
     /// The number of connections from other nodes that a shard accepts in addition to client connections. This allows a
     /// few from each core of each node.
@@ -61,11 +61,11 @@ declare_limits! {
     pub const SILENCE: Duration = Duration::from_secs(1), "ms";
     /// The maximum number of administrative requests (create, alter, delete) queued on shard 0.
     pub const ADMIN_WAITING_MAX: usize = 256, "requests";
-    /// The maximum number of partitions in one response about log sizes, unless a single log has more. At 45 bytes
-    /// each, they fill a third of a message body.
+    /// The maximum number of partitions in one response about log sizes. A single log with more partitions may exceed
+    /// it. At 45 bytes each, this many partitions fill a third of a message body.
     pub const PARTITIONS_MEASURED_MAX: u32 = 8192, "partitions";
-    /// The maximum number of node problems that are reported to clients. Each problem is one sentence, so a message
-    /// body could hold far more problems than anyone would read.
+    /// The maximum number of node problems that are reported to clients. Each problem is one sentence. A message body
+    /// could hold far more, but a longer list would not be read.
     pub const PROBLEMS_TOLD_MAX: usize = 100, "problems";
     /// The maximum number of calls in flight from one core to other cores.
     pub const CALLS_IN_FLIGHT_MAX: usize = 1024, "questions";
@@ -87,8 +87,8 @@ declare_limits! {
     pub const FOLLOWED_POSITIONS_MAX: usize = 100_000, "positions";
     /// The bytes of committed offsets that the HTTP listener reads per fetch.
     pub const POSITIONS_READ_BYTES: u32 = 1 << 20, "bytes";
-    /// The maximum number of partitions with their own series on `/metrics`. Above it only sums are shown, to limit
-    /// cardinality.
+    /// The maximum number of partitions with their own series on `/metrics`. With more partitions, only sums are shown,
+    /// to limit cardinality.
     pub const LABELLED_PARTITIONS_MAX: usize = 1000, "partitions";
     /// The minimum size of a partition's tail cache, regardless of the number of partitions: one typical batch.
     pub const TAIL_BYTES_MIN: u64 = 1 << 20, "bytes";
@@ -96,7 +96,7 @@ declare_limits! {
     pub const TAIL_BYTES_MAX: u64 = 64 << 20, "bytes";
     /// The default time for which a shutdown waits for clients to read their last responses.
     pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5), "ms";
-    /// The time for which a request for a metrics snapshot waits for a core.
+    /// The time for which a metrics request waits for a core's snapshot.
     pub const SNAPSHOT_WAIT: Duration = Duration::from_secs(2), "ms";
     /// A connection is closed if its socket accepts no bytes for this long. A client that is this slow has stopped
     /// reading.
@@ -118,8 +118,8 @@ declare_limits! {
     /// The time for which startup waits for its ports to become free. After a process is killed, the kernel needs a
     /// moment (measured at 5 to 100 ms) to release the sockets that the process's `io_uring` still references.
     pub const PORT_RELEASE_WAIT: Duration = Duration::from_secs(2), "ms";
-    /// The size of a core's direct I/O buffer pool on a memory-only node. The pool is small, because in-memory logs
-    /// store their records elsewhere, and an operator who sizes a host by `max_memory` does not expect a second large
+    /// The size of a core's direct I/O buffer pool on a memory-only node. The pool is small because in-memory logs
+    /// store their records elsewhere. Also, an operator who sizes a host by `max_memory` does not expect a second large
     /// pool.
     pub const MEMORY_ONLY_IO_BYTES: usize = 8 << 20, "bytes";
     /// The interval at which startup checks whether a port has become free.
@@ -143,20 +143,21 @@ declare_limits! {
     /// The delay before a wrong password is rejected. The next login attempt with the same name from the same address
     /// is not checked until this delay has passed.
     pub const LOGIN_PAUSE: Duration = Duration::from_millis(500), "ms";
-    /// The maximum time for which a throttled login waits. It is well within the time that a connection has to log in.
+    /// The maximum time for which a throttled login waits. It is well below the deadline by which a connection must log
+    /// in.
     pub const LOGIN_WAIT: Duration = Duration::from_secs(3), "ms";
     /// The number of slots in a core's login throttling table. Each pair of name and address maps to one slot.
     pub const LOGIN_SLOTS: u16 = 4096, "slots";
     /// The pause after hashing a wrong plain password. Hashing takes 5 to 10 ms, so wrong passwords use less than a
     /// tenth of a CPU.
     pub const HASHING_REST: Duration = Duration::from_millis(100), "ms";
-    /// A page of accounts ends once it exceeds this size. The page fits in a message body even if its last account has
-    /// the largest possible size.
+    /// A page of an account listing ends once it exceeds this size. The page fits in a message body even if its last
+    /// account has the largest possible size.
     pub const ACCOUNT_PAGE_BYTES: usize = 512 << 10, "bytes";
     /// The burst allowance: a user may consume this much time's worth of quota at once.
     pub const QUOTA_BURST: Duration = Duration::from_secs(1), "ms";
-    /// The time for which a request waits for its quota before it is rejected. It is below one second, after which
-    /// cluster clients give up on an unresponsive node.
+    /// The time for which a request waits for its quota before it is rejected. It is below one second, because cluster
+    /// clients give up on an unresponsive node after one second.
     pub const QUOTA_WAIT: Duration = Duration::from_millis(500), "ms";
     /// The time for which the response to a change waits for its record in the audit log.
     pub const AUDIT_WAIT: Duration = Duration::from_secs(2), "ms";
@@ -176,12 +177,12 @@ declare_limits! {
     pub const WATCH_PERIOD_MIN: Duration = Duration::from_millis(10), "ms";
     /// The idle time after which a connection shrinks its grown receive buffer.
     pub const RECEIVE_SILENCE: Duration = Duration::from_secs(2), "ms";
-    /// The default interval between housekeeping rounds. Time-based limits are enforced at most this late, and a round
-    /// is cheap if nothing is due.
+    /// The default interval between housekeeping rounds. Time-based limits are enforced with at most this delay. A
+    /// round is cheap if nothing is due.
     pub const HOUSEKEEPING_INTERVAL: Duration = Duration::from_mins(1), "ms";
     /// The largest forward jump of the wall clock that is trusted when the age of records is computed.
     ///
-    /// It is 1 h, as for ids. A smaller jump counts as a correction of the clock.
+    /// The limit is one hour, the same as for the id generator. A smaller jump counts as a correction of the clock.
     pub const CLOCK_LEAP_MAX: Duration = Duration::from_hours(1), "ms";
     /// The shortest housekeeping interval, for tests. Below it, a core with many partitions would do nothing else.
     pub const HOUSEKEEPING_INTERVAL_MIN: Duration = Duration::from_millis(10), "ms";
@@ -220,12 +221,13 @@ declare_limits! {
     pub const NODE_NAME_BYTES_MAX: usize = 255, "bytes";
     /// The number of segments that one partition uploads before the next partition gets its turn.
     ///
-    /// With 4, a partition with a backlog of days does not starve the others.
+    /// With 4 segments per turn, a partition with a backlog of days does not starve the others.
     pub const TIER_ROUNDS_MAX: u32 = 4, "segments";
-    /// The interval between checks for the objects of a deleted log. `housekeeping.interval` is used instead if it is
-    /// shorter.
+    /// The interval between checks for leftover objects of a deleted log. `housekeeping.interval` is used instead if it
+    /// is shorter.
     ///
-    /// One minute gives an unavailable object store time to recover, and no request waits for the cleanup.
+    /// One minute gives an unavailable object store time to recover. The delay is harmless, because no request waits
+    /// for the cleanup.
     pub const OBJECTS_RETRY_AFTER: Duration = Duration::from_mins(1), "ms";
     /// The cleanup of a deleted log ends once its checks have found no objects for this long.
     ///
@@ -241,8 +243,8 @@ const _: () = assert!(CATALOG_BYTES_MAX == replication::SNAPSHOT_BYTES_MAX / 2);
 const _: () = assert!(FETCHED_BYTES >= wire::OUTBOX_BYTES_MAX);
 const _: () = assert!(LANE_MESSAGES >= wire::CREDIT_REQUESTS as usize);
 const _: () = assert!(PARTITIONS_TOTAL_MAX >= wire::PARTITIONS_MAX as u64);
-// A snapshot of the global Raft group must fit in its file when all limits are reached at once. The constants are upper
-// bounds for lengths, tags and fixed fields.
+// A snapshot of the global Raft group must fit in its file even when all limits are reached at once. The constants
+// below are upper bounds for the encoded lengths, tags and fixed fields.
 const _: () = {
     let counters = replication::COUNTERS_MAX * (wire::COUNTER_NAME_BYTES_MAX + 32);
     // Every log has at least one partition, so the worst case is one log per partition.

@@ -1,8 +1,8 @@
 //! The counters and histograms of one core, and their aggregation over all cores for a scrape.
 //!
 //! The data path increments plain integers on its own core, without atomics, locks or label lookups. A scrape requests
-//! a [`ShardSnapshot`] from every core by message, and then merges and renders them on the admin listener's thread
-//! ([`text`]). Histograms are HDR histograms of microseconds, so merging them is lossless.
+//! a [`ShardSnapshot`] from every core by message, and then merges and renders the snapshots on the HTTP listener's
+//! thread ([`text`]). Histograms are HDR histograms of microseconds, so merging them is lossless.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -252,7 +252,8 @@ impl Metrics {
     /// Records a rejected or failed request, or a rejected or failed connection if `kind` is `None`.
     pub fn failed(&self, kind: Option<Kind>, code: u16) {
         let key = (kind.map_or(0, Kind::number), code);
-        // The map has at most one entry per request kind and error code, and a peer cannot add new kinds or codes.
+        // The map is bounded: it has at most one entry per request kind and error code, and a peer cannot add new kinds
+        // or codes.
         *self.failures.borrow_mut().entry(key).or_default() += 1;
     }
 

@@ -1,8 +1,8 @@
 //! A node: the server without the threads, ports and signals of a process.
 //!
-//! [`Server`](crate::Server) runs a node on its own runtime. A caller that provides the runtime does the same in four
-//! steps: open the node, start a runtime with [`Node::machine_config`] and [`Node::main`], poll [`Node::try_started`]
-//! until the node serves, and finally stop the runtime.
+//! [`Server`](crate::Server) runs a node on its own runtime. A caller can instead provide the runtime, and then takes
+//! four steps: open the node, start a runtime with [`Node::machine_config`] and [`Node::main`], poll
+//! [`Node::try_started`] until the node serves, and finally stop the runtime.
 
 pub(crate) mod boot;
 pub(crate) mod server;
@@ -48,7 +48,7 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 /// The description of a node that has started serving.
 #[derive(Debug, Clone)]
 pub struct StartedNode {
-    /// The bound addresses of the shards. The admin listener is not part of the node.
+    /// The bound addresses of the shards. The HTTP listener is not part of the node, so its address is not included.
     pub addresses: Addresses,
     /// One line for each partition that did not open cleanly: truncated tails, corrupt ranges and failures.
     pub recovery: Vec<String>,
@@ -62,7 +62,7 @@ pub struct StartedNode {
 
 type Outcome = Result<StartedNode, StartError>;
 
-/// A function that gives a core its client for an externally provided object store, such as that of a simulation.
+/// A function that creates a core's client for an externally provided object store, such as a simulated store.
 pub type RemoteStoreFactory = fn(&Core) -> Rc<dyn RemoteStore>;
 
 /// The source of the cores' object store clients.
@@ -74,8 +74,8 @@ enum Stores {
 
 /// An opened node: its settings are validated, its data directory is locked, and its lanes are created.
 ///
-/// A `Node` belongs to the thread that opened it, which need not be a core. It must outlive all writes of its cores,
-/// because dropping it releases the lock of the data directory.
+/// A `Node` belongs to the thread that opened it, which need not be a core. The `Node` must outlive all writes by its
+/// cores, because dropping it releases the lock of the data directory.
 #[derive(Debug)]
 pub struct Node {
     config: ServerConfig,
@@ -239,7 +239,7 @@ impl Node {
     }
 
     /// Polls the result of startup without waiting. Success means that every shard listens and every partition is open.
-    /// The result is returned only once: all earlier and later calls return `None`.
+    /// Returns `None` until the result is available, then returns the result once, and `None` after that.
     ///
     /// # Errors
     /// The result is a [`StartError`] if startup failed. The cores are then stopping.
@@ -280,8 +280,8 @@ impl Node {
     }
 }
 
-/// Returns the error for the case that every core has stopped, or dropped its sender, without reporting a startup
-/// result.
+/// Returns the error that is used when no core reported a startup result, because every core has stopped or dropped its
+/// sender.
 fn ended() -> StartError {
     let problem = "a core stopped during startup: see the log".to_string();
     StartError::Shard { shard: CATALOG_SHARD, problem }
@@ -292,7 +292,8 @@ fn open_data(config: &ServerConfig) -> Result<Option<DataDir>, StartError> {
     if let Some(setting) = member_setting(config)
         && identity_of(path).is_ok_and(|identity| identity.is_none())
     {
-        // As a standalone server, the node would acknowledge writes that the cluster never receives.
+        // Refuse to start. With an empty directory, the node would run as a standalone server and acknowledge writes
+        // that the cluster never receives.
         return Err(StartError::DataDir(DataDirError::Empty { path: path.clone(), setting }));
     }
     let asked = ExpectedOwner { node: config.node_id, cluster: config.cluster_id };
@@ -301,7 +302,8 @@ fn open_data(config: &ServerConfig) -> Result<Option<DataDir>, StartError> {
 
 /// Returns the name of a setting that only a member of a cluster would have.
 fn member_setting(config: &ServerConfig) -> Option<&'static str> {
-    // Independent servers share a cluster id in order to issue ids from disjoint slots.
+    // A cluster id alone does not imply membership: independent servers also share one, in order to issue ids from
+    // disjoint id slots.
     let shares_ids = config.ids.slots != SlotSet::ALL || !config.role.stores_records();
     let settings = [
         ("cluster.listen", !config.cluster.listen.ip().is_loopback()),
@@ -312,7 +314,7 @@ fn member_setting(config: &ServerConfig) -> Option<&'static str> {
 }
 
 /// Returns the node's signing key. A node without a data directory gets a temporary key. Cluster nodes use the key of
-/// the first node, so this returns `None` if this node must still fetch it.
+/// the first node. Returns `None` if this node has not fetched that key yet.
 fn open_key(data: Option<&DataDir>) -> Result<Option<NodeKey>, StartError> {
     let Some(data) = data else { return Ok(Some(node_key::generate_node_key())) };
     let path = data.path();
@@ -374,9 +376,9 @@ async fn shard_main(
     receiving.await.ok();
 }
 
-/// A guard that breaks the reference cycles between a core and its requests, partitions and Raft groups when the core
-/// ends. It is a guard because a core may also end through a panic or a simulated crash, and the process keeps running
-/// after both.
+/// A guard that runs when a core ends, and breaks the reference cycles between the core and its requests, partitions
+/// and Raft groups. A guard is needed because a core may also end through a panic or a simulated crash, and the process
+/// keeps running after both.
 struct ShardCleanupGuard(Rc<Shard>);
 
 impl Drop for ShardCleanupGuard {
@@ -412,7 +414,7 @@ async fn run_node_lifecycle(core: &Core, shard: &Rc<Shard>, reporter: mpsc::Send
     };
     let failed = outcome.is_err();
     let is_outdated = outcome.as_ref().map(|it| Arc::clone(&it.is_outdated)).unwrap_or_default();
-    // An error means that the caller is no longer waiting for startup. It will stop the runtime.
+    // An error means that the caller is no longer waiting for startup, and will stop the runtime.
     reporter.send(outcome).ok();
     if failed {
         core.stopper().stop();

@@ -20,8 +20,8 @@ pub const CATALOG_LOG: LogId = LogId::ZERO;
 pub const CATALOG_SHARD: usize = pyralog_links::CONTROL_SHARD;
 
 thread_local! {
-    /// The cached ring of the last lookup. One entry is enough, because a core always uses the same number of shards,
-    /// and usually looks up several partitions of one log in a row.
+    /// The cached ring of the last lookup. One entry is enough, because the number of shards never changes for a core,
+    /// and a core usually looks up several partitions of one log in a row.
     static PREPARED: RefCell<Option<CachedRing>> = const { RefCell::new(None) };
 }
 
@@ -75,7 +75,7 @@ impl CachedRing {
         let members: Vec<_> = (0..shards as u64).map(Member::new).collect();
         let ring =
             AnkhRing::new(&members).expect("the shard ids are distinct and few enough for a ring");
-        // The catalog's log is a safe placeholder, because its partition is never looked up in the ring.
+        // The catalog's log id is a safe placeholder, because the catalog partition is never looked up in the ring.
         Self { shards, ring, log: CATALOG_LOG, order: Vec::new() }
     }
 
@@ -142,8 +142,8 @@ mod tests {
         assert_eq!(questions.map(|(log, partition, shards)| ask(log, partition, shards)), alone);
     }
 
-    /// Files do not depend on ownership, so a release may change the assignment. This test ensures that such a change
-    /// is deliberate.
+    /// Files do not depend on which core owns them, so a release may change the assignment of partitions to cores. This
+    /// test ensures that such a change is deliberate.
     #[test]
     fn owners_are_those_of_the_last_release() {
         let of_log = |log| {

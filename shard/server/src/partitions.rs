@@ -1,8 +1,8 @@
 //! The partitions that a core owns: opened at startup or creation, closed at shutdown, and removed at deletion.
 //!
 //! A partition that cannot be opened, or whose file has failed, stays in the core's list together with the cause.
-//! Requests for it fail with that cause, and the node reports that it is not ready, but all other partitions are
-//! served.
+//! Requests for that partition fail with the cause, and the node reports that it is not ready. All other partitions are
+//! still served.
 
 pub(crate) mod deleted_logs;
 pub(crate) mod disk_space;
@@ -55,7 +55,7 @@ type Key = (LogId, PartitionId);
 #[derive(Debug, Default)]
 pub(crate) struct Partitions {
     pub(crate) space: Rc<DiskSpaceMonitor>,
-    /// Notified when a reader finds corrupt records that another replica has.
+    /// Notified when a reader finds corrupt records of which another replica has a copy.
     pub(crate) damaged: Event,
     /// Serializes the opening of partitions, so that a partition is opened only once even if two tasks find it missing.
     opening: Turns,
@@ -184,8 +184,8 @@ impl OwnedPartition {
 
     /// Returns the cause and the remedy if the partition temporarily rejects appends.
     fn space_problem(&self) -> Option<String> {
-        // If one durable partition runs out of disk space, the next append to any other durable partition on the core
-        // is affected too.
+        // The disk space problem is tracked per core, because if one durable partition runs out of space, the next
+        // append to any other is affected too.
         let has_files = self.config.get().storage == LogStorage::Durable;
         let is_open = matches!(*self.state.borrow(), State::Open(_));
         self.space.problem().filter(|_| has_files && is_open).map(str::to_owned)
@@ -315,7 +315,7 @@ pub(crate) fn recovery_line(report: &RecoveryReport) -> Option<String> {
 }
 
 /// Returns the directory of recycled segment files, which all cores share. Earlier releases had one such directory per
-/// core. The shared directory has the name of the first of those, so earlier releases also find the files in it.
+/// core. The shared directory has the name of the first core's directory, so earlier releases also find its files.
 pub(crate) fn recycle_folder(data: &Path) -> PathBuf {
     data.join("recycle").join(RECYCLE_SHARED)
 }
@@ -335,8 +335,8 @@ fn lifecycle_of(config: &LogConfig) -> SegmentLifecycle {
     SegmentLifecycle { segment_age: time(config.segment_age_ms), retention }
 }
 
-/// Returns the configuration of a log's partition. The tail cache gets the size that is used for a partition without
-/// readers.
+/// Returns the configuration of a log's partition. The tail cache has the default size, which is meant for a partition
+/// without readers.
 pub(crate) fn partition_config(
     entry: &LogEntry,
     partition: PartitionId,
@@ -433,7 +433,7 @@ impl Shard {
         line
     }
 
-    /// Opens a partition. Also logs and returns a message if it did not open cleanly.
+    /// Opens a partition. If it did not open cleanly, also logs a message and returns that message.
     async fn open_files(
         self: &Rc<Self>,
         entry: &LogEntry,

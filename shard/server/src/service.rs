@@ -65,7 +65,7 @@ pub(crate) enum RequestTarget<'r> {
     Coordinator,
     /// The named counter. Its owning core executes the request.
     Counter(&'r str),
-    /// A catalog change. Shard 0 executes it, in a cluster on the leader node.
+    /// A catalog change. Shard 0 executes it. In a cluster, that is shard 0 of the leader node.
     Catalog,
     /// The cluster. Shard 0 executes the request.
     Cluster,
@@ -75,7 +75,7 @@ pub(crate) enum RequestTarget<'r> {
 
 /// The routing decision for a request.
 enum RequestRoute {
-    /// This core executes the request, and owns its partition.
+    /// This core owns the request's partition and executes the request.
     Partition(Rc<OwnedPartition>),
     /// This core executes the request.
     Here,
@@ -174,7 +174,8 @@ impl<'r> RequestTarget<'r> {
         }
     }
 
-    /// Returns the core, out of `shards`, that executes the request, or `None` if any core can, or the catalog decides.
+    /// Returns which of the `shards` cores executes the request. Returns `None` if any core can execute it, or if the
+    /// core must be looked up in the catalog.
     pub(crate) fn owner(self, shards: usize) -> Option<usize> {
         match self {
             Self::Partition(log, partition) => Some(ownership::owner(log, partition, shards)),
@@ -185,7 +186,7 @@ impl<'r> RequestTarget<'r> {
     }
 }
 
-/// Returns the maximum payload size in bytes of another core's response to a request.
+/// Returns the maximum payload size, in bytes, of the response when a request is forwarded to another core.
 fn payload_bytes_max(request: &Request) -> u32 {
     let bytes = |bytes: usize| u32::try_from(bytes).expect("a payload length fits in 32 bits");
     match request {
@@ -452,8 +453,8 @@ fn forward_to_node(
     payload: Vec<u8>,
 ) {
     let links = pending.shard().links.clone();
-    // A request from another node is not forwarded again, except for `JoinCluster`. A node that announces its address
-    // with that request may have no direct route to or from the leader.
+    // A request from another node is not forwarded again, except for `JoinCluster`. That request is exempt because a
+    // node that uses it to announce its address may have no direct route to or from the leader.
     let may_go_on = !pending.is_from_node() || matches!(request, Request::JoinCluster(_));
     let Some(links) = links.filter(|_links| may_go_on) else {
         return pending.refuse(ErrorCode::NotOwner);
@@ -468,7 +469,8 @@ fn forward_to_node(
             _ => unreachable!("only requests for other nodes are forwarded"),
         };
         pending.relay(outcome.map_err(forwarding_error).and_then(|reply| match &reply.response {
-            // A node's response to another node describes only the partitions that it leads.
+            // A node that responds to another node describes only the partitions that it leads, so the description may
+            // be incomplete.
             Response::DescribeLog(log) if log.partitions.len() < log.config.partitions as usize => {
                 Err(busy("the node does not know this log yet"))
             }
@@ -502,7 +504,7 @@ async fn reserve_for_forwarding(
 }
 
 /// Executes a request that another core forwarded. Requests are executed in lane order. An append is accepted or
-/// rejected immediately, because it is the forwarding core that waits for buffer space.
+/// rejected immediately. If there is no buffer space, the forwarding core does the waiting.
 pub(crate) fn handle_forwarded(shard: &Rc<Shard>, from: usize, forward: Forward) {
     let pending = PendingRequest::forwarded(shard, from, &forward);
     let Forward { request, payload, .. } = forward;
@@ -512,7 +514,7 @@ pub(crate) fn handle_forwarded(shard: &Rc<Shard>, from: usize, forward: Forward)
     }
 }
 
-/// The caller for requests that another core forwards to this one.
+/// The `Caller` that represents another core when that core forwards a request to this one.
 #[derive(Debug)]
 pub(crate) struct OtherCore(pub(crate) usize);
 
@@ -533,7 +535,7 @@ impl Shard {
     fn locate(&self, pending: &PendingRequest, request: &Request) -> RequestRoute {
         let (kind, subject) = (request.kind(), RequestTarget::of(request));
         // Skip the role check for counter requests from other nodes. The cluster leader issues counter numbers
-        // regardless of its own role, on behalf of the nodes whose role is to serve counters.
+        // regardless of its own role. It does so on behalf of the nodes whose role is to serve counters.
         let is_for_others = pending.is_from_node() && is_about_counters(request);
         let permitted = if is_for_others { Ok(()) } else { permit(kind, self.config.role) };
         let is_member = self.links.is_some();

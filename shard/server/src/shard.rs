@@ -134,8 +134,8 @@ pub(crate) struct Shard {
     pub(crate) objects_left: Event,
     /// Shard 0 only: the queue of catalog changes.
     pub(crate) changes: RefCell<Option<Sender<QueuedChange>>>,
-    /// One `Caller` for each core of the node, indexed by core. `threads` holds the callers for requests from other
-    /// threads.
+    /// One `Caller` for each core of the node, indexed by core. The callers for requests from other threads are in
+    /// `threads`.
     pub(crate) cores: Vec<Rc<dyn Caller>>,
     pub(crate) threads: RefCell<HashMap<u64, Rc<ThreadCaller>>>,
     lanes: Lanes<Message>,
@@ -299,8 +299,8 @@ impl Shard {
         self.relief.notify_all();
     }
 
-    /// Calls `take` immediately, and again whenever memory budget may have been freed, until it succeeds or the
-    /// duration `most` has elapsed.
+    /// Calls `take` until it succeeds or the duration `most` has elapsed. The first call is immediate, and later calls
+    /// happen whenever memory budget may have been freed.
     pub(crate) async fn wait_for(
         &self,
         most: Duration,
@@ -319,7 +319,7 @@ impl Shard {
     }
 
     /// Sends a message to another core. If the lane is full, the message waits in an unbounded queue on this core. Use
-    /// this only for messages whose number is limited by other means: responses and catalog changes.
+    /// this only where something else limits the number of messages, as for responses and catalog changes.
     pub(crate) fn post(&self, to: usize, message: Message) {
         if !self.late.borrow().is_empty() {
             self.late.borrow_mut().push_back((to, message));
@@ -434,9 +434,9 @@ impl Shard {
         answer.ok().flatten()
     }
 
-    /// Sends another core a message that must not be lost. It arrives after all earlier messages. The wait for the
-    /// response has no timeout, and fails if the core has ended. As with [`Shard::post`], use this only for messages
-    /// whose number is limited by other means.
+    /// Sends another core a message that must not be lost. The message arrives after all earlier messages. The wait for
+    /// the response has no timeout, and fails if the core has ended. As with [`Shard::post`], use this only where
+    /// something else limits the number of messages.
     pub(crate) fn call_shard_reliably(
         &self,
         to: usize,

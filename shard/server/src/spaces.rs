@@ -1,8 +1,8 @@
 //! The partitions of key-value spaces that this core leads. This module executes the decisions of an [`Owner`].
 //!
-//! Commands are executed synchronously when their request arrives. A reply is held back until the table task has
-//! appended the changes that the reply depends on. If the append fails, or another node becomes the leader, the
-//! in-memory table is dropped and reloaded from the log. The table is therefore never ahead of the log for long.
+//! Commands are executed synchronously when their request arrives. A reply is delayed until the table task has appended
+//! the changes that the reply depends on. If the append fails, or another node becomes the leader, the in-memory table
+//! is dropped and reloaded from the log. The table is therefore never ahead of the log for long.
 
 pub(crate) mod blocking;
 mod table_task;
@@ -27,7 +27,8 @@ use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, Payload, PendingRequest, busy};
 use crate::shard::{Phase, Shard};
 
-/// The first feature level at which nodes load transactional batches of a key-value space. Older nodes skip them.
+/// The first feature level at which nodes load the transactional batches of a key-value space. Older nodes skip such
+/// batches.
 const LEVEL_OF_MARKERS: u32 = 6;
 
 /// The key-value tables of a core.
@@ -38,8 +39,8 @@ pub(crate) struct Spaces {
     pub(crate) connections: Cell<usize>,
 }
 
-/// The in-memory table for a partition of a key-value space. It exists for one epoch in which this node leads the
-/// partition.
+/// The in-memory table for a partition of a key-value space. Each table lasts for one epoch of this node's leadership
+/// of the partition.
 #[derive(Debug)]
 struct Table {
     owned: Rc<OwnedPartition>,
@@ -49,11 +50,11 @@ struct Table {
     pending: RefCell<BTreeMap<Ticket, PendingRequest>>,
     next_ticket: Cell<Ticket>,
     held: RefCell<Vec<PartitionResponse>>,
-    /// The version up to which all changes are in the log.
+    /// The table version up to which all changes are in the log.
     kept: Cell<u64>,
     /// The offset of the first record that is part of the table, once known.
     start: Cell<Option<Offset>>,
-    /// Whether the log has a new flush record, and the records before it have not been removed yet.
+    /// Whether the log has a new flush record, before which the older records have not been removed yet.
     is_flushed: Cell<bool>,
     /// The reason why the table was dropped.
     end: RefCell<Option<ErrorReply>>,
@@ -133,8 +134,8 @@ pub(crate) fn tick(shard: &Rc<Shard>) {
     }
 }
 
-/// Notes that a client is reading a partition. If the partition belongs to an in-memory key-value space, the space
-/// starts logging which keys change.
+/// Notes that a client is reading a partition. If the partition belongs to an in-memory key-value space, that key-value
+/// space starts logging which keys change.
 pub(crate) fn enable_change_logging(shard: &Rc<Shard>, owned: &Rc<OwnedPartition>) {
     if shard.serves(owned)
         && let Some(table) = table(shard, owned)
@@ -164,7 +165,8 @@ pub(crate) fn handle_space_request(
     let waiting = async move {
         match Box::pin(table_task::until_settled(pending.shard(), &table, &commands)).await {
             // Reject a blocking command that had to wait for the table to load. Its client may have disconnected
-            // meanwhile, and then no element must be popped for it. A client that is still connected retries.
+            // meanwhile, and the command must not pop an element for a disconnected client. A client that is still
+            // connected retries.
             Ok(true) if asked.client != 0 => {
                 pending.refuse(busy("the key-value space was loading"));
             }

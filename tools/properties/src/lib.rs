@@ -1,7 +1,7 @@
 //! quickcheck with a fixed seed, so that the same code always gives the same test result.
 //!
-//! Tests import this package under the name `quickcheck`. `QUICKCHECK_TESTS=100000` tries more values, starting with
-//! the same ones as a default run.
+//! Tests import this package under the name `quickcheck`. `QUICKCHECK_TESTS=100000` tries more values, and its first
+//! values are the same as in a default run.
 #![forbid(unsafe_code)]
 
 pub use quickcheck::{Arbitrary, Gen, QuickCheck as Tester, TestResult, Testable};

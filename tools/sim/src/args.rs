@@ -10,9 +10,9 @@ use pyralog_sim::scenario::{Fault, Scenario};
 
 /// Runs Pyralog's server, storage and client in deterministic simulations with injected faults, and checks the results.
 ///
-/// Each simulation is determined by one seed. With --seed it runs one simulation and reports what happened. With
-/// --seeds or --minutes it runs many. A failing simulation is shrunk, and the last line of its report is the command
-/// that reproduces it.
+/// Each simulation is determined by one seed. With --seed, the command runs one simulation and reports what happened.
+/// With --seeds or --minutes, it runs many. A failing simulation is shrunk, and the last line of the report is the
+/// command that reproduces the failure.
 ///
 /// Exit codes: 0 all checks passed, 1 an oracle found a violation, 2 the command could not be executed.
 #[derive(Debug, Parser)]
@@ -77,7 +77,7 @@ pub(crate) struct Args {
     /// The number of shards of each server at its first start.
     #[arg(long, value_name = "N")]
     shards: Option<usize>,
-    /// Keep only these of the logs that the seed generates, with the given partition counts, for example
+    /// Of the logs that the seed generates, keep only these, with the given partition counts, for example
     /// log-0:1,log-2:3.
     #[arg(long, value_name = "LOG:N,…", value_delimiter = ',')]
     logs: Option<Vec<String>>,

@@ -1,4 +1,4 @@
-//! The production client inside a simulation, with a journal of all its requests and responses.
+//! The production client inside a simulation, with a journal of all of the client's requests and responses.
 //!
 //! ```text
 //! workload --> pyralog_client --(host)--> tasks, time, sockets of a simulated core
@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A workload calls the production client, and does not need to report anything. [`Producer`] and [`Reader`] cover two
-//! things that are not visible on the wire. They record which records are generated, and they check that the
+//! things that are not visible on the wire. They add the generated records to the journal, and they check that the
 //! application receives the result that the server sent.
 //!
 //! This module uses no entropy and no clock except the core's, so a seed reproduces a run.
@@ -114,8 +114,8 @@ impl SimClient {
         Ok(Self { inner, shared })
     }
 
-    /// Returns a copy of this client with its own connections. They all close when `tasks` is dropped, as if the
-    /// process had died.
+    /// Returns a copy of this client that has its own connections. Those connections close when `tasks` is dropped, as
+    /// if the client's process had died.
     async fn killable_copy(&self, tasks: &Tasks) -> Result<Self, ClientError> {
         Self::start(Rc::clone(&self.shared), self.config().clone(), Some(tasks)).await
     }

@@ -2,8 +2,8 @@
 //!
 //! *Survive* means that no guaranteed data is lost, and the server continues or reports what failed. *Detect* means
 //! that data may be lost, but the loss is reported and incorrect bytes are never served. If a class of files neither
-//! survives nor detects a fault, that fault is not injected into those files, and the class's `why` field gives the
-//! justification.
+//! survives nor detects a fault, that fault is not injected into those files. The `why` field of the class justifies
+//! the exemption.
 
 use std::path::Path;
 

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | all members have the same numbers in the same order, without duplicates | they replicate one state machine |
 //! | an acknowledged number is at the position that the response reported | committed entries are never lost |
-//! | a member remembers the latest term in which it has responded | otherwise it could vote twice in that term |
+//! | a member persists the latest term in which it has responded | otherwise it could vote twice in that term |
 //! | a confirmed leader has all previously acknowledged numbers | otherwise a read from that leader would be stale |
 
 use std::cell::{Cell, RefCell};
@@ -71,9 +71,9 @@ struct Model {
     agreed: Vec<u64>,
     known: BTreeSet<u64>,
     proposed: u64,
-    /// The numbers whose proposal was rejected as having had no effect.
+    /// The numbers whose proposal was rejected with the guarantee that it had no effect.
     refused: BTreeSet<u64>,
-    /// The highest list length that a response to a proposal has reported.
+    /// The greatest list length that was reported in a response to a proposal.
     answered: usize,
     /// The latest term in which each member has responded.
     terms: BTreeMap<usize, u64>,

@@ -5,17 +5,17 @@
 //!
 //! **One history covers one database.** Log ids are scoped to it. The replicas of a database share a history.
 //!
-//! A response describes the state at some moment between the request and the response. The recorder therefore also
-//! records when the request began: as a separate event ([`Kind::AppendSent`]), or as a [`Mark`] taken with
-//! [`History::mark`] *before* the first byte was sent. A mark that is too early makes the oracles lenient; one that is
-//! too late makes them incorrect.
+//! A response describes the state at some moment between the request and the response. The history must therefore also
+//! show when the request began: as a separate event ([`Kind::AppendSent`]), or as a [`Mark`] taken with
+//! [`History::mark`] *before* the first byte was sent. A mark that is too early makes the oracles lenient. A mark that
+//! is too late makes them incorrect.
 //!
 //! Rules for recording a history:
 //! - [`Kind::AppendBegun`] precedes the append's [`Kind::AppendSent`]s, which precede its [`Kind::AppendEnded`]. An
 //!   append ends at most once. If it never ends, its outcome is unknown.
 //! - [`Kind::AppendSent`] is recorded before the first byte is sent. An abandoned attempt may still reach the server
-//!   within a minute, even if the server process has restarted. However, once a process has acknowledged an append, no
-//!   attempt of that append reaches a later process.
+//!   within a minute, even if the server process has restarted. However, once a server process has acknowledged an
+//!   append, no attempt of that append reaches a server process that starts later.
 //! - [`Outcome::Refused`] means that every attempt was rejected. If any attempt has no response, the outcome is
 //!   [`Outcome::Unknown`]. The same rule applies to [`CatalogResponse::Refused`].
 //! - [`Kind::Ended`] is recorded when the process exits, before any event of the next process.
@@ -279,7 +279,7 @@ pub enum Kind {
         /// The name and id of each log that exists.
         present: Vec<(String, u64)>,
     },
-    /// A client began an append. Its records must be stored atomically, contiguously and in this order.
+    /// A client began an append. The append's records must be stored atomically, contiguously and in this order.
     AppendBegun {
         /// A number that is unique among appends.
         append: u64,
@@ -349,9 +349,9 @@ pub enum Kind {
     Watermarks(Watermarks),
     /// A leader reported a partition's watermarks after a quorum had confirmed its leadership.
     Confirmed(Watermarks),
-    /// The database is a cluster. From now on, a response that no quorum has confirmed may describe the state up to
-    /// `ns` nanoseconds before its request, because a paused or partitioned leader does not learn of its successor
-    /// immediately.
+    /// The database is a cluster. From now on, a response that no quorum has confirmed may be stale: it may describe
+    /// the state up to `ns` nanoseconds before its request. The reason is that a paused or partitioned leader does not
+    /// learn of its successor immediately.
     MayLag {
         /// The maximum staleness in nanoseconds.
         ns: u64,
@@ -397,7 +397,8 @@ pub enum Kind {
         /// The name of each counter, with its state if the counter could be opened.
         counters: Vec<(String, Option<CounterState>)>,
     },
-    /// After a disk replacement, the node took over the old id slots, so ids still belong to the same cluster.
+    /// After a disk replacement, the node took over the id slots of the lost disk, so new ids belong to the same
+    /// cluster as the earlier ids.
     SlotsTakenOver,
     /// The database process exited, or its host failed while no process was running.
     Ended {
@@ -447,14 +448,14 @@ pub enum Kind {
     },
     /// The database's wall clock jumped or began to drift.
     ClockJumped {
-        /// The size of the jump in microseconds, or 0 if the clock runs fast or slow from now on.
+        /// The size of the jump in microseconds. It is 0 if the clock did not jump but began to run fast or slow.
         by_us: i64,
     },
     /// The object store was compared with the manifests on disk while no process was running.
     StoreCompared {
         /// The objects that a manifest lists but that are missing or differ from the upload.
         missing: Vec<String>,
-        /// The objects that no manifest lists although they are old enough to be swept.
+        /// The objects that are old enough to be swept and that no manifest lists.
         orphans: Vec<Orphan>,
     },
     /// The simulator read a partition from a server's disk while no process was running.

@@ -43,7 +43,7 @@ impl ObeliskRollback {
     /// Chooses an obelisk whose rollback the server must detect, if one exists.
     pub fn choose(rng: &mut Rng) -> Option<Self> {
         let found = [MARKS, COUNTERS].map(obelisks).into_iter().flatten();
-        // An obelisk whose sidecar attests more than its files encode is already corrupt.
+        // If the bound in an obelisk's sidecar exceeds the value that its files encode, the obelisk is already corrupt.
         let is_sound = |found: &ObeliskFiles| (1..=found.value()).contains(&found.bound);
         let mut noted: Vec<_> = found.filter(is_sound).collect();
         (!noted.is_empty()).then(|| Self(noted.swap_remove(below(rng, noted.len()))))
@@ -55,8 +55,8 @@ impl ObeliskRollback {
         &self.0.directory
     }
 
-    /// Replaces the obelisk's generation files with a file whose value is below the sidecar's bound, or deletes them
-    /// without a replacement.
+    /// Deletes the obelisk's generation files. Usually also creates a new generation file whose value is below the
+    /// bound in the sidecar.
     pub fn roll_back(&self, rng: &mut Rng) {
         let ObeliskFiles { directory, stride, bound, files } = &self.0;
         for (path, _) in files {

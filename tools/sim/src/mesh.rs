@@ -10,8 +10,8 @@ use pyralog_runtime::channel::{Receiver, Sender, bounded, oneshot};
 use pyralog_runtime::rng::Rng;
 use pyralog_runtime::{spawn, time};
 
-/// A closure to run on a node's core with its process state `P`. The closure runs immediately, and the future that it
-/// returns is then spawned.
+/// A closure to run on a node's core. It receives the node's process state `P`. The closure runs immediately, and the
+/// future that it returns is then spawned.
 pub(crate) type Job<P> = Box<dyn FnOnce(&Rc<P>) -> Pin<Box<dyn Future<Output = ()>>>>;
 
 /// The maximum time in milliseconds until a sender notices that a message was lost. This models the detection of a

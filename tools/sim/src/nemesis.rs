@@ -1,5 +1,5 @@
-//! The nemesis injects the faults that a scenario allows, until it is stopped. If there are several servers, it targets
-//! one at a time, so that the others keep running while one is down or partitioned.
+//! The nemesis injects the faults that a scenario allows, until it is stopped. If there are several servers, the
+//! nemesis targets one at a time, so that the other servers keep running while one is down or partitioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -247,7 +247,8 @@ impl Nemesis {
             }
             Fault::NetCut => self.partition_network(now, server.id()),
             Fault::NoSpace => {
-                // Leave very little free space. The server preallocates blocks, so it would not run out soon otherwise.
+                // Leave very little free disk space. The server preallocates blocks, so with more free space it would
+                // take too long to fill the disk.
                 let room = self.rng.below(2) * self.rng.below(2 << 20);
                 let used = self.sim.used_space(server.id());
                 self.sim.set_disk_capacity(server.id(), Some(used + room));
@@ -274,7 +275,7 @@ impl Nemesis {
         let end = if self.rng.below(2) == 0 { ProcessExit::Power } else { ProcessExit::Process };
         let step = self.step();
         if self.rng.below(4) == 0 {
-            server.cancel_step_crash(); // The pending crash may be waiting for a step that never occurs.
+            server.cancel_step_crash(); // Sometimes cancel the scheduled crash, because it may be waiting for a step that never occurs.
         }
         server.crash_in_step(step, self.rng.below(8), end);
     }
@@ -287,7 +288,8 @@ impl Nemesis {
                 let node = at.checked_sub(1).map_or(server.id(), |client| self.clients[client]);
                 let by_ms = i64::try_from(self.rng.below(20_000)).unwrap_or(0) - 10_000;
                 self.sim.jump_clock(node, by_ms * 1_000);
-                // Only server clock jumps are recorded, because clients may give their records any timestamp.
+                // Record the jump only if the server's clock jumped. A client's clock does not matter, because clients
+                // may give their records any timestamp.
                 if node == server.id() {
                     server.clock_jumped(by_ms * 1_000);
                 }
@@ -339,8 +341,8 @@ impl Nemesis {
     }
 
     /// Injects bit rot into a random file. On a cluster node it corrupts only partition files, and spares the newest
-    /// segments. Corruption in a newest segment looks like a torn write, so its records would be lost if the only other
-    /// replica that has them is unavailable (docs/internals/replication.md).
+    /// segment of each partition. Corruption in the newest segment looks like a torn write. The affected records would
+    /// be lost if the only other replica that has them were unavailable (docs/internals/replication.md).
     fn rot(&self, server: &mut Server) {
         server.refresh_corrupt_manifests();
         let newest = self.rotten.map(|_| self.sim.on_node(server.id(), stored::newest_segments));
@@ -385,8 +387,8 @@ impl Nemesis {
         }
     }
 
-    /// Chooses the two sides of a network partition: a server and one client or other server. In a cluster, the sides
-    /// may also be one node and all others, or two random subsets of the nodes.
+    /// Chooses the two sides of a network partition. One side is a server, and the other side is a client or another
+    /// server. In a cluster, the sides may also be one node and all others, or two random subsets of the nodes.
     fn sides(&mut self, server: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
         let shape = if self.scenario.world == Topology::Cluster { self.rng.below(4) } else { 0 };
         let (servers, rng) = (self.servers.clone(), &mut self.rng);
@@ -425,8 +427,8 @@ impl Nemesis {
     /// Ends all active faults and stops fault injection.
     pub fn stop(&mut self, servers: &mut [Server]) {
         for server in servers {
-            // Misplace some batches now. A start after a clean shutdown does not scan them, so readers rather than
-            // recovery encounter the corruption.
+            // Misplace some batches now. After a clean shutdown, recovery does not scan these batches, so readers are
+            // the first to encounter the corruption.
             if self.scenario.has(Fault::Misdirected) {
                 (0..3).for_each(|_| self.misplace(server));
             }
@@ -452,8 +454,9 @@ impl Nemesis {
     }
 }
 
-/// Chooses the pages of a random batch, and a target page such that the copy starts exactly where another batch starts.
-/// Half of the time the target is the segment's first batch, where most readers start.
+/// Chooses the source and the target of a misdirected write. The source is the pages of a random batch. The target page
+/// is chosen so that the copied batch starts exactly where another batch starts. Half of the time the target is the
+/// segment's first batch, where most readers start.
 fn misplaced(segment: &[u8], rng: &mut Rng) -> Option<Misplaced> {
     let header = |at: usize| {
         let header = BatchHeader::parse(&segment[at..]).ok()?;

@@ -1,9 +1,10 @@
 //! The properties that every history must satisfy, regardless of the injected faults.
 //!
 //! Each property has its own file, separate from the code under test, and that file explains why the property must
-//! hold. An oracle reads only a history, so it is tested with handwritten histories: valid ones that it must accept,
-//! and one that it must reject for each kind of violation. `evidence` holds the analysis that all oracles share, and
-//! explains why they report no false positives. `ids` and `counters` hold the shared analysis of ids and counters.
+//! hold. An oracle reads only a history, so it is tested with handwritten histories. It must accept the valid
+//! histories, and reject one invalid history for each kind of violation. `evidence` holds the analysis that all oracles
+//! share, and explains why they report no false positives. `ids` and `counters` hold the shared analysis of ids and
+//! counters.
 //!
 //! To add a property, write a file with a function from the evidence to violations, and list the function in `ALL`.
 
@@ -112,8 +113,9 @@ const ALL: &[fn(&Evidence<'_>) -> Vec<Violation>] = &[
     progress::find_violations,
 ];
 
-/// Checks a history against all properties and returns the violations, grouped by oracle. Violations of the recording
-/// rules come first, under the oracle name `history`. If any exist, the other results are unreliable.
+/// Checks a history against all properties and returns the violations, grouped by oracle. Violations of the rules for
+/// recording a history come first, under the oracle name `history`. If there is such a violation, the results of the
+/// other oracles are unreliable.
 ///
 /// The running time is O(n log n) in the number of events and records.
 #[must_use]

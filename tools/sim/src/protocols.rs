@@ -67,7 +67,7 @@ pub enum Workload {
 pub struct ProtocolPlan {
     /// The workloads that the clients run.
     pub workloads: BTreeSet<Workload>,
-    /// Whether each core is a Kafka broker and a Redis Cluster node of its own.
+    /// Whether each core acts as a separate Kafka broker and a separate Redis Cluster node.
     pub has_core_ports: bool,
     /// Whether the consumer group uses the protocol of KIP-848 instead of the classic one.
     pub has_server_assignment: bool,
@@ -242,7 +242,7 @@ async fn connect(address: SocketAddr) -> Option<Stream> {
 }
 
 /// Picks a random request timeout for a client. With a short timeout, the client abandons requests that the server
-/// still executes. With a long one, it receives the server's errors.
+/// still executes. With a long timeout, the client receives the server's errors.
 fn draw_timeout(rng: &mut Rng) -> Duration {
     Duration::from_millis([700, 3_000, 10_000][below(rng, 3)])
 }

@@ -10,7 +10,7 @@
 //! 2^-64.
 //!
 //! The seed of a keyed record also includes the key, so a value under another key is invalid. A tombstone has no value,
-//! so it carries its identity in a header instead, encoded as a value of minimum length.
+//! so it carries its identity in a header. The header is encoded like a value of minimum length.
 
 use std::fmt;
 

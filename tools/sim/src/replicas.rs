@@ -1,8 +1,8 @@
 //! Simulates the replicas of one partition, using the production leader and followers, with a script instead of
 //! consensus.
 //!
-//! The script elects a leader for each epoch as a quorum would, and sometimes two. It also makes clients append and
-//! read. The leader replicates its records and advances the commit point on its own. Network partitions separate
+//! The script elects a leader for each epoch as a quorum would, and sometimes elects two. It also makes clients append
+//! and read. The leader replicates its records and advances the commit point on its own. Network partitions separate
 //! leaders from other replicas, but not from clients. Requests and responses are lost, delayed or duplicated. At any
 //! point, a replica may be killed, lose power or fail to write. Some epochs change the set of replicas. The script
 //! holds elections even if the last leader is alive, so several leaders often run without being aware of each other.
@@ -214,7 +214,7 @@ impl Cluster {
         let mut config = PartitionConfig::new(PARTITION.log, PARTITION.partition, storage);
         (config.segment_bytes, config.is_replica) = (SEGMENT_BYTES_MIN, true);
         let answers: Rc<dyn Completions> = Rc::new(AppendCompletions(Rc::clone(&self)));
-        // If a file operation fails, the process exits and the next one tries again.
+        // If a file operation fails, the process exits and tries again after its restart.
         let Ok((partition, report)) = Partition::open(config, answers).await else { return };
         if !report.damaged.is_empty() {
             let what = format!("replica {at} reports corruption at {:?}", report.damaged);

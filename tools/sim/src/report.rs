@@ -74,7 +74,7 @@ pub(crate) fn write_timeline(path: &Path, outcome: &Outcome) -> Result<(), Strin
 fn print(lines: impl IntoIterator<Item = String>) {
     let mut out = BufWriter::new(io::stdout().lock());
     for line in lines {
-        // A write error means that a pager was closed, so the error cannot be shown.
+        // A write error means that the user has closed the pager, so there is nowhere to show the error.
         if writeln!(out, "{line}").is_err() {
             return;
         }

@@ -87,8 +87,8 @@ struct Run {
     replacement: Rc<Replacement>,
 }
 
-/// Runs a scenario and checks its histories. Each run gets a new thread, because cores reject work based on their
-/// thread's memory usage, and an earlier run on the same thread may have left memory allocated.
+/// Runs a scenario and checks its histories. Each simulation run gets a new thread. Cores reject work based on their
+/// thread's memory usage, and a reused thread could still hold memory from an earlier run.
 ///
 /// # Panics
 /// Panics if the simulation panics.
@@ -200,7 +200,7 @@ impl Run {
         }
     }
 
-    /// Returns the shared client state of the database that the client or server with index `turn` belongs to.
+    /// Returns the shared client state of one database. `turn` is the index of a client or a server of that database.
     fn shared(&self, turn: usize) -> &Rc<Shared> {
         &self.shared[turn % self.shared.len()]
     }
@@ -224,8 +224,9 @@ impl Run {
         for shared in &self.shared {
             record(&shared.history, Kind::FaultsStopped);
         }
-        // Restart the servers if a fault may have caused a permanent failure, as the error messages of such failures
-        // instruct. A node that lost a file to a full disk also needs a restart.
+        // Some faults can cause a failure whose error message instructs the operator to restart the server. Restart the
+        // servers if the scenario has such a fault. A node that lost a file because of a full disk also needs a
+        // restart.
         if self.scenario.faults.iter().any(|fault| wants_restart(*fault)) {
             all.clone().for_each(|at| self.shut_down_cleanly(at));
         }
@@ -268,16 +269,16 @@ impl Run {
         self.check_object_store(at);
     }
 
-    /// Ages the orphaned objects past the grace period, lets the server sweep, and compares the object store with the
-    /// disk.
+    /// Ages the orphaned objects past the grace period, lets the server sweep them, and compares the object store with
+    /// the disk.
     fn check_object_store(&mut self, at: usize) {
         let Some(store) = self.servers[at].store().cloned() else { return };
         let grown = store.now();
         self.servers[at].set_clock_right();
         self.servers[at].leap(GRACE_US);
         self.serve(at);
-        // Poll until one comparison is clean, and accept that. Retention keeps removing old records, whose objects are
-        // briefly orphaned until they are deleted.
+        // Poll until one comparison is clean. A single clean comparison is enough, because retention keeps removing old
+        // records, and their objects are orphaned briefly before they are deleted.
         let end = self.sim.now() + SWEEP_WAIT;
         let compared = loop {
             self.advance_until(SWEEP_POLL_INTERVAL, |_| false);
@@ -292,7 +293,7 @@ impl Run {
         self.shut_down_cleanly(at);
     }
 
-    /// Runs the checker on its own node. It reads all data and probes all operations.
+    /// Runs the checker on a separate node. The checker reads all data and probes all operations.
     fn check(&mut self, at: usize, round: usize) {
         if self.servers[at].state() != State::Serving {
             return; // The failure to serve has already been recorded.
@@ -344,7 +345,7 @@ impl Run {
         record(&self.shared(at).history, Kind::Probed { what: what.to_owned(), result });
     }
 
-    /// Runs the simulation for at most `most` until `done` is true, polling the servers after each step. Returns
+    /// Runs the simulation until `done` is true, but no longer than `most`. Polls the servers after each step. Returns
     /// whether `done` became true.
     fn advance_until(&mut self, most: Duration, mut done: impl FnMut(&mut Self) -> bool) -> bool {
         let sim = Rc::clone(&self.sim);

@@ -30,9 +30,9 @@ pub enum Fault {
     Kill,
     /// The server's host loses power.
     PowerLoss,
-    /// The power fails between two calls in a sequence of operations on directory entries and small files.
+    /// The power fails between two system calls of a sequence that modifies directory entries and small files.
     PowerLossBetweenCalls,
-    /// The process is killed between two calls in a sequence of operations on directory entries and small files.
+    /// The process is killed between two system calls of a sequence that modifies directory entries and small files.
     KillBetweenCalls,
     /// The server crashes during a log maintenance step: a segment roll, a segment swap, a manifest change or an
     /// upload.

@@ -45,7 +45,7 @@ pub enum State {
     Serving,
 }
 
-/// A simulated server, which outlives the restarts of its process.
+/// A simulated server. This value persists across the restarts of the server's process.
 pub struct Server {
     sim: Rc<Simulation>,
     id: NodeId,
@@ -61,7 +61,7 @@ pub struct Server {
     shards: usize,
     /// The earliest Unix time in milliseconds that a new id may have.
     not_before_unix_ms: u64,
-    /// The highest id high-water mark at the time when the marks were corrupted. Cleared when they are repaired.
+    /// The highest id high-water mark at the time of the corruption of the marks. Cleared when the marks are repaired.
     damaged_at_ms: Option<u64>,
     /// The length of the history at the last repair of the id high-water marks.
     answered: usize,
@@ -79,15 +79,16 @@ pub struct Server {
     silence: Duration,
     /// The plan of the Kafka and Redis clients, if it serves any.
     protocols: Option<ProtocolPlan>,
-    /// The manifests in which one of the two copies may be corrupt. A manifest stores its content twice, so it survives
-    /// one corruption, but not a second one before it is rewritten.
+    /// The manifests in which one of the two copies may be corrupt. A manifest file stores its content twice. It
+    /// survives the corruption of one copy, but must be rewritten before it can survive another.
     hurt: Rc<RefCell<BTreeSet<PathBuf>>>,
     /// The server's object store, if it has one.
     store: Option<Store>,
-    /// The cluster id on the server's disk. This field and `member`, the node id, are set when the server starts.
+    /// The cluster id on the server's disk. `member` is the node id. Both fields are set when the server starts.
     cluster: u64,
     member: u64,
-    /// The id of the cluster node that was lost with this disk, until a new node replaces it.
+    /// If the disk was lost: the id of the cluster node that it belonged to. Cleared when a new node replaces that
+    /// node.
     lost: Option<u64>,
     /// The cluster's history. It receives the events that clients cannot see but that may affect their observations.
     of_cluster: Option<Rc<RefCell<History>>>,
@@ -193,8 +194,8 @@ impl Server {
         SocketAddr::new(self.sim.address(self.id), PORT)
     }
 
-    /// Returns the id of the cluster node that was lost with this disk, until a new node [replaces
-    /// it](Self::mark_replaced).
+    /// If the disk was lost, returns the id of the cluster node that it belonged to. Returns `None` again once a new
+    /// node [replaces that node](Self::mark_replaced).
     #[must_use]
     pub const fn lost(&self) -> Option<u64> {
         self.lost
@@ -281,7 +282,7 @@ impl Server {
         if self.state != State::Down && !self.sim.is_running(self.id) {
             let end = match self.sim.crashed(self.id) {
                 Some(Crash::Power) => ProcessExit::Power,
-                // A process that was stopped before it served requests does not guarantee a clean shutdown.
+                // A shutdown counts as clean only if the process was already serving requests when it was stopped.
                 None if self.stopping && self.state == State::Serving => ProcessExit::Stopped,
                 // The process was killed, or its start failed.
                 _ => ProcessExit::Process,
@@ -433,7 +434,7 @@ impl Server {
         }
     }
 
-    /// Marks the manifests that have two valid copies again as intact.
+    /// Removes a manifest from the set of corrupt manifests if both of its copies are valid again.
     pub fn refresh_corrupt_manifests(&self) {
         self.sim.on_node(self.id, || self.hurt.borrow_mut().retain(|path| !is_whole(path)));
     }
@@ -493,15 +494,15 @@ impl Server {
         }
     }
 
-    /// Schedules a process crash or a power failure. It occurs once the maintenance step `step` next begins and `calls`
-    /// more calls have been made, even if the process restarts before that. A crash that is already scheduled takes
+    /// Schedules a process crash or a power failure. The crash occurs `calls` calls after the maintenance step `step`
+    /// next begins, and stays scheduled if the process restarts before then. A crash that is already scheduled takes
     /// precedence.
     pub fn crash_in_step(&mut self, step: Step, calls: u64, end: ProcessExit) {
         self.ordered.get_or_insert((step, calls, end));
         self.arm_step_crash();
     }
 
-    /// Cancels the crash that is scheduled in a step.
+    /// Cancels the crash that is scheduled in a maintenance step.
     pub fn cancel_step_crash(&mut self) {
         self.ordered = None;
         if let Some(store) = &self.store {

@@ -52,8 +52,8 @@ impl Step {
         matches!(self, Self::Upload | Self::Deletion | Self::Sweep)
     }
 
-    /// Returns the step that an object store call belongs to, or `None` if the call neither makes nor leads to a
-    /// change.
+    /// Returns the maintenance step that an object store call belongs to. Returns `None` for a read, which neither
+    /// changes the store nor leads to a change.
     #[must_use]
     pub const fn of_call(operation: Operation) -> Option<Self> {
         match operation {

@@ -2,8 +2,8 @@
 //! incorrect results.
 //!
 //! Every call takes some virtual time. Half of the calls are delayed before they take effect and half afterward, so
-//! that a crash can find calls in every state. Faults affect only calls: as in a real store, a completed object never
-//! changes, unless bit rot is injected.
+//! that a crash can interrupt a call at any stage. Faults affect only calls: as in a real store, a completed object
+//! never changes, unless bit rot is injected.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,12 +30,13 @@ use crate::stored::{self, SMALL_FILE_BYTES_MAX};
 /// result.
 const WRONG_RESULT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The latency of a correct result that replaces a suppressed incorrect one.
+/// The latency of a call that was chosen to return an incorrect result, but is not allowed to and returns the correct
+/// result instead.
 const CORRECT_RESULT_LATENCY: Duration = Duration::from_millis(1);
 
 thread_local! {
-    /// The store of this thread's simulation. It is thread-local because the factory for a core's store can capture
-    /// only `Send` values.
+    /// The object store of this thread's simulation. It is thread-local because the function that creates a core's
+    /// store handle can capture only `Send` values.
     static STORE: RefCell<Option<MemoryStore>> = const { RefCell::new(None) };
 }
 
@@ -63,14 +64,15 @@ struct Shared {
     away_until: Cell<Duration>,
     /// Whether fault injection has stopped and calls have low latency.
     is_well: Cell<bool>,
-    /// The scheduled crash: the maintenance step in which it occurs, and the number of that step's calls that precede
-    /// it.
+    /// The scheduled crash: the maintenance step in which it occurs, and the number of calls that the step makes before
+    /// the crash.
     ordered: Cell<Option<(Step, u64)>>,
     is_deadly: Cell<bool>,
     /// For each step, the virtual time until which one of its calls is in flight.
     under_way: RefCell<BTreeMap<Step, Duration>>,
     struck: RefCell<BTreeMap<&'static str, u64>>,
-    /// The objects that have had an incorrect result, each with the earliest time at which it may have another.
+    /// The objects for which a call has returned an incorrect result, each with the earliest time at which that may
+    /// happen again.
     lied: RefCell<BTreeMap<String, Duration>>,
     /// The keys of the objects that suffered bit rot.
     rotted: RefCell<BTreeSet<String>>,
@@ -107,7 +109,7 @@ impl Store {
         self.memory.now()
     }
 
-    /// Registers this store as the one that the cores of the next booted server receive.
+    /// Registers this object store for the next server that boots. The cores of that server receive handles to it.
     pub fn register_for_boot(&self) {
         STORE.with(|store| store.borrow_mut().replace(self.memory.clone()));
     }
@@ -243,7 +245,7 @@ fn partition_of_object(key: &str) -> LogPartition {
     LogPartition { log: number(), partition: u32::try_from(number()).unwrap_or(u32::MAX) }
 }
 
-/// Returns the manifests of all partitions. Skips unreadable manifests, which their partitions report.
+/// Returns the manifests of all partitions. Skips unreadable manifests, because the server reports those itself.
 fn manifests() -> Vec<Manifest> {
     let read = |(_, dir): (LogPartition, PathBuf)| {
         let bytes = blocking::read_start(&dir.join(MANIFEST_NAME), SMALL_FILE_BYTES_MAX);

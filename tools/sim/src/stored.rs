@@ -13,8 +13,8 @@ use crate::history::{LogPartition, StoredBatch};
 
 /// The directory that contains the partitions.
 const LOGS: &str = "/data/logs";
-/// The directory in which the server stores marker files for deleted logs. The objects of such a log are removed first,
-/// so its local files may still exist.
+/// The directory in which the server stores marker files for deleted logs. The server removes a deleted log's objects
+/// before its local files, so the local files may still exist.
 const DELETED: &str = "/data/tier";
 /// The maximum number of bytes to read from a small file. No small file grows this large in a run.
 pub(crate) const SMALL_FILE_BYTES_MAX: usize = 1 << 20;
@@ -37,8 +37,8 @@ pub(crate) fn partitions() -> Vec<(LogPartition, PathBuf)> {
     found
 }
 
-/// Returns the newest segment of each partition. Later data confirms the older segments, but nothing confirms the end
-/// of the newest one yet.
+/// Returns the newest segment of each partition. Later writes prove that the older segments are complete, but nothing
+/// proves that yet for the end of the newest segment.
 pub(crate) fn newest_segments() -> BTreeSet<PathBuf> {
     let newest = |(_, dir): (LogPartition, PathBuf)| {
         let entries = blocking::list_dir(&dir).unwrap_or_default();

@@ -50,8 +50,8 @@ pub struct Shared {
     pub ids: bool,
     /// The counters from which clients request numbers.
     pub counters: Vec<CounterPlan>,
-    /// Whether counter files may be corrupted. If so, any raise of a counter may also act as a repair, so its target
-    /// must be above every number that a client has seen.
+    /// Whether counter files may be corrupted. In that case any raise of a counter may also act as a repair, so every
+    /// raise must target a value above all numbers that clients have seen.
     pub damaged_counters: bool,
     /// The clients' credentials, which a server without accounts ignores.
     pub security: Security,

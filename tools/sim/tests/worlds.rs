@@ -15,27 +15,29 @@ use Fault::{BitRot, Kill, LostWrite, PowerLoss, Restart};
 /// An arbitrary range of seeds.
 const SEEDS: std::ops::Range<u64> = 1_000_000..1_000_150;
 
-/// Regression seeds that exposed a bug in the database or in an oracle. Each lists the faults to inject; an empty list
-/// means the faults that the seed selects.
+/// Regression seeds that exposed a bug in the database or in an oracle. Each entry lists the faults to inject. If the
+/// list is empty, the seed selects the faults.
 const REGRESSION_SEEDS: &[(u64, &[Fault])] = &[
     // A producer session was restored from the recovery checkpoint although its batch was lost, so the retry was
     // treated as a duplicate.
     (135, &[]),
     // A misdirected write was accepted as the valid content of the location that it overwrote.
     (150, &[]),
-    // Corruption that was found during an index rebuild was skipped.
+    // Corruption that was found during an index rebuild was ignored.
     (200, &[BitRot, Restart, Kill]),
-    // The progress oracle required appends that their producer had correctly abandoned.
+    // The progress oracle required acknowledgements for appends that their producer had correctly abandoned.
     (300, &[BitRot, LostWrite, Kill, PowerLoss]),
     // A write was abandoned after the device returned two short writes.
     (529, &[]),
-    // An oracle treated a rejected read as a report that its offsets were permanently lost.
+    // An oracle assumed that the offsets reported by a rejected read were permanently lost.
     (1_901, &[BitRot, Restart, Kill, PowerLoss]),
-    // A raised counter was checked against the issued numbers instead of the listed value.
+    // An oracle checked a raised counter against the numbers that it had issued, instead of its value in the counter
+    // listing.
     (2_778, &[]),
-    // A log whose create request got no response was expected to exist on every core.
+    // An oracle expected a log to exist on every core although the request to create it had no response.
     (4_005_398, &[]),
-    // After a header write to a recycled file was lost, the newest segment appeared to belong elsewhere.
+    // After a header write to a recycled file was lost, the stale header made the newest segment look like a different
+    // segment.
     (1_000_328, &[]),
     // Changing a log's durability lost records that were acknowledged with `memory` durability.
     (1_001_210, &[]),
@@ -54,7 +56,8 @@ const REGRESSION_SEEDS: &[(u64, &[Fault])] = &[
     (700_000_431, &[]),
     // A clock that was three seconds behind was assumed to be impossible.
     (710_001_235, &[]),
-    // A response that arrived after a disk replacement was checked against the next incarnation.
+    // An oracle checked a response from before a disk replacement against the new disk, because the response arrived
+    // late.
     (710_002_363, &[]),
     // Numbers that a counter skips on a full disk were reported as lost.
     (710_005_605, &[]),
@@ -62,25 +65,26 @@ const REGRESSION_SEEDS: &[(u64, &[Fault])] = &[
     (59_347_091_601, &[]),
     // A Merkle tree was reported as nonexistent after a read error while it was being opened.
     (274_112_035_384, &[]),
-    // The length of a counter's file was reported as durable before an fsync.
+    // The length of a counter's file was reported as durable before it was synced.
     (974_327_520_382, &[]),
 ];
 
 /// Cluster seeds: an arbitrary seed, and regression seeds that exposed a bug.
 ///
-/// - 7: a new member that had not yet learned of any log reported that none existed.
+/// - 7: a new member that had not yet learned of any log reported that no logs existed.
 /// - 14: a leader that was not yet serving reported a stale high watermark.
 /// - 603: replicas with unknown positions were treated as equal. This run loses a node and its disk.
 /// - 20038: replicas that share an object store were compared in a range for which one of them had no local files.
 /// - 42045: readers saw part of an append, because a replica had caught up only to the middle of it.
 /// - 91433: files of a deleted log reappeared after a power failure and were never removed.
-/// - 100077: a node resumed issuing counter numbers under its earlier leadership, and did not know of counters created
-///   in the meantime.
+/// - 100077: a node resumed issuing counter numbers with the state from its earlier leadership, and was unaware of the
+///   counters that were created in the meantime.
 const CLUSTERS: [u64; 10] = [1, 7, 14, 603, 20_038, 42_045, 70_177, 70_226, 91_433, 100_077];
 
 /// Cluster seeds that need their full duration to reproduce their bug.
 ///
-/// - 90383: a leader had corrupt records of which no other replica had a copy, so no replica could follow that leader.
+/// - 90383: a leader had corrupt records, and no other replica had a copy of them. As a result, no replica could follow
+///   that leader.
 /// - 91167: a stopping node waited for leaders that it could no longer learn about.
 const LONG_CLUSTERS: [u64; 2] = [90_383, 91_167];
 

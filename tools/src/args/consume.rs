@@ -33,7 +33,8 @@ pub(crate) struct ReadConsistencyArgs {
     /// Consistency level of reads in a cluster
     #[arg(long, value_name = "LEVEL", value_enum, default_value_t)]
     read_level: ReadLevelArg,
-    /// Read from the nearest replica that has all writes covered by this token, as printed by `produce --token`
+    /// Read from the nearest replica that has all writes covered by this session token; `produce --token` prints the
+    /// token
     #[arg(long, value_name = "TOKEN", conflicts_with = "read_level")]
     after: Option<SessionToken>,
 }
@@ -116,8 +117,8 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "TEXT", required_if_eq("format", "template"))]
     pub(crate) template: Option<Template>,
     /// Verify records against the log's Merkle tree. `every` checks each batch before printing it, so records are
-    /// delayed until a checkpoint covers them; `sampled` checks one in N batches after printing it. Requires a log
-    /// created with --integrity
+    /// delayed until a checkpoint covers them. `sampled` checks one in N batches, after that batch is printed. Requires
+    /// a log created with --integrity
     #[arg(long, value_name = "off|sampled[:N]|every", default_value = "off", value_parser = verify, hide_default_value = true)]
     pub(crate) verify: Verify,
     /// Public key that must have signed the checkpoints, as shown by `pyralog key` on the server; repeat the flag if
@@ -140,8 +141,8 @@ pub(crate) struct ConsumeArgs {
     pub(crate) client: ClientArgs,
 }
 
-/// By default, `--verify sampled` checks one in this many batches. A server that alters 100 batches is then detected
-/// about two times out of three.
+/// By default, `--verify sampled` checks one in this many batches. At this rate, a server that alters 100 batches is
+/// detected about two times out of three.
 const SAMPLED_ONE_OF_DEFAULT: u32 = 100;
 
 /// Parses the value of `--verify`.

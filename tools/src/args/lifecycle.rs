@@ -18,10 +18,10 @@ pub(crate) struct LifecycleArgs {
     /// Delete the oldest segments when a partition exceeds this size
     #[arg(long, value_name = "SIZE|none", value_parser = size_or_none)]
     pub(crate) retention_size: Option<u64>,
-    /// Delete the local file of a segment once the segment reaches this age, if it is in the object store
+    /// If a segment is in the object store, delete its local file once the segment reaches this age
     #[arg(long, value_name = "DURATION|none", value_parser = millis_or_none)]
     pub(crate) local_retention: Option<u64>,
-    /// When a partition's local data exceeds this size, delete the oldest local files of segments that are in the
+    /// When a partition's local data exceeds this size, delete the oldest local segment files that have a copy in the
     /// object store
     #[arg(long, value_name = "SIZE|none", value_parser = size_or_none)]
     pub(crate) local_retention_size: Option<u64>,

@@ -30,7 +30,7 @@ pub(crate) struct MigrateKafkaArgs {
     /// Keep copying new records until Ctrl-C, then copy the consumer groups
     #[arg(long, short = 'f')]
     pub(crate) follow: bool,
-    /// Skip records that are too large for Pyralog or have a header that is not UTF-8, and count the skipped records
+    /// Skip and count the records that are too large for Pyralog or have a header that is not UTF-8
     #[arg(long)]
     pub(crate) skip_unfit: bool,
     /// Options for connecting to a server.

@@ -34,7 +34,8 @@ pub(crate) struct ServeArgs {
     /// Listen address for Redis clients, or `off` [setting redis.listen]
     #[arg(long, value_name = "IP:PORT|off")]
     pub(crate) redis: Option<String>,
-    /// Allow HTTP, Kafka and Redis clients on other machines without accounts and TLS [setting server.insecure]
+    /// Allow HTTP, Kafka and Redis clients on other machines to connect even without accounts and TLS [setting
+    /// server.insecure]
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Number of shards (executors), or 0 for one per CPU [setting server.shards]

@@ -79,7 +79,8 @@ pub(crate) struct ProduceArgs {
     /// hexadecimal code. Blank lines are skipped
     #[arg(long, value_name = "TEXT", value_parser = separator)]
     pub(crate) key_separator: Option<String>,
-    /// If a line has nothing after the separator, write a tombstone, which deletes the key, instead of an empty value
+    /// If a line has nothing after the separator, write a tombstone instead of an empty value; a tombstone deletes the
+    /// key
     #[arg(long, short = 'Z', requires = "key_separator")]
     pub(crate) tombstones: bool,
     /// Treat values as text: skip blank lines, and remove the carriage returns and byte order mark of a Windows file

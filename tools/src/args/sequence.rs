@@ -205,7 +205,7 @@ pub(crate) struct CounterStatArgs {
     /// Name of the counter; omit it to show the node's id generator
     #[arg(conflicts_with_all = ["http", "data_dir"])]
     pub(crate) name: Option<String>,
-    /// HTTP address of the running server whose id generator is to be shown [default: setting http.listen]
+    /// HTTP address of the running server whose id generator to show [default: setting http.listen]
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "data_dir")]
     pub(crate) http: Option<String>,
     /// Read the high-water mark of ids from this data directory instead of contacting a server

@@ -96,8 +96,8 @@ impl Source for ServerPartitionSource<'_> {
     ) -> Result<Option<ConsistencyProof>, Failure> {
         match self.client.prove_consistency(self.log, self.partition, (first, second)) {
             Ok(proof) => Ok(Some(proof)),
-            // Continue without the proof. It is only needed as evidence, and a server must not be able to suppress the
-            // alarm by rejecting the request.
+            // Continue without the proof. The proof is needed only as evidence, and a server must not be able to
+            // suppress the alarm by rejecting the request.
             Err(ClientError::Server(_)) => Ok(None),
             Err(error) => Err(explain(&error)),
         }

@@ -169,7 +169,7 @@ impl PartitionAuditState {
         let write = || {
             let mut file =
                 OpenOptions::new().write(true).create(true).truncate(false).open(&self.entries)?;
-            // Discard any entries beyond the saved checkpoint, which an earlier run may have left.
+            // An earlier run may have left entries beyond the saved checkpoint. Discard them.
             file.set_len(start)?;
             file.seek(SeekFrom::Start(start))?;
             file.write_all(&new)?;
@@ -188,8 +188,8 @@ impl PartitionAuditState {
         Ok(())
     }
 
-    /// Writes the evidence of an alarm next to the state file and returns its path, or `None` if the alarm has no
-    /// evidence.
+    /// Writes the evidence of an alarm to a file next to the state file. Returns the path of the evidence file, or
+    /// `None` if the alarm has no evidence.
     ///
     /// # Errors
     /// Fails if the evidence file cannot be written.

@@ -1,8 +1,8 @@
 //! Batch files, which contain only consecutive sealed batches in the server's stored form.
 //!
 //! `logs/<log id>/<partition>/<first>-<next>.batches` is complete and immutable. `<first>.part` is being written; after
-//! a crash it is reused up to its last complete batch. No progress record is needed, because the file names and
-//! contents show what was copied.
+//! a crash it is reused up to its last complete batch. The progress is not stored separately, because the file names
+//! and contents show what was copied.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, ErrorKind, Read, Write};
@@ -163,8 +163,9 @@ pub(super) fn walk_each(
     Ok(BatchFileScan { file: gathered.file(), last: gathered.last.clone(), fault })
 }
 
-/// Returns whether a batch directly follows a file that covers all offsets before `next`. A compacted batch may overlap
-/// the file: it can also cover earlier offsets, whose records were copied before compaction removed them.
+/// Returns whether a batch directly follows a file that covers all offsets before `next`. A compacted batch may also
+/// cover offsets before `next`, and so overlap the file. The records at those offsets were copied before compaction
+/// removed them.
 pub(super) fn continues(header: &BatchHeader, next: u64) -> bool {
     header.covered_from().get() <= next && next <= header.owner.base_offset.get()
 }

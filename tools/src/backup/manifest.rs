@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Files that the manifest does not list are not part of the backup. A log's configuration is stored as the catalog
-//! command that creates the log, so a release can read a backup if it can read a catalog written at the same time.
+//! command that creates the log. A release can therefore read a backup if it can read the catalog format that was in
+//! use when the backup was taken.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -87,7 +88,8 @@ pub(crate) struct LogBackup {
     /// The partitions that were unavailable. For these partitions, the backup has only what an earlier run copied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) skipped: Vec<u32>,
-    /// The number of stored records that a node without a quorum could not confirm as committed, and that the backup lacks.
+    /// The number of stored records that the backup lacks because the node had no quorum and could not confirm them as
+    /// committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unconfirmed: Option<u64>,
     /// The partitions, in order. Empty for an in-memory log.
@@ -205,7 +207,7 @@ impl Manifest {
             .map_err(|error| Failure::failed(format!("cannot write {}: {error}", path.display())))
     }
 
-    /// Describes the records that the backup should have but lacks, in one phrase for each cause.
+    /// Describes the records that are missing from the backup, with one phrase for each cause.
     pub(crate) fn omissions(&self) -> Vec<String> {
         self.logs.iter().flat_map(LogBackup::omissions).collect()
     }
@@ -237,7 +239,10 @@ impl Manifest {
         if first != FIRST_LINE && first != FIRST_LINE_1 {
             return Err(match first.strip_prefix("PYRALOG-BACKUP ") {
                 Some(version) => {
-                    format!("version {version} is unknown: use the build that wrote it")
+                    format!(
+                        "the manifest has the unknown version {version}; use the release of \
+                         Pyralog that wrote it"
+                    )
                 }
                 None => "the file is not a backup manifest".to_owned(),
             });

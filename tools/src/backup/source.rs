@@ -1,8 +1,8 @@
 //! Determines what a backup can copy: checks the account's grants, and lists the server's logs, counters and accounts.
 //!
-//! Listings show only what an account may see. A backup that relied on them could look complete despite missing logs,
-//! and prune those logs' files. The account's grants are therefore checked first. A node without a quorum is backed up
-//! from its own copy of the catalog and from its own replicas.
+//! Listings show only what an account may see. A backup that relied on the listings could miss logs, look complete
+//! anyway, and prune the files of the missed logs. The account's grants are therefore checked first. A node without a
+//! quorum is backed up from its own copy of the catalog and from its own replicas.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,8 +46,8 @@ pub(super) struct SourceLog {
     pub(super) replication: Option<Replication>,
     /// The low and high watermark of each partition, or `None` for an unavailable partition.
     pub(super) watermarks: Vec<Option<(u64, u64)>>,
-    /// Number of records that a node without a quorum stores beyond its known commit point, and therefore does not
-    /// serve.
+    /// The number of records that a node without a quorum stores beyond its known commit point. The node does not serve
+    /// these records.
     pub(super) unconfirmed: u64,
 }
 
@@ -117,7 +117,7 @@ impl<'c> BackupSource<'c> {
             None => {
                 let listed =
                     self.connected.client.list_logs("").map_err(|error| explain(&error))?;
-                // Only an admin's listing includes the log of committed offsets.
+                // The log of committed offsets appears only in an admin's listing, so add it explicitly.
                 listed.into_iter().map(|log| log.name).chain([POSITIONS_LOG.to_owned()]).collect()
             }
         };
@@ -200,7 +200,7 @@ impl<'c> BackupSource<'c> {
         ))
     }
 
-    /// Requests the watermarks of a log from the remaining replicas.
+    /// Requests the watermarks of a log from the replicas that are still available when the node has no quorum.
     fn log_from_local_replicas(&self, log: &ExportedLog) -> Result<SourceLog, ClientError> {
         let (client, description) =
             (self.connected.client.with_read_level(ReadLevel::Eventual), log.description.clone());
@@ -216,7 +216,8 @@ impl<'c> BackupSource<'c> {
                 };
                 let found = (!log.unavailable.contains(&number)).then(find).transpose()?;
                 watermarks.push(found.map(|found| (found.low.get(), found.high.get())));
-                // The node itself keeps trying to append logins to the audit log.
+                // Do not count the unconfirmed records of the audit log, because the node itself keeps trying to append
+                // logins to that log.
                 if found.is_some() && description.name != AUDIT_LOG {
                     let replicas = client.describe_partition(&description.name, number)?.replicas;
                     let tails =
@@ -288,7 +289,7 @@ impl<'c> BackupSource<'c> {
                 .into_iter()
                 .map(|it| backup(it.name, it.config, it.durable.max(it.last)))
                 .collect()),
-            // A node with this role has no counters.
+            // The node's role does not include counters.
             Err(error) if error.code() == Some(ErrorCode::WrongRole) => Ok(Vec::new()),
             Err(error) => Err(explain(&error)),
         }

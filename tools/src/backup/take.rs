@@ -30,7 +30,8 @@ pub(super) struct BackupTarget {
     pub(super) partition: u32,
     pub(super) low: u64,
     pub(super) high: u64,
-    /// Whether the previous backup must be discarded if the partition has new records.
+    /// Whether the partition must be copied in full if it has new records. The previous backup of the partition is
+    /// discarded in that case.
     pub(super) is_copied_whole: bool,
     /// Whether the batches are copied in encrypted form.
     pub(super) is_encrypted: bool,
@@ -45,7 +46,7 @@ pub(super) struct CopyTotals {
     pub(super) bytes: u64,
     /// Number of records that the backup already contained.
     pub(super) kept: u64,
-    /// The latest timestamp of any copied record id, in milliseconds since the Unix epoch.
+    /// The latest timestamp in the id of any copied record, in milliseconds since the Unix epoch.
     pub(super) id_ms: u64,
 }
 
@@ -178,8 +179,8 @@ fn scan_existing_files(
 }
 
 impl PartitionCopier<'_> {
-    /// Resumes after the end of the existing backup, provided that the backup has the same history as the server's log.
-    /// If the backup cannot be continued, restarts at the low watermark.
+    /// Resumes copying at the end of the existing backup, provided that the backup has the same history as the server's
+    /// log. If the backup cannot be continued, restarts at the low watermark.
     fn resume_from(&mut self, end: Option<u64>) -> Result<(), Failure> {
         let Some(end) = end else { return Ok(()) };
         if end > self.target.high {
@@ -204,8 +205,8 @@ impl PartitionCopier<'_> {
         Ok(())
     }
 
-    /// Discards the copied data and restarts at `low`. This is needed when the server has deleted records between the
-    /// end of the backup and its remaining data.
+    /// Discards the copied data and restarts at `low`. This is needed if the server has deleted records that follow the
+    /// end of the backup, because continuing would leave a gap.
     fn restart_at(&mut self, low: u64) -> Result<(), Failure> {
         if let Some(part) = self.part.take() {
             part.finish()?; // No manifest will list this file.
@@ -230,9 +231,9 @@ impl PartitionCopier<'_> {
         })
     }
 
-    /// Compares the newest batch that both the backup and the server have. That is the backup's last batch, or an
-    /// earlier one if compaction has removed the last batch from the server. Returns `false` if no common batch
-    /// remains.
+    /// Compares the backup with the server at the newest batch that both have. Normally this is the backup's last
+    /// batch. It is an earlier batch if compaction has removed the last one from the server. Returns `false` if no
+    /// common batch remains.
     ///
     /// # Errors
     /// Fails if the server has a different batch at that offset, which means that its history differs from the
@@ -240,7 +241,7 @@ impl PartitionCopier<'_> {
     fn compare(&mut self, last: BatchHeader) -> Result<bool, Failure> {
         let (mut ours, mut at) = (last, last.next_offset().get() - 1);
         if at < self.target.low {
-            return Ok(true); // The later offsets were already corrupt when copied.
+            return Ok(true); // The server has deleted the last copied batch. The offsets after that batch were already corrupt during the previous backup.
         }
         while at >= self.target.low {
             self.reader.seek(offset(at));
@@ -341,8 +342,8 @@ impl PartitionCopier<'_> {
     fn copy_batch(&mut self, batch: &Batch<'_>, copied: &mut CopyTotals) -> Result<(), Failure> {
         let header = *batch.header();
         let next = header.next_offset().get();
-        // The first batch of a response may already be copied, and the last batches may have been appended after the
-        // backup started.
+        // Skip the batch if it is already copied, as the first batch of a response may be. Also skip batches that were
+        // appended after the backup started.
         if next <= self.position || self.position >= self.target.high {
             return Ok(());
         }
@@ -401,8 +402,7 @@ impl PartitionCopier<'_> {
         self.complete()?;
         let Self { mut backup, target, position, .. } = self;
         backup.partition = target.partition;
-        // If retention has moved past the high watermark that the partition had when the backup started, the
-        // partition's backup is empty.
+        // The partition's backup is empty if retention has deleted all records that existed when the backup started.
         backup.high = target.high.max(position);
         backup.low = match backup.files.first() {
             Some(first) => target.low.max(first.first),

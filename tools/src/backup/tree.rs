@@ -40,7 +40,7 @@ pub(super) fn is_name(name: &str) -> bool {
     parse_range(name, ".nodes").is_some()
 }
 
-/// The server's checkpoint of the Merkle tree whose nodes are to be copied.
+/// The server's checkpoint for a Merkle tree that is to be backed up.
 pub(super) struct ServerCheckpoint {
     checkpoint: Checkpoint,
     bytes: Vec<u8>,
@@ -72,8 +72,8 @@ impl ServerCheckpoint {
 /// Copies the nodes of the checkpoint's tree that the backup does not have yet.
 ///
 /// # Errors
-/// Fails if the server does not send the nodes, if they cannot be written, or if adding them to the backed-up tree does
-/// not produce the checkpoint's tree.
+/// Fails if the server does not send the nodes or they cannot be written. Also fails if the backed-up tree plus the new
+/// nodes differs from the checkpoint's tree.
 pub(super) fn copy_tree_nodes(
     client: &Client,
     target: &BackupTarget,
@@ -111,7 +111,9 @@ pub(super) fn copy_tree_nodes(
         let read = client.read_tree(&target.name, partition, (at, count));
         let nodes = read.map_err(|error| explain(&error))?.nodes;
         if nodes.is_empty() {
-            return Err(differs(&format!("the tree ends at node {at} of {next}")));
+            return Err(differs(&format!(
+                "the server returned only {at} of the {next} tree nodes"
+            )));
         }
         for node in &nodes {
             growth.take(*node).map_err(|error| differs(&error.to_string()))?;

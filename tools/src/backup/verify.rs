@@ -106,8 +106,8 @@ fn fail_if_corrupt(problems: &[CorruptBackupFile]) -> Result<(), Failure> {
     }
     let files = counted(problems.len() as u64, "damaged file");
     Err(Failure::new(Status::VerificationFailed, format!("the backup has {files}")).hint(
-        "a backup does not repair existing files: back up into a new directory while the \
-             server still has the records",
+        "running the backup again does not repair existing files; back up into a new directory \
+         while the server still has the records",
     ))
 }
 

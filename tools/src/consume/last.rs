@@ -1,8 +1,8 @@
 //! Finds the offsets at which the newest records of a log start.
 //!
-//! `last:10` means the ten most recently appended records across all partitions, like `tail` for a file. Offsets cannot
-//! identify them, because partitions differ in length and compaction leaves gaps. This module therefore reads the
-//! newest records of each partition and selects the newest among them.
+//! `last:10` means the ten most recently appended records across all partitions, like `tail` for a file. These records
+//! cannot be found from offsets alone, because partitions differ in length and compaction leaves gaps. This module
+//! therefore reads the newest records of each partition and selects the newest among them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -77,7 +77,7 @@ fn read(
         from: StartFrom::Offset(from),
         partitions: vec![partition],
         stop: Stop::AtEnd,
-        // Retention may delete the start offset before it is read.
+        // Retention may delete the records at the start offset before they are read.
         on_out_of_range: OnOutOfRange::Earliest,
         ..ConsumerConfig::default()
     };
@@ -97,7 +97,7 @@ fn read(
                     }
                 }
             }
-            // `consume` hits the same corruption when it reads this range, and reports it then.
+            // Skip the corruption silently. `consume` reports it later, when it reads the same range.
             Err(error) => consumer.skip(&error).map_err(|_| error)?,
         }
     }

@@ -28,7 +28,7 @@ pub(super) struct OffsetCommitter {
 
 impl OffsetCommitter {
     /// Wraps a member that has joined its consumer group. Prints a note if the log was replaced, if this member took
-    /// the group over from another consumer, or if the group's offsets were set back.
+    /// over the group from another consumer, or if the group's offsets were rewound.
     pub(super) fn new(inner: GroupMember, log: &str, output: Output) -> Self {
         let note = |text: &str| output.caution("note:", text);
         if inner.is_log_replaced() {
@@ -44,8 +44,8 @@ impl OffsetCommitter {
         }
         for (partition, offset) in inner.set_back() {
             note(&format!(
-                "in a crash or shutdown, the server lost records of `{log}` that the group had \
-                 read: the group resumes at offset {offset} of partition {partition}"
+                "the server lost records of `{log}` in a crash or shutdown after the group had \
+                 read them, so the group resumes at offset {offset} of partition {partition}"
             ));
         }
         let (written, committed) = (BTreeMap::new(), Stopwatch::start());

@@ -8,8 +8,8 @@ use pyralog_client::{ClientError, FetchedBatch, PartitionId, StartFrom};
 
 pub(super) enum ConsumeSource {
     Chosen(Box<Consumer>),
-    /// A group consumer. Requesting a batch commits the offsets of all earlier batches, so those must be written to the
-    /// output first.
+    /// A consumer whose partitions are assigned by its consumer group. Requesting a batch commits the offsets of all
+    /// earlier batches, so the earlier batches must be written to the output first.
     Assigned(Box<GroupConsumer>),
 }
 

@@ -64,8 +64,8 @@ impl DoctorCheckResult {
     }
 }
 
-/// The recommended minimum limit on open files. It is sized for a useful number of connections, because partitions hold
-/// descriptors only while they are in use.
+/// The recommended minimum limit on open files. The value is chosen to allow a useful number of connections. Partitions
+/// need few descriptors, because they hold them only while they are in use.
 const OPEN_FILES_WANTED: u64 = 1024;
 
 /// The free disk space, in bytes, below which the server rejects appends.
@@ -173,8 +173,8 @@ fn memlock(limit: ProcessLimit, needed: u64) -> DoctorCheckResult {
     }
     if limit.hard.is_some_and(|hard| hard < needed) {
         let advice = format!(
-            "{} are needed to register all buffers with the kernel; otherwise direct I/O is \
-             slightly slower: set LimitMEMLOCK=infinity",
+            "{} are needed to register all buffers with the kernel, and direct I/O is slightly \
+             slower with less; set LimitMEMLOCK=infinity",
             size_exact(needed)
         );
         return DoctorCheckResult::new("memlock", Level::Warn, found).advice(advice);
@@ -202,7 +202,8 @@ fn file_size(limit: ProcessLimit, segment_bytes: u64) -> DoctorCheckResult {
     if limit.soft.is_some_and(|soft| soft < segment_bytes) {
         let segment = size_exact(segment_bytes);
         return DoctorCheckResult::new("file size", Level::Fail, found).advice(format!(
-            "segments are {segment}: raise `ulimit -f` or set logs.segment_bytes"
+            "the limit is below the segment size of {segment}: raise `ulimit -f` or lower \
+             logs.segment_bytes"
         ));
     }
     if limit.soft.is_some_and(|soft| soft < STRIDE_MIN) {
@@ -263,8 +264,8 @@ fn clock(clock: &Clock) -> DoctorCheckResult {
     DoctorCheckResult::new("clock", Level::Ok, found)
 }
 
-/// Checks the advertised Kafka address. Clients use it only from their second connection on, so a wrong address does
-/// not show up when they first connect.
+/// Checks the advertised Kafka address. Clients use that address only after their bootstrap connection, so the first
+/// connection succeeds even if the address is wrong.
 fn kafka(config: &KafkaConfig, shards: usize) -> DoctorCheckResult {
     let found = format!(
         "clients of {} are directed to {}",
@@ -346,9 +347,9 @@ fn ids(marks: &Result<Vec<IdHighWaterMark>, String>, unix_seconds: u64) -> Docto
     let unknown = marks.iter().find_map(|mark| Some((&mark.name, mark.unix_ms.as_ref().err()?)));
     if let Some((name, problem)) = unknown {
         return verdict(Level::Fail, &format!("{name}: {problem}")).advice(format!(
-            "restore the newer file; or move scarab/{name} out of the data directory and set \
-             ids.not_before to at least 5 s after the last issued id, according to the clock at \
-             that time"
+            "restore the newer file. Alternatively, move scarab/{name} out of the data directory \
+             and set ids.not_before to at least 5 s after the last id was issued, as measured by \
+             the clock at that time"
         ));
     }
     let highest =

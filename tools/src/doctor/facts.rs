@@ -69,7 +69,7 @@ pub(super) struct Storage {
 pub(super) fn collect(settings: &Settings, read_only: bool) -> SystemFacts {
     let (server, data) = (&settings.server, settings.server.data.path());
     let certificate = Certificate::load(&server.tls, data).transpose();
-    // The catalog is read only if the server would be exposed without accounts.
+    // Read the catalog only if it is needed, that is, if this server would get an exposure warning without accounts.
     let has_accounts =
         server.exposure_warning(false, false).and(data).is_some_and(inspect::has_accounts);
     SystemFacts {

@@ -39,8 +39,8 @@ pub(super) fn write_probe(directory: &Path) -> Result<WriteProbe, String> {
     let file = path.clone();
     let work = move || async move { measure(file).await.map_err(|error| error.to_string()) };
     let times = crate::machine::run_on_executor("doctor", work);
-    // Remove the file even if the measurement failed partway. An error is ignored, because the file may not exist in
-    // that case.
+    // Remove the file even if the measurement failed partway. Ignore a removal error, because a failed measurement may
+    // not have created the file.
     std::fs::remove_file(&path).ok();
     let times = times?;
     let at = |quantile| Duration::from_nanos(times.value_at_quantile(quantile));

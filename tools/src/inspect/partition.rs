@@ -102,8 +102,8 @@ pub(super) struct PartitionReport {
     pub(super) tree: MetadataFileState<PublishedCheckpoint>,
     /// The range of records that are missing before the first segment, if any.
     pub(super) front: Option<CorruptRange>,
-    /// Base offsets of segments that compaction had merged into other segments, but whose files were later restored.
-    /// The next server start quarantines these files.
+    /// Base offsets of segments whose files were restored after compaction had merged them into other segments. The
+    /// next server start quarantines these files.
     pub(super) put_back: Vec<Offset>,
 }
 
@@ -114,8 +114,9 @@ pub(super) fn inspect_partition(
     depth: InspectDepth,
     visit: &mut dyn FnMut(SegmentFileInfo, &SegmentScanItem) -> Result<(), Failure>,
 ) -> Result<PartitionReport, Failure> {
-    // The manifest must be read after the segment files are listed. Retention records a deletion in the manifest before
-    // it removes the files, so the manifest then accounts for every file that retention has removed.
+    // The manifest must be read after the segment files are listed. Retention writes a deletion to the manifest before
+    // it removes the files. In this order, the manifest therefore accounts for every file that retention has removed
+    // from the listing.
     let (checkpoint, damaged) =
         (read_small_file(&dir.join(CHECKPOINT_NAME))?, read_small_file(&dir.join(DAMAGED_NAME))?);
     // Skip the Merkle tree if only one segment is inspected. The tree covers the whole partition, so it may extend
@@ -179,9 +180,10 @@ fn segments(files: &[(Offset, u64)]) -> Vec<SegmentFileInfo> {
     segments.map(|((base, len), next)| SegmentFileInfo { base: *base, len: *len, next }).collect()
 }
 
-/// Rereads the manifest and the recovery checkpoint, because a server may have compacted the segment in the meantime.
-/// Returns whether the file's generation still differs from the generation in the checkpoint. The server writes the
-/// checkpoint before it removes a segment swap from the manifest, so this function reads the manifest first.
+/// Returns whether the segment file's generation still differs from the generation in the recovery checkpoint. Rereads
+/// the manifest and the recovery checkpoint, because a server may have compacted the segment in the meantime. The
+/// manifest is read first, because the server writes the recovery checkpoint before it removes a segment swap from the
+/// manifest.
 fn is_still_replaced(dir: &Path, base: Offset, block: &[u8]) -> Result<bool, Failure> {
     let manifest = read_small_file(&dir.join(MANIFEST_NAME))?;
     let checkpoint = read_small_file(&dir.join(CHECKPOINT_NAME))?;
@@ -302,7 +304,8 @@ fn check_index(
     if survey.found.next.is_none() && index.end_offset() < survey.end {
         return IndexState::Behind(index.end_offset());
     }
-    // An index that was written before the corruption lists more batches than remain.
+    // If the segment is corrupt, a mismatch is expected: an index that was written before the corruption lists more
+    // batches than remain.
     if index.agrees_with(rebuilt) || !survey.damages.is_empty() {
         return IndexState::Sound(index.len() as u64);
     }
@@ -360,9 +363,9 @@ impl PartitionReport {
         all
     }
 
-    /// Counts the invalid auxiliary files. These are an unusable manifest, an unusable Merkle tree, and each restored
-    /// file of a merged segment. A segment's Merkle root also counts if it does not match the records although no batch
-    /// is known to be altered.
+    /// Counts the invalid auxiliary files: an unusable manifest, an unusable Merkle tree, and each segment file that
+    /// was restored after compaction had merged it. A segment's Merkle root file also counts if the root does not match
+    /// the records but no altered batch was found.
     pub(super) fn invalid_file_count(&self) -> usize {
         let is_manifest_lost = matches!(self.manifest, MetadataFileState::Unusable(_));
         let is_tree_lost =
@@ -372,7 +375,7 @@ impl PartitionReport {
         roots + self.put_back.len() + usize::from(is_manifest_lost) + usize::from(is_tree_lost)
     }
 
-    /// Returns the offsets beyond the end of the scanned records that the Merkle tree's checkpoint covers.
+    /// Returns the offsets that the Merkle tree's checkpoint covers but that lie beyond the end of the scanned records.
     pub(super) fn missing_end(&self) -> Option<Range<Offset>> {
         let covered = self.tree.valid_content()?.checkpoint.end_offset;
         let end = self.segments.last()?.survey.as_ref()?.end;

@@ -22,8 +22,8 @@ use super::files::read_small_file;
 pub(super) enum RootReport {
     /// The log has no proofs, or no published tree covers the segment yet.
     Missing,
-    /// The root file is valid but was not compared with the records, because they were not read or some of them are
-    /// unreadable.
+    /// The root file is valid, but the root was not compared with the records. Either the records were not read, or
+    /// some of them are unreadable.
     Unread(SegmentRoot),
     /// The root matches the records.
     Right(SegmentRoot),

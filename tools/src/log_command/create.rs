@@ -70,8 +70,8 @@ fn exists(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::LogExists)
 }
 
-/// Builds the log options from the flags and from the `logs.*` settings that are set on this client. Except for
-/// `logs.partitions`, these settings do not apply to in-memory logs.
+/// Builds the log options from the flags and from the `logs.*` settings that are set on this client. For an in-memory
+/// log, only `logs.partitions` applies.
 fn options(session: &Session, args: &CreateArgs) -> Result<LogOptions, Failure> {
     let defaults = session.settings()?.log_defaults;
     let layers = session.layers();

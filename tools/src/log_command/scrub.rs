@@ -22,8 +22,8 @@ pub(super) fn run(session: &Session, args: &ScrubArgs) -> Result<(), Failure> {
     let log = connected.client.describe_log(name).map_err(|error| explain(&error))?;
     exit_with_hint_on_interrupt(
         output,
-        "the server finishes scrubbing the current partition and records the result: see `pyralog \
-         log describe`",
+        "the server will finish scrubbing the current partition and store the result: see \
+         `pyralog log describe`",
     )?;
     let partitions = match args.partition {
         Some(partition) => partition..=partition,

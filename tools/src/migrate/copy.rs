@@ -52,7 +52,7 @@ pub(super) struct PartitionCopyResult {
     pub(super) part: TopicPartitionKey,
     pub(super) records: u64,
     pub(super) unfit: u64,
-    /// Number of offsets not yet copied, because they follow the start of an open transaction.
+    /// Number of offsets that are not copied yet because an open transaction precedes them.
     pub(super) waiting: u64,
     pub(super) trouble: Option<MigrationError>,
 }

@@ -136,8 +136,8 @@ impl PartitionMigrator {
         chunk
     }
 
-    /// Returns the next offset to fetch from Kafka. If the log's existing records are not verified yet, returns the
-    /// start of the log's last batch, so that this batch can be compared with Kafka's records.
+    /// Returns the next offset to fetch from Kafka. If the log's existing records are not verified yet, that offset is
+    /// the start of the log's last batch, so that the batch can be compared with Kafka's records.
     pub(super) fn next_fetch_offset(&mut self) -> Result<Offset, MigrationError> {
         if self.is_known {
             return Ok(self.next);
@@ -156,8 +156,8 @@ impl PartitionMigrator {
         }
         let mut chunk = self.chunk(Offset::ZERO);
         let next = fetched.each(self.next, |found| self.add(&mut chunk, found))?;
-        // Advance the log past unused offsets after the last record only when Kafka has no more records. Until
-        // then, those offsets may be a gap before the next record.
+        // Kafka may have unused offsets after the last fetched record. Advance the log past them only if Kafka has no
+        // more records, because otherwise they may be a gap before the next record.
         let end = if next >= fetched.stable { next } else { Offset::ZERO };
         chunk.placer.finish(end, &mut chunk.batches);
         self.write(&mut chunk)?;
@@ -168,7 +168,7 @@ impl PartitionMigrator {
     /// Advances the log to `offset`, because Kafka has no records before it.
     pub(super) fn skip_to(&mut self, offset: Offset) -> Result<(), MigrationError> {
         if !std::mem::replace(&mut self.is_known, true) {
-            return Ok(()); // Kafka has deleted the records to compare.
+            return Ok(()); // The fetch was for the comparison with the log's existing records, and Kafka has deleted those records.
         }
         if offset > self.next {
             self.write(&mut self.chunk(offset))?;

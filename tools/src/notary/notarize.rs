@@ -1,4 +1,4 @@
-//! `pyralog notarize`: appends a commitment to a file to a log, and writes a receipt.
+//! `pyralog notarize`: appends a file's cryptographic commitment to a log, and writes a receipt.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -65,7 +65,7 @@ pub(crate) fn notarize(session: &Session, args: &NotarizeArgs) -> Result<(), Fai
     let proof = prove(client, &args.log, partition, offset, &checkpoint)?;
     let before = prove_earlier_checkpoint(client, &args.log, partition, before, &checkpoint)?;
     let receipt = Receipt { committed, proof, checkpoint, before };
-    // Verifying here detects a dishonest server now, instead of when the receipt is needed.
+    // Verify the receipt now, so that a dishonest server is detected before the receipt is needed.
     receipt
         .verify()
         .map_err(|error| Failure::failed(format!("the server's proof is invalid: {error}")))?;
@@ -104,7 +104,7 @@ fn with_suffix(file: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Hashes the file and builds the data to commit to, with a random salt.
+/// Hashes the file and builds the input of the commitment, which includes a random salt.
 fn committed(args: &NotarizeArgs) -> Result<Committed, Failure> {
     let (hash, length) = hash_file(&args.file)?;
     let name = args.file.file_name().unwrap_or_default().to_string_lossy().into_owned();

@@ -233,7 +233,8 @@ fn highest(marks: &[IdHighWaterMark]) -> Option<u64> {
     all.ok()?.into_iter().max()
 }
 
-/// Prints the meaning of the highest high-water mark, and the setting that lets another server take over the id slots.
+/// Prints an explanation of the highest high-water mark, and the setting that lets another server take over the id
+/// slots.
 fn print_takeover_hint(output: Output, highest: Option<u64>) -> Result<(), Failure> {
     let Some(highest) = highest else { return Ok(()) };
     let setting = output.paint(Tone::Code, &format!("ids.not_before={highest}"));

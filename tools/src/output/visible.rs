@@ -74,8 +74,8 @@ fn columns(line: &str) -> usize {
     count
 }
 
-/// Escapes a message that may contain untrusted names. A newline is preserved only if the next line is indented, which
-/// marks it as the program's own line break.
+/// Escapes a message that may contain untrusted names. A newline is preserved only if the next line is indented,
+/// because the program indents its own continuation lines.
 pub(super) fn message(text: &str) -> String {
     let mut lines = text.split('\n');
     let first = lines.next().unwrap_or_default();

@@ -14,7 +14,8 @@ use crate::args::ProduceArgs;
 use crate::connect::explain;
 use crate::output::{Output, Tone};
 
-/// The least space that a record occupies in a batch, in bytes. Counting it bounds an input of empty lines.
+/// The minimum size of a record in a batch, in bytes. It is counted for every record, so that an input of empty lines
+/// also reaches the size limit.
 const RECORD_BYTES_MIN: usize = 8;
 
 /// A conditional append whose records are being collected.

@@ -59,8 +59,8 @@ pub(super) struct Input {
 /// The state that the reader thread shares with the command.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InputSharedState {
-    /// Set when a signal is received. The reader thread then ends with an error instead of a normal end of input,
-    /// because the last line may be incomplete.
+    /// Set when a signal is received. Once it is set, the reader thread reports an error instead of a normal end of
+    /// input, because the last line may be incomplete.
     pub(super) interrupted: Arc<AtomicBool>,
     /// Total bytes read from all inputs, before decompression and decoding.
     pub(super) bytes_read: Arc<AtomicU64>,

@@ -35,8 +35,8 @@ pub(super) enum ParsedLine<'a> {
     },
     /// A record with its own headers and create time.
     Whole(InRecord),
-    /// A line that contains only white space and is skipped. If lines are stored as opaque bytes, such a line becomes a
-    /// value instead.
+    /// A line that is skipped because it contains only white space. If lines are stored as opaque bytes, such a line
+    /// becomes a value instead.
     Blank,
 }
 
@@ -69,7 +69,7 @@ impl LineFormat {
 
     /// Returns the maximum length in bytes of a line that can become a record.
     pub(super) fn line_bytes_max(&self) -> usize {
-        // JSON escapes a control character with six bytes.
+        // In JSON, the escape sequence for a control character takes six bytes.
         RECORD_BYTES_MAX * if self.format == InputFormat::Json { 7 } else { 1 }
     }
 
@@ -82,7 +82,7 @@ impl LineFormat {
         if self.format == InputFormat::Ndjson {
             let record = json_line::record(line, self.key_field.as_ref()).map_err(|error| {
                 if line.contains(&0) {
-                    "the line contains zero bytes, as UTF-16 text does; try --encoding utf-16le"
+                    "the line contains NUL bytes, which suggests UTF-16; try --encoding utf-16le"
                         .to_owned()
                 } else {
                     error.to_string()
@@ -92,7 +92,8 @@ impl LineFormat {
                 ParsedLine::Record { key, value: Some(value) }
             }));
         }
-        // Any line may start with a byte order mark, because `cat` can concatenate files that each have one.
+        // Any line may start with a byte order mark, because the input may be a concatenation of files that each start
+        // with one.
         let marked = line.strip_prefix("\u{feff}".as_bytes()).filter(|_| self.interprets());
         let line = marked.unwrap_or(line);
         let clean = line.strip_suffix(b"\r").unwrap_or(line);

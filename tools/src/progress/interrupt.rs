@@ -46,8 +46,8 @@ pub(crate) fn exit_with_hint_on_interrupt(
 pub(crate) fn set_on_interrupt(flag: &Arc<AtomicBool>) -> Result<(), Failure> {
     let status = Status::Interrupted as i32;
     for signal in [SIGINT, SIGTERM] {
-        // The shutdown handler terminates the process if the flag is set. Register it first, so that on the first
-        // signal it runs before the flag is set.
+        // The shutdown handler terminates the process if the interrupt flag is set. Register that handler first, so
+        // that on the first signal it runs before the flag is set.
         signal_hook::flag::register_conditional_shutdown(signal, status, Arc::clone(flag))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(flag)))
             .map_err(|error| failed(&error))?;

@@ -1,8 +1,8 @@
 //! `pyralog quickstart --cluster`: runs three nodes and kills one of them while records are written.
 //!
 //! The killed node is the leader of the partition that is being written. After the node restarts, it catches up on the
-//! records that it missed. It then becomes the leader of every partition for the final read, so that the comparison
-//! checks this node's repaired data.
+//! records that it missed. It then becomes the leader of every partition, so that the final read verifies the data on
+//! this node.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,9 +1,10 @@
 //! An order-sensitive digest of a sequence of records.
 //!
-//! The digest compares the records that were sent with the records that were read back. It must not share code with the
-//! checksums of the storage format, because a bug in shared code would cancel out. It must detect any change to a byte,
-//! a record boundary or the record order, and it must keep up with the stream. It need not resist an adversary. It
-//! therefore multiplies and folds 8 bytes at a time, and mixes in the length of every field.
+//! The digest is used to compare the records that were sent with the records that were read back. It must not share
+//! code with the checksums of the storage format, because a bug in shared code would affect both and go unnoticed. It
+//! must detect any change to a byte, a record boundary or the record order, and it must keep up with the stream. It
+//! need not resist an adversary. It therefore multiplies and folds 8 bytes at a time, and mixes in the length of every
+//! field.
 
 /// Odd 64-bit constants with well mixed bits (fractional part of the golden ratio, and of pi).
 const MULTIPLY: u64 = 0x9E37_79B9_7F4A_7C15;

@@ -221,8 +221,8 @@ fn tenths(total: u64, count: u64) -> String {
     format!("{}.{}", tenths / 10, tenths % 10)
 }
 
-/// Returns the command that runs this program from the current directory: its name if `PATH` resolves to it, otherwise
-/// its path.
+/// Returns the command that runs this program from the current directory. That is the program's name if a `PATH` lookup
+/// finds this program, and its path otherwise.
 pub(super) fn program() -> String {
     let Ok(this) = std::env::current_exe() else { return "pyralog".to_owned() };
     let search = std::env::var_os("PATH").unwrap_or_default();

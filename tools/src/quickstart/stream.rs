@@ -22,8 +22,8 @@ const RECORDS_PER_PROGRESS_UPDATE: u64 = 2048;
 /// The time that a batch may wait for more records. Bulk loading benefits more from full batches than from low latency.
 const INGEST_LINGER: Duration = Duration::from_millis(10);
 
-/// Limits of the one-at-a-time phase: the maximum and minimum number of appends, and the time after which the phase
-/// stops once the minimum is reached.
+/// Limits of the phase that sends one record at a time: the maximum number of appends, the minimum number, and a time
+/// limit. The time limit applies only once the minimum is reached.
 const SINGLE_RECORDS_MAX: u64 = 1000;
 pub(super) const SINGLE_RECORDS_MIN: u64 = 50;
 const SINGLE_RECORDS_TIME_MAX: Duration = Duration::from_secs(2);

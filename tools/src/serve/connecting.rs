@@ -22,7 +22,7 @@ pub(super) fn lines(config: &ServerConfig, server: &Server) -> Vec<String> {
     let tls = if ca.is_some() { with("--ca ") } else { " --set client.tls=true".to_owned() };
     let copy = if ca.is_some() { "; other hosts need a copy of ca.pem" } else { "" };
     let mut lines = vec![
-        format!("connect with PYRALOG_USER and PYRALOG_PASSWORD set{copy}:"),
+        format!("to connect, set PYRALOG_USER and PYRALOG_PASSWORD{copy}:"),
         format!("  pyralog whoami --server {}{tls}", at(addresses.listen)),
     ];
     lines.extend(addresses.kafka.map(|kafka| {

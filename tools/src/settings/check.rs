@@ -127,8 +127,9 @@ fn files(settings: &Settings, machine: HostResources, findings: &mut Vec<Finding
     }
     if on_disk && machine.file_bytes_max != 0 && machine.file_bytes_max < STRIDE_MIN {
         findings.push(error(format!(
-            "the file size limit {} of this process is below {}: ids and counters need larger \
-             sparse files, and records cannot be appended without ids: raise `ulimit -f`",
+            "the file size limit {} of this process is below {}, the size of the sparse files \
+             that ids and counters need. Records cannot be appended without ids, so raise `ulimit \
+             -f`",
             size_exact(machine.file_bytes_max),
             size_exact(STRIDE_MIN)
         )));
@@ -149,9 +150,9 @@ fn ids(settings: &Settings, findings: &mut Vec<Finding>) {
     }
     if in_memory && server.cluster_id.is_some() {
         findings.push(warning(
-            "server.cluster_id is set with server.memory_only: issued ids are not remembered \
-             across restarts, so they repeat if the clock goes back; leave it at 0, so that each \
-             start forms a new cluster",
+            "server.cluster_id is set with server.memory_only. Issued ids are not remembered \
+             across restarts, so they repeat if the clock goes back. Leave server.cluster_id at \
+             0, so that each start forms a new cluster",
         ));
     }
     if server.ids.accept_clock {
@@ -171,7 +172,8 @@ fn tier(settings: &Settings, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Returns a warning for each listener beyond loopback. `serve` does not use this, because it knows whether accounts and TLS exist.
+/// Returns a warning for each listener whose address is not a loopback address. `serve` does not call this function,
+/// because `serve` can check whether accounts and TLS are set up.
 pub(crate) fn check_exposure(settings: &Settings) -> Vec<Finding> {
     let (server, mut findings) = (&settings.server, Vec::new());
     let listeners = [("server.listen", Some(server.listen)), ("http.listen", server.http)];

@@ -71,8 +71,8 @@ impl Kind {
     /// Parses `text` as a value of this kind.
     ///
     /// # Errors
-    /// Returns a description of the expected value if `text` is invalid. The description is worded to follow "key =
-    /// text: ".
+    /// If `text` is invalid, returns a description of the expected value. The caller prints the description after the
+    /// prefix `key = text:`.
     pub(crate) fn parse(self, text: &str) -> Result<Value, String> {
         match self {
             Self::Text { bytes_min, bytes_max } => text_value(text, bytes_min..=bytes_max),
@@ -213,7 +213,8 @@ fn address_value(text: &str, off: bool) -> Result<Value, String> {
     if let Ok(address) = text.parse() {
         return Ok(Value::Address(Some(address)));
     }
-    // Host names are rejected deliberately, because it is not known here which of their addresses would be bound.
+    // Host names are rejected deliberately, because a name can resolve to several addresses and it is unclear which one
+    // would be bound.
     if let Some(port) = text.strip_prefix("localhost:") {
         return Err(format!("expected an IP address and a port; write 127.0.0.1:{port}"));
     }

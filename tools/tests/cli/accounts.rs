@@ -107,8 +107,7 @@ fn a_limited_backup_prunes_nothing_that_it_cannot_see_and_a_restore_has_the_acco
         ["home", "data", "saved", "again"].map(|it| place.path().join(it));
     let (dir, served) = (saved.to_str().unwrap(), RunningTestServer::start(&data, &[]));
     let zoe = |arguments: &[&str]| run_with_home(&served, &home, arguments);
-    // Create accounts so that the admin is not the first by name, and so that the account list spans more than one
-    // page.
+    // Create enough accounts to fill more than one page of the account list. The admin's name must not sort first.
     zoe(&["user", "add", "zoe"]).text();
     for role in 0..16 {
         zoe(&["role", "add", &format!("role-{role}"), "read:log:*"]).text();

@@ -62,7 +62,8 @@ fn an_open_loop_counts_every_record_that_was_due_and_repeats_from_its_seed() {
     let folder = tempfile::tempdir().unwrap();
     let flags =
         ["--workload", "tail", "--arrivals", "poisson:200", "--linger", "0", "--repetitions", "2"];
-    // On a busy host the load generator may fall behind schedule. It then reports that and exits with code 1.
+    // On a busy host the load generator may fall behind schedule. In that case it reports the delay and exits with
+    // code 1.
     let (_, file) = bench(&flags, &folder);
     let [one, two] = &file.runs[..] else { panic!("{} runs", file.runs.len()) };
     assert!(one.open_loop);

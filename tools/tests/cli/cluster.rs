@@ -13,7 +13,7 @@ fn run_on_node(node: &RunningTestServer, arguments: &[&str]) -> FinishedCommand 
     node.run(&[arguments, &["--timeout", "10m"]].concat())
 }
 
-/// Repeats a check that runs commands until it passes.
+/// Repeats `check` until it passes. The check is expected to run commands.
 fn eventually(mut check: impl FnMut() -> bool) {
     assert!((0..3000).any(|_| check()));
 }
@@ -224,8 +224,8 @@ fn the_last_node_is_backed_up_and_its_restore_gets_its_replicas_again() {
     let onto_earlier = run_on_node(&cluster.nodes[0], &["backup", &saved]).failed(1);
     assert!(onto_earlier.contains("new directory"), "{onto_earlier}");
 
-    // After a crash, the node no longer knows which records are committed. The backup must not treat the log as empty
-    // in that state.
+    // After a crash, the node no longer knows which records are committed. The backup must not conclude from this that
+    // the log is empty.
     cluster.nodes.drain(..).for_each(RunningTestServer::kill);
     cluster.nodes.push(cluster.serve(0));
     cluster.until(|members| {

@@ -121,7 +121,7 @@ fn create(served: &RunningTestServer, name: &str, tombstones: &str) {
 }
 
 /// A producer that sends each record as a separate batch. Compaction keeps a producer's last sixteen batches, even if
-/// newer records supersede the records in them.
+/// their records have been superseded.
 struct SingleRecordProducer(Producer);
 
 impl SingleRecordProducer {
@@ -137,7 +137,8 @@ impl SingleRecordProducer {
         delivery.wait().unwrap();
     }
 
-    /// Sends sixteen more batches, so that the server no longer tracks this producer's earlier batches.
+    /// Sends sixteen more batches, so that this producer's earlier batches are no longer among the sixteen that the
+    /// server tracks.
     fn evict_earlier_batches(&mut self) {
         (0..16).for_each(|_| self.send(Record::keyed(b"y", b"other")));
     }

@@ -100,8 +100,8 @@ impl LifecycleFixture {
         self.json_of(&["log", "describe", log, "--json"])["partitions"][0].clone()
     }
 
-    /// Polls until `is_so` holds, for a bounded number of attempts. Each attempt runs a command, so this is not a busy
-    /// loop.
+    /// Polls until `is_so` returns `true`, for a bounded number of attempts. Each attempt runs a command, so this is
+    /// not a busy loop.
     fn until(&self, what: &str, is_so: impl Fn(&Self) -> bool) {
         let came = (0..1_000).any(|_| is_so(self));
         assert!(came, "{what} did not come: {}", self.text_of(&["status", "--json"]));

@@ -178,7 +178,7 @@ fn a_program_may_print_the_master_keys_and_what_is_wrong_is_said() {
     for (command, words) in [
         (&["log", "create", "b", "--encrypt", "absent"][..], "the command failed"),
         (&["log", "create", "b", "--encrypt", "short"], "openssl rand"),
-        (&["log", "create", "b", "--encrypt", "../data/node"], "begins with a letter"),
+        (&["log", "create", "b", "--encrypt", "../data/node"], "must begin with a letter"),
         (&["log", "create", "plain", "--encrypt", "old", "--if-not-exists"], "is not encrypted"),
         (&["log", "alter", "plain", "--encrypt", "old"], "fixed at creation"),
     ] {

@@ -159,7 +159,7 @@ fn short_lines_with_keys_make_batches_that_the_log_takes() {
     let lines = lines.concat();
     let broken = post(&served, "/logs/a/records?key=k", format!("{lines}{{").as_bytes()).json();
     assert_eq!(broken["line"], 16_001);
-    // Normally the rejected request appends no record. However, if the request body stalls on a busy host, the records
+    // Normally the rejected request appends nothing. However, if the request body stalls on a busy host, the records
     // received before the stall are appended.
     let log = served.run(&["log", "describe", "a", "--json"]).json();
     assert_eq!(log["partitions"][0]["high"], broken["records"]);
@@ -272,7 +272,7 @@ fn a_reader_is_told_of_damage_and_misses_nothing_else() {
     assert_eq!(served.stop().0, 0);
     let segment = place.path().join("logs/1/1/00000000000000000000.seg");
     let mut bytes = std::fs::read(&segment).unwrap();
-    // Corrupt the third batch, so that batches of both partitions are read before it.
+    // Corrupt the third batch, so that the reader receives batches of both partitions before it reaches the corruption.
     bytes[250_000] ^= 1;
     std::fs::write(segment, bytes).unwrap();
 

@@ -1,5 +1,5 @@
-//! Tests of `pyralog produce` with real-world input files. Each file either yields the same records as its clean
-//! equivalent, or is rejected before anything is stored, with an error that suggests a remedy.
+//! Tests of `pyralog produce` with real-world input files. Each file must either yield the same records as its clean
+//! equivalent, or be rejected before anything is stored. A rejection must suggest a remedy.
 
 use std::io::Write;
 

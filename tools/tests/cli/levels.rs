@@ -1,5 +1,5 @@
-//! Tests of acks, read levels and session tokens on a single node, where every level works and is equivalent to the
-//! strongest level.
+//! Tests of acks, read levels and session tokens on a single node. On one node, every level works and is equivalent to
+//! the strongest level.
 
 use crate::process::RunningTestServer;
 

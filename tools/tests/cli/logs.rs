@@ -236,7 +236,7 @@ fn a_compacted_log_has_the_records_that_are_left() {
     let listed =
         |served: &RunningTestServer| served.run(&["log", "list", "--json"]).json()[0].clone();
     let compacted = loop {
-        // Further updates close the active segment, which compaction is waiting for.
+        // Compaction waits for the active segment to close, so keep sending updates until it does.
         served.run_with(&produce, b"0:last\n").text();
         let log = listed(&served);
         if log["records"].as_u64() < Some(1000) && log["records_exact"] == true {

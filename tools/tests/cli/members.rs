@@ -28,7 +28,7 @@ impl<'a> HttpGroupMember<'a> {
         request(self.served, &head, b"")
     }
 
-    /// Commits the records of the previous response, and returns the partition and offset of each new record.
+    /// Commits the offsets of the previous response, and returns the partition and offset of each new record.
     fn read(&mut self) -> Vec<(u64, u64)> {
         let answer = self.send_group_request("POST");
         self.from.clone_from(&answer.next);

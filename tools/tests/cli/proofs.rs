@@ -155,7 +155,8 @@ impl Audited {
         self.0.served.as_ref().unwrap().run_with(&produce, format!("{line}\n").as_bytes()).text();
     }
 
-    /// Waits until the server reports a checkpoint that covers all records. The test itself verifies what was signed.
+    /// Waits until the server reports a checkpoint that covers all records. This function does not verify the
+    /// checkpoint; the test does.
     fn wait_for_full_checkpoint(&self) {
         loop {
             let described = self.0.run(&["log", "describe", "ledger", "--json"]).json();

@@ -53,7 +53,7 @@ fn write(served: &RunningTestServer, from: u64, to: u64) -> Checkpoint {
     last.unwrap()
 }
 
-/// Returns the on-disk bytes of the nodes of a tree of this size.
+/// Returns the stored bytes of the nodes that form the Merkle tree of `size` leaves.
 fn nodes(data: &Path, size: u64) -> Vec<u8> {
     let bytes = std::fs::read(data.join("logs/1/0/tree")).unwrap();
     let start = usize::try_from(NODES_START).unwrap();
@@ -100,7 +100,8 @@ fn a_log_whose_beginning_is_gone_proves_after_a_restore_what_was_signed_before()
         .run(&["log", "truncate", "ledger", "--partition", "0", "--before", "3500", "--yes"])
         .text();
     write(&served, 4000, 6000);
-    // The backup `whole` is incremental. The backup `late` is first taken after the oldest records were deleted.
+    // The backup `whole` is incremental. The backup `late` is taken for the first time now, after the oldest records
+    // were deleted.
     served.run(&["backup", path(&whole), "-q"]).text();
     served.run(&["backup", path(&late), "-q"]).text();
     let folder = "logs/1/0";

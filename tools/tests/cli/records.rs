@@ -197,7 +197,7 @@ fn an_interrupted_producer_delivers_what_it_read_and_says_so() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    // The follower exits after three records, which shows that the producer is running.
+    // The `--follow` consumer exits after three records, which shows that the producer is running.
     assert!(follower.wait().unwrap().success());
     signal(&child, Signal::INT);
     let output = child.wait_with_output().unwrap();

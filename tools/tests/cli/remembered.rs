@@ -58,7 +58,7 @@ fn a_log_that_was_audited_and_is_gone_is_an_alarm_until_it_is_forgotten() {
     // An audit of one named log ignores the other logs.
     served.run(&["log", "create", "other", "-p", "1", "--integrity", "signed"]).text();
     audit(&served, &state, &["other"]).json();
-    // The alarm names the state file that causes it.
+    // The alarm names the state file that caused the alarm. Removing that file clears it.
     let what = found[0]["what"].as_str().unwrap();
     let remembered = std::fs::read_dir(&state).unwrap().map(|entry| entry.unwrap().path());
     let named = remembered.filter(|path| what.contains(path.to_str().unwrap()));

@@ -224,7 +224,7 @@ fn segments_go_to_a_server_that_speaks_s3_and_come_back() {
         ("AWS_ACCESS_KEY_ID", "any"),
         ("AWS_SECRET_ACCESS_KEY", "any"),
         ("AWS_REGION", "us-east-1"),
-        // No server listens at this address. The setting must override the variable.
+        // No server listens at this address, so the test passes only if the setting overrides the environment variable.
         ("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:9"),
     ];
     let served = start(data.path(), &flags, &secrets);

@@ -18,8 +18,8 @@ use tempfile::TempDir;
 
 use crate::process::{FinishedCommand, RunningTestServer, run};
 
-/// An `ApiVersions` version 0 request with correlation id 7, and the first bytes of its response after the length
-/// prefix.
+/// An `ApiVersions` version 0 request with correlation id 7. The next constant holds the first bytes of the response,
+/// without the length prefix.
 const KAFKA_REQUEST: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 255, 255];
 const KAFKA_ANSWER: [u8; 6] = [0, 0, 0, 7, 0, 0];
 
@@ -81,7 +81,7 @@ fn over_tls(
         socket.write_all(&flight).unwrap();
         assert!(tls.read_tls(&mut socket).unwrap() > 0, "closed after {answer:?}");
         tls.process_new_packets().unwrap();
-        tls.reader().read_to_end(&mut answer).ok(); // An error means no more data yet
+        tls.reader().read_to_end(&mut answer).ok(); // An error means that no more data is available yet.
     }
     answer[..len].to_vec()
 }
@@ -92,7 +92,7 @@ fn in_plain(address: &str, request: &[u8], len: u64) -> Vec<u8> {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.write_all(request).unwrap();
     let mut answer = Vec::new();
-    socket.take(len).read_to_end(&mut answer).ok(); // Fails if closed with the request unread
+    socket.take(len).read_to_end(&mut answer).ok(); // The read fails if the server closes the connection without reading the request.
     answer
 }
 
@@ -152,7 +152,7 @@ fn kafka_and_http_take_every_cipher_and_data_right_behind_the_handshake() {
     }
     assert_eq!(in_plain(kafka, &KAFKA_REQUEST, 10)[4..], KAFKA_ANSWER);
     assert_eq!(in_plain(kafka, &[0x16, 3, 1, 0, 4, 9, 0, 0, 0], 1), [0x15], "an alert");
-    let counted = "pyralog_connections_failed_total 1\n"; // Clean closes do not count as failures
+    let counted = "pyralog_connections_failed_total 1\n"; // Connections that close cleanly do not count as failed.
     until(|| metrics(&served).contains(counted));
 }
 

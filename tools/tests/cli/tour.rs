@@ -65,9 +65,9 @@ fn an_interrupted_tour_cleans_up() {
     assert_eq!(std::fs::read_dir(place.path()).unwrap().count(), 0);
 }
 
-/// Runs the commands that follow the build in the README's first block, as a new user would paste them. The test starts
-/// the server itself, because it needs free ports. A separate test checks that a command waits for a server that is
-/// still starting.
+/// Runs the commands of the README's first code block that follow the build step, as a new user would paste them. The
+/// test starts the server itself, because the server must use free ports. A separate test checks that a command waits
+/// for a server that is still starting.
 #[test]
 fn the_block_in_the_readme_works_as_it_stands() {
     let readme = concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md");

@@ -183,7 +183,7 @@ fn a_key_that_is_not_pinned_is_refused() {
     ledger.verify(&[]).text();
     let other = ["--verify", "every", "--key", OTHER_KEY, "--trust", &trust];
     let said = ledger.consume(&other).failed(1);
-    assert!(said.contains("give the former one too"), "{said}");
+    assert!(said.contains("also specify the previous key"), "{said}");
     std::fs::write(ledger.path("trust"), "pyralog trust 1\ncrc32c 00000000\n").unwrap();
     let said = ledger.verify(&[]).failed(1);
     assert!(said.contains("its checksum is wrong"), "{said}");
@@ -209,7 +209,8 @@ fn a_server_that_comes_back_with_an_older_disk_is_refused() {
         said.contains("offsets 1 to 2 (exclusive), not verified: the log was rolled back"),
         "{said}"
     );
-    // The log continues with a different history, which first has the same length as the original and then is longer.
+    // The log continues with a different history. That history first has the same length as the original, and then
+    // grows longer.
     for line in ["SECOND\n", "THIRD\n"] {
         ledger.append(line);
         // A consumer without a trust file accepts the new history. Once that consumer has exited, a checkpoint covers

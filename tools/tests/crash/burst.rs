@@ -1,4 +1,5 @@
-//! Tests SIGKILL while a burst of records that were acknowledged from memory is still unwritten.
+//! Tests SIGKILL during a burst of appends, while records that were acknowledged from memory are not yet written to
+//! disk.
 
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ fn what_was_acknowledged_as_written_survives_a_kill_in_the_middle_of_a_burst() {
         connect(&server.address()).producer("burst", config).unwrap()
     };
     let (mut burst, mut careful) = (producer(Durability::Memory), producer(Durability::Written));
-    // The thread runs until the test ends. The next server uses different ports, so it receives none of these records.
+    // The thread runs until the test ends. The restarted server uses different ports, so it receives none of these
+    // records.
     std::thread::spawn(move || {
         let value = vec![BURST; 256 << 10];
         while burst.send_detached(Record::new(&value)).is_ok() {}

@@ -28,8 +28,8 @@ const TEST: &str = "cluster::links_are_cut_and_a_disk_is_full_and_no_record_is_l
 /// The index of the node that has its own small disk in the network partition test.
 const SMALL: usize = 1;
 
-/// The size of the small disk in bytes. It is many times the size of the data that is written before the test fills the
-/// disk.
+/// The size of the small disk in bytes. It is much larger than the data that the test writes before it fills the disk
+/// on purpose.
 const SMALL_BYTES: u64 = 1 << 30;
 
 /// The network and the disk that only the network partition test uses.
@@ -42,8 +42,8 @@ struct Cluster {
     place: TempDir,
     token: String,
     nodes: Vec<Option<RunningTestServer>>,
-    /// The ports of each node, which stay the same across restarts. If the ports changed, a client would lose the
-    /// cluster whenever all nodes restarted between two of its metadata refreshes.
+    /// The ports of each node, which stay the same across restarts. If the ports changed and all nodes restarted
+    /// between two metadata refreshes of a client, that client could no longer find the cluster.
     ports: Vec<Ports>,
     surroundings: Option<FaultEnvironment>,
 }
@@ -145,7 +145,8 @@ impl Cluster {
             let members = client.describe_cluster().ok()?.members;
             let is_there = |it: &ClusterMember| it.is_voter && it.health == MemberHealth::Alive;
             let partitions = client.list_replicas(LOG).ok()?.partitions;
-            // A leader reports end offset 0 for a replica whose progress it does not know yet.
+            // A leader reports end offset 0 for a replica whose progress it does not know yet, so wait for a nonzero
+            // end offset.
             let end = |it: &PartitionReplicas| it.replicas.iter().map(|at| at.end).max();
             let ends: Vec<_> = partitions.iter().map(end).collect();
             if !members.iter().all(is_there) || ends.contains(&Some(Offset::ZERO)) {

@@ -1,5 +1,5 @@
-//! A disk that simulates a power failure. It consists of two file systems, one stored in a file of the other. Each can
-//! be shut down instantly.
+//! A disk that simulates a power failure. It consists of two file systems: the inner one is stored in an image file on
+//! the outer one. Each can be shut down instantly.
 //!
 //! ```text
 //! place/cache           ext4 in place/cache.img: stands for the drive
@@ -10,8 +10,9 @@
 //! A file system that is shut down (`EXT4_IOC_SHUTDOWN` without flushing its journal) loses its page cache and its open
 //! transactions. Shutting down only `place/disk` models a drive that keeps every write that it accepted. Shutting down
 //! `place/cache` first models a drive that also loses its write cache, so a direct write that was not flushed is lost.
-//! A loop device over a single file would keep that write. `place/cache` must go first, because `place/disk` writes and
-//! flushes its journal's superblock when it shuts down. Device mapper would be simpler, but not every kernel has it.
+//! A loop device over a single file would keep that write. `place/cache` must be shut down first, because `place/disk`
+//! writes and flushes its journal's superblock when it shuts down. Device mapper would be simpler, but not every kernel
+//! has it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -32,8 +33,8 @@ const MOUNT_OPTIONS: &str = "loop,commit=300,noauto_da_alloc";
 /// The block and sector size of both file systems, in bytes.
 const BLOCK: usize = 4096;
 
-/// The number of attempts before concluding that the disk keeps unsynced data. Kernel writeback may interfere with a
-/// single attempt.
+/// The number of attempts before concluding that the disk does not lose unsynced data in a power failure. In any single
+/// attempt, kernel writeback may persist the data by chance.
 const TRIALS: usize = 3;
 
 /// The number of attempts to unmount. The `io_uring` instances of a killed process release their files shortly after it
@@ -43,7 +44,7 @@ const UNMOUNTS: usize = 500;
 /// The data that a power failure loses.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum PowerFailureKind {
-    /// Data that the kernel had not yet written to the drive.
+    /// The power failure loses only the data that the kernel had not yet written to the drive.
     Kernel,
     /// The power failure loses the data that the kernel had not yet written, and the unflushed data in the drive's
     /// write cache.
@@ -183,7 +184,7 @@ impl Drop for Disk {
     }
 }
 
-/// A helper process that is ready to trigger the power failure. It keeps the mount points busy.
+/// A helper process that is ready to trigger the power failure. While it runs, the file systems cannot be unmounted.
 pub(crate) struct PowerFailureTrigger {
     child: Child,
 }
@@ -212,7 +213,7 @@ impl PowerFailureTrigger {
 
 impl Drop for PowerFailureTrigger {
     fn drop(&mut self) {
-        // An error means that the helper has already exited, which is the goal.
+        // An error means that the helper has already exited, so it can be ignored.
         self.child.kill().ok();
         self.child.wait().ok();
     }

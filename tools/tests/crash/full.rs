@@ -1,5 +1,5 @@
-//! Tests a real file system that is full. Counters and ids either keep working or report the error, the server keeps
-//! running, and nothing is issued twice.
+//! Tests a server on a real file system that is full. Counters and ids either keep working or report the error, the
+//! server keeps running, and nothing is issued twice.
 //!
 //! The test requires root, a loop device and ext4. If any of them is missing, the test passes and reports the skip on
 //! standard error.

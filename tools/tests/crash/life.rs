@@ -41,7 +41,7 @@ fn start(directory: &Path, ports: Ports, shards: u32) -> ServerProcess {
 
 /// Returns the numbers of the records that compaction has left in each partition. Asserts that each record is intact,
 /// has the right key, and is at its acknowledged offset. That offset equals the record's number, because each partition
-/// has one writer whose records are appended exactly once.
+/// has one writer and each record is appended exactly once.
 fn survivors(client: &Client, log: &str) -> Vec<Vec<u64>> {
     let config = ConsumerConfig { stop: Stop::AtEnd, ..ConsumerConfig::default() };
     let mut consumer = client.consumer(log, config).unwrap();
@@ -132,7 +132,8 @@ fn checkpoints(client: &Client, log: &str) -> Vec<Option<SignedCheckpoint>> {
     partitions.map(|partition| client.checkpoint(log, partition).unwrap().signed).collect()
 }
 
-/// Polls until the signed checkpoint of each partition covers at least the number of records given in `records`.
+/// Polls until the signed checkpoint of each partition covers at least as many records as the partition's entry in
+/// `records`.
 fn caught_up(client: &Client, log: &str, records: &[u64]) -> Vec<SignedCheckpoint> {
     let all = (0..POLL_ATTEMPTS_MAX).find_map(|_| {
         let newest: Option<Vec<_>> = checkpoints(client, log).into_iter().collect();

@@ -1,5 +1,5 @@
 //! Runs a test in its own mount namespace, and optionally in its own network namespace. No other process sees the
-//! test's mounts, and they are released when the last process in the namespace exits for any reason.
+//! test's mounts. The mounts are released when the last process in the namespace exits for any reason.
 //!
 //! The test is run again as a child process inside the namespace. If that is not possible or another prerequisite is
 //! missing, the test is reported as skipped.
@@ -13,7 +13,7 @@ const INSIDE: &str = "PYRALOG_CRASH_INSIDE";
 
 /// The text that the process inside the namespace prints when the test has passed.
 const DONE: &str = "done in a namespace of its own";
-/// The prefix that the process inside the namespace prints before the reason why the test cannot run.
+/// If the test cannot run, the process inside the namespace prints this prefix and then the reason.
 const CANNOT_RUN: &str = "cannot run: ";
 
 /// Runs `body` as the test named `test` in a new namespace.

@@ -161,7 +161,8 @@ fn a_file_size_limit_is_told_and_nothing_comes_twice() {
     let mut oracle = Oracle::default();
     run_without_faults(place, &mut oracle, make);
 
-    // The file size limit is 32 or 64 KiB, and the file for standard error already exceeds it.
+    // The file size limit is 32 or 64 KiB, depending on the shell. The file that receives standard error already
+    // exceeds that limit.
     let said = directory.path().join("said");
     std::fs::write(&said, vec![b'\n'; 100_000]).unwrap();
     let extra = ExtraServerOptions {

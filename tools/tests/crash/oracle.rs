@@ -78,7 +78,7 @@ impl Oracle {
         }
     }
 
-    /// Asserts that the value that the server reports for each counter is at least the highest number observed.
+    /// Asserts that the server reports each counter as at least the highest number observed from that counter.
     pub(crate) fn check_reported_counters(&self, client: &Client) {
         for (counter, seen) in &self.counters {
             let told = client.describe_counter(counter).unwrap();

@@ -26,8 +26,8 @@ use super::{namespace, rounds, seed};
 /// The name of the test. The test uses this name to rerun itself in its own namespace.
 const TEST: &str = "power::synced_records_survive_a_loss_of_power";
 
-/// Record numbers: `KEPT` for records that are acknowledged as `synced`, and `LOOSE` for the others. The ranges are
-/// disjoint because both kinds may share a partition.
+/// The ranges of record numbers: `KEPT` for records that are acknowledged as `synced`, and `LOOSE` for the others. The
+/// ranges are disjoint because both kinds of records may share a partition.
 const KEPT: Range<u64> = 1 << 32..u64::MAX;
 const LOOSE: Range<u64> = 0..1 << 32;
 
@@ -169,7 +169,7 @@ impl WorkloadWriters {
         }
     }
 
-    /// Returns a lower bound on each writer's number of acknowledged records that must survive.
+    /// For each writer whose acknowledged records must survive, returns a lower bound on the number of those records.
     fn acknowledged(&self) -> Vec<u64> {
         self.kept.as_ref().map(|kept| kept.workload.acknowledged()).unwrap_or_default()
     }
@@ -225,8 +225,8 @@ impl FinishedLog {
     }
 }
 
-/// Asserts that each partition has at least `at_least` of the records that must survive, in order and without
-/// duplicates.
+/// Asserts that each partition has at least the number of records given in `at_least`, in order and without duplicates.
+/// Only the records that must survive are counted.
 fn check_kept(address: &str, log: &str, at_least: &[u64]) {
     let found = numbers(address, log, at_least.len());
     for (partition, (found, &at_least)) in found.into_iter().zip(at_least).enumerate() {
@@ -260,8 +260,8 @@ impl Node {
         }
         cutter.cut();
         if !frozen {
-            // The power is off, so the server must acknowledge nothing more. Give it time to do so anyway, so that the
-            // test would detect such a bug.
+            // The power is off, so the server must acknowledge nothing more. Wait briefly, so that a server with such a
+            // bug has time to send an acknowledgement.
             self.ports.delay_by_connecting(self.rng.u32(..100));
         }
         server.kill();

@@ -1,5 +1,5 @@
 //! Several clients get ids, counter values and record offsets from a server that is killed repeatedly. Nothing may be
-//! issued twice, and a gapless sequence may have gaps only where a response was lost.
+//! issued twice. A sequence that is meant to be gapless may skip only the values whose response was lost.
 //!
 //! The clients' reports determine when the server is killed. The reports go through a bounded queue, which the test
 //! reads only while the server is running. The clients therefore have requests in flight at each kill, and cannot run
@@ -25,7 +25,8 @@ use super::{rounds, seed};
 /// The capacity of the queue of unread reports.
 const REPORTS_MAX: usize = 16;
 
-/// The maximum number of reports between a start and a kill, far more than it takes for every client to report once.
+/// The maximum number of reports between a server start and the next kill. It is far more than are needed for every
+/// client to report once.
 const REPORTS_PER_ROUND_MAX: u32 = 200_000;
 
 /// The time for which the clients keep retrying, far longer than a server start.
@@ -46,7 +47,8 @@ struct Report {
     dealt: IssuedValues,
 }
 
-/// The result of a client thread: its counter, and the number of values that it may have lost.
+/// The result of a client thread: the name of its counter, and the number of values that it may have missed because of
+/// lost responses.
 type Lost = Option<(&'static str, u64)>;
 
 /// The client threads.
@@ -124,7 +126,7 @@ impl ClientThreads {
     }
 
     /// Reads reports until every id client and counter client has reported once. A report shows that the client has
-    /// reached the server and, for a counter client, its counter.
+    /// reached the server. For a counter client, it also shows that the counter was accessed.
     fn watch_all(&self, oracle: &mut Oracle) {
         self.watch_until(oracle, |told| told.iter().all(|&count| count > 0));
     }

@@ -30,8 +30,8 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Finds a block of free ports below the ephemeral port range. If the server used an ephemeral port, a client that
-    /// connects while the server is stopped could get the same port as its source port, and connect to itself.
+    /// Finds a block of free ports below the ephemeral port range. An ephemeral port would be unsafe: while the server
+    /// is stopped, a connecting client could be assigned that port as its source port, and connect to itself.
     pub(crate) fn reserve() -> Self {
         loop {
             let shared = fastrand::u16(10_000..32_000);
@@ -159,7 +159,7 @@ impl ServerProcess {
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
-        // An error means that the helper has already exited, which is the goal.
+        // An error means that the helper has already exited, so it can be ignored.
         self.child.kill().ok();
         self.child.wait().ok();
     }

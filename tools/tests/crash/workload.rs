@@ -48,7 +48,7 @@ pub(crate) struct Writer {
 pub(crate) enum Failures {
     /// The writer panics, because the client must deliver every record.
     Fatal,
-    /// The writer continues, because its durability level does not survive the injected fault.
+    /// The writer continues, because the injected fault is allowed to lose records at the writer's durability level.
     Expected,
 }
 
@@ -121,7 +121,7 @@ impl Workload {
         }
     }
 
-    /// Waits until every writer has an acknowledgement for a record that it sent after this call began.
+    /// Waits until each writer has received an acknowledgement for a record that was sent after this call began.
     pub(crate) fn wait_for_all(&self) {
         let before = self.acknowledged();
         let is_on_its_way = |(before, now): (&u64, u64)| now <= before + IN_FLIGHT_MAX as u64;

@@ -62,8 +62,8 @@ const ARROWS: [(&str, &[&str]); 23] = [
             "pyralog-replication",
         ],
     ),
-    // The binary also probes the host through the runtime, displays values from log, wire and seq, and provides the
-    // command line of the load generator.
+    // The binary also uses the runtime to probe the host, displays values from the `log`, `wire` and `seq` packages,
+    // and provides the command line of the load generator.
     (
         "pyralog",
         &[

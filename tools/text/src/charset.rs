@@ -37,15 +37,16 @@ impl FromStr for Charset {
 /// Fails if the encoding is UTF-32, which cannot be converted.
 pub fn detect(head: &[u8]) -> io::Result<Option<(&'static Encoding, usize)>> {
     if head.starts_with(b"\xff\xfe\0\0") || head.starts_with(b"\0\0\xfe\xff") {
-        let problem = "it is encoded in UTF-32; convert it first: `iconv -f UTF-32 -t UTF-8 FILE`";
+        let problem =
+            "the input is encoded in UTF-32; convert it first with `iconv -f UTF-32 -t UTF-8 FILE`";
         return Err(io::Error::other(problem));
     }
     Ok(Encoding::for_bom(head).or_else(|| Some((unmarked_utf16(head)?, 0))))
 }
 
 /// Detects UTF-16 without a byte order mark, but only in unambiguous cases. The text must have two-byte line endings
-/// and no control characters, and at least a quarter of its characters must be Latin. Text in other encodings is not
-/// mistaken for UTF-16 because it has no zero bytes, and binary data is not because it has control characters.
+/// and no control characters, and at least a quarter of its characters must be Latin. Text in other encodings fails the
+/// test because it has no zero bytes. Binary data fails it because it has control characters.
 fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     if !head.contains(&0) {
         return None;

@@ -95,7 +95,7 @@ impl Failure {
         self
     }
 
-    /// Prefixes the message with `what`, the object that it refers to.
+    /// Prefixes the message with `what`, the name of the object that the message is about.
     #[must_use]
     pub fn with_context(mut self, what: &str) -> Self {
         self.message = format!("{what}: {}", self.message);

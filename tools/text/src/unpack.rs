@@ -55,7 +55,7 @@ struct LabeledDecoder<R> {
 impl<R: Read> Read for LabeledDecoder<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.input.read(into).map_err(|error| {
-            let problem = format!("its {} data is truncated or corrupt ({error})", self.form);
+            let problem = format!("the {} data is truncated or corrupt ({error})", self.form);
             io::Error::new(error.kind(), problem)
         })
     }

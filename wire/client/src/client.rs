@@ -51,7 +51,7 @@ struct Shared {
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
     host: Arc<dyn Host>,
-    /// The server's time at the moment when the host's monotonic clock was zero.
+    /// The server's wall-clock time at the zero point of the host's monotonic clock.
     began: Timestamp,
 }
 
@@ -293,7 +293,7 @@ impl Client {
         Ok(log)
     }
 
-    /// Resolves a start position, such as `Earliest` or a time, to an offset in a partition.
+    /// Resolves a start position, such as `Earliest` or a timestamp, to an offset in a partition.
     ///
     /// # Errors
     /// Fails with [`ClientError::UnknownLog`] or [`ClientError::Partition`] if the log or the partition does not exist,
@@ -450,7 +450,7 @@ impl Client {
         Ok(OffsetFound { offset, ..found })
     }
 
-    /// Returns a client that shares these connections but uses other acks and read options.
+    /// Returns a client that shares this client's connections but uses different acks and read options.
     pub(crate) fn with_terms(&self, terms: RequestOptions) -> Self {
         Self { shared: Arc::clone(&self.shared), terms: Arc::new(terms) }
     }

@@ -30,7 +30,7 @@ pub struct ConditionalConfig {
     pub partition: PartitionId,
     /// The compression codec. The default is no compression.
     pub codec: Codec,
-    /// The time after which an append is no longer retried. The default is that of a producer.
+    /// The time after which an append is no longer retried. The default is the same as for a producer.
     pub delivery_timeout: Duration,
 }
 
@@ -45,7 +45,7 @@ impl Default for ConditionalConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "the records may have been rejected"]
 pub enum ConditionalOutcome {
-    /// The records are committed at these offsets. The end of the range is the condition for the next append.
+    /// The records are committed at these offsets. Pass the end of the range as `expected_end` of the next append.
     Appended(Range<Offset>),
     /// The partition did not end at the expected offset. The records are not in the log, and never will be.
     Rejected {
@@ -56,7 +56,8 @@ pub enum ConditionalOutcome {
 
 /// Appends records to one partition of a `synced` log, on the condition that no other writer has appended first.
 ///
-/// A writer uses one producer session for all its appends, so keep it instead of creating one for each append.
+/// A writer uses one producer session for all its appends, so reuse the writer instead of creating a new one for each
+/// append.
 #[derive(Debug)]
 pub struct ConditionalWriter {
     client: Client,
@@ -104,9 +105,9 @@ impl ConditionalWriter {
     /// Fails with [`ClientError::Config`] if the records are empty, exceed one batch or name another partition. Fails
     /// with the code `DurabilityUnavailable` if the log is not `synced`, and with `UnknownKind` if the server is too old.
     ///
-    /// If [`ClientError::is_outcome_unknown`] is true, or the future is dropped, the records may be at `expected_end`
-    /// or may still arrive there. Repeating the call never appends them twice. If the repetition is rejected, read the
-    /// record at `expected_end` to find out who wrote it.
+    /// If [`ClientError::is_outcome_unknown`] is true, or the future is dropped, the records may already be at
+    /// `expected_end` or may still be appended there. Repeating the call never appends them twice. If the repeated call
+    /// is rejected, read the record at `expected_end` to find out who wrote it.
     pub async fn append<'r>(
         &mut self,
         expected_end: impl Into<Offset>,
@@ -177,11 +178,11 @@ impl ConditionalWriter {
         builder.finish(Some(session)).map_err(empty)
     }
 
-    /// Determines from the batch at `expected_end` whether an unanswered attempt has succeeded, after its retry was
-    /// rejected. Returns `None` if that batch cannot be read or does not exist yet.
+    /// Determines whether an attempt that got no response has succeeded, by reading the batch at `expected_end`. Called
+    /// after the retry of that attempt was rejected. Returns `None` if the batch cannot be read or does not exist yet.
     ///
-    /// The rejection alone proves nothing. The server may have evicted the producer session, and so not recognized the
-    /// retry. And if the partition is still shorter than expected, the earlier attempt may yet succeed.
+    /// The rejection alone proves nothing. If the server has evicted the producer session, it cannot recognize the
+    /// retry as a duplicate. If the partition still ends before `expected_end`, the earlier attempt may succeed later.
     async fn read_outcome(
         &self,
         session: Session,

@@ -76,8 +76,8 @@ impl ClientConfig {
 pub struct ProducerConfig {
     /// The durability that a record must reach before it is acknowledged. `None` uses the log's durability.
     pub durability: Option<Durability>,
-    /// The time that an open batch waits for more records. If this is zero, a batch is sent as soon as its partition
-    /// has no batch in flight, and it accumulates records until then.
+    /// The time that an open batch waits for more records. If this is zero, a batch accumulates records only while its
+    /// partition has another batch in flight.
     pub linger: Duration,
     /// The size at which a batch is full, in bytes.
     pub batch_bytes: usize,
@@ -91,7 +91,7 @@ pub struct ProducerConfig {
     /// waits.
     pub buffer_bytes: usize,
     /// The time after which an unacknowledged record fails, including the time spent on retries. Records of similar age
-    /// time out together. A record never times out early, but may time out late by up to a sixteenth of this timeout or
+    /// time out together. A record never times out early. It may time out late, by up to a sixteenth of this timeout or
     /// by `linger`, whichever is longer.
     pub delivery_timeout: Duration,
     /// The strategy that chooses the partition of a record.
@@ -244,7 +244,7 @@ pub struct ConsumerConfig {
     /// The minimum size of a fetch, in bytes. The server waits up to `wait` for this much data.
     pub bytes_min: u32,
     /// The maximum size of a fetch response, in bytes, unless a single batch is larger. A consumer buffers up to two
-    /// responses per partition, plus two more in total.
+    /// responses per partition, plus two more for the consumer as a whole.
     pub bytes_max: u32,
     /// The maximum time that a fetch waits for new records at the tail.
     pub wait: Duration,

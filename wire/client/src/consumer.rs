@@ -86,10 +86,10 @@ impl Consumer {
     /// # Errors
     /// Each failure is returned once and affects only one partition, which pauses until [`Consumer::seek`] or
     /// [`Consumer::skip`] is called. The other partitions continue. A lost connection is not a failure: the consumer
-    /// reconnects indefinitely. Returns [`ClientError::Unverified`] if the records do not match the server's checkpoint
-    /// ([`crate::Verify`]). Unless verification is sampled, the consumer has not returned any of those records. Returns
-    /// [`ClientError::UnknownLog`] if the log was deleted, and [`ClientError::LogReplaced`] if another log now has its
-    /// name.
+    /// reconnects indefinitely. Returns [`ClientError::Unverified`] if records do not match the server's checkpoint
+    /// ([`crate::Verify`]). The application has not received any of those records, unless verification is sampled.
+    /// Returns [`ClientError::UnknownLog`] if the log was deleted, and [`ClientError::LogReplaced`] if another log now
+    /// has its name.
     pub async fn next(&mut self) -> Result<Option<FetchedBatch>, ClientError> {
         loop {
             if let Some(batch) = self.ready.pop_front() {
@@ -112,7 +112,7 @@ impl Consumer {
                     let begun = Partition { seeks, generation, state, position };
                     self.partitions.insert(number, begun);
                 }
-                // A newly added partition could not be started; see `growth`.
+                // Reading could not be started for a newly added partition; see `growth`.
                 (FetchEvent::Failed(error), None) if is_unknown => return Err(error),
                 (_, None) => {}
                 (FetchEvent::Batches(batches), Some(_)) => self.ready.extend(batches),

@@ -5,9 +5,9 @@
 //! If a response is lost, its numbers are used up. A retry returns new numbers, so it is always safe, but it leaves a
 //! gap. Most applications accept gaps, and a counter with reservations leaves gaps anyway when its server crashes.
 //! Other applications, such as invoice numbering, must be notified of each gap. They use the modes `always` or `group`,
-//! in which only lost responses cause gaps. [`Client::counter_take`] therefore sends its request only once, and
-//! reports how many numbers may be lost. A [`Counter`] follows its [`Gaps`] setting. By default it retries silently if
-//! the counter's mode has gaps anyway, and returns an error in the other modes.
+//! in which only lost responses cause gaps. For these applications, [`Client::counter_take`] sends its request only
+//! once and reports how many numbers may be lost. A [`Counter`] follows its [`Gaps`] setting. By default it retries
+//! silently if the counter's mode allows gaps, and returns an error otherwise.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -42,9 +42,9 @@ pub enum Gaps {
 /// Settings that control how a [`Counter`] leases numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CounterLease {
-    /// The count of numbers to lease per request, at most [`COUNTER_LEASE_MAX`]. `None` means 1 for a counter in mode
-    /// `always` or `group`, because leased numbers that are unused when the handle is dropped become a gap. For other
-    /// modes, `None` means [`COUNTER_LEASE_DEFAULT`].
+    /// The count of numbers to lease per request, at most [`COUNTER_LEASE_MAX`]. For a counter in mode `always` or
+    /// `group`, `None` means 1, because dropping the handle turns its unused numbers into a gap. For other modes,
+    /// `None` means [`COUNTER_LEASE_DEFAULT`].
     pub block: Option<u32>,
     /// The action to take when a response is lost.
     pub gaps: Gaps,

@@ -164,8 +164,9 @@ impl Cursor {
         if self.offset().is_some_and(|offset| fetched.next_offset < offset) {
             return Next::Nonsense;
         }
-        // If reading starts at a timestamp that no record has reached yet, keep fetching by timestamp. The server
-        // resolves a future timestamp to the current high watermark, but records appended there may still be too old.
+        // If reading starts at a timestamp that no record has reached yet, keep fetching by timestamp instead of by
+        // offset. The server resolves a future timestamp to the current high watermark, but records appended at that
+        // offset may still be older than the timestamp.
         if !matches!(self.at, StartFrom::Time(_)) {
             self.at = StartFrom::Offset(fetched.next_offset);
         }
@@ -181,7 +182,7 @@ impl Cursor {
     pub fn ahead(&self, fetched: &Fetched) -> Option<FetchFrom> {
         let Fetched { first_offset, next_offset, high, .. } = *fetched;
         if matches!(self.at, StartFrom::Time(_)) {
-            return None; // Only the records show whether the time has been reached.
+            return None; // Only the records show whether the start timestamp has been reached.
         }
         let reached = self.offset().unwrap_or(first_offset).max(first_offset);
         let end = self.end.or((self.stop == Stop::AtEnd).then_some(high));

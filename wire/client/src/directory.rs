@@ -6,8 +6,8 @@
 //! An address can later lead to a different cluster: a server without a disk, or with a replaced disk, restarts as a
 //! new cluster and assigns the same log ids to other logs. A request that names a log by id is therefore sent only over
 //! a connection to the cluster in the log's [`LogIdentity`]. Both the async and the blocking client follow this rule. A
-//! connection ends with the server process that accepted it, so its `Welcome` identifies the cluster for the whole
-//! lifetime of the connection.
+//! connection cannot outlive the server process that accepted it, so its `Welcome` identifies the cluster for as long
+//! as the connection is open.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ pub struct Directory {
     shards: BTreeMap<u16, String>,
     /// The shard that responded at each bootstrap address.
     greeted: BTreeMap<String, u16>,
-    /// The node that most recently became unresponsive, until its next handshake.
+    /// The node that most recently became unresponsive. The field is cleared by the next handshake with that node.
     silent: Option<u16>,
     /// The nodes that rejected a request that another node may be able to serve. The node that did so most recently
     /// comes last.
@@ -140,7 +140,7 @@ impl Directory {
         self.learn(cluster, &welcome.shards);
         self.silent = self.silent.filter(|silent| *silent != node_of(welcome.shard));
         if target == Target::Any {
-            // No better node responded, so stop avoiding this one.
+            // No preferred node responded, so stop avoiding the node that did respond.
             self.refusing.retain(|node| *node != node_of(welcome.shard));
         }
         if self.addresses.iter().any(|given| given == address) {

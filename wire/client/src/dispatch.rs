@@ -172,10 +172,10 @@ impl fmt::Display for Refusal {
         match self {
             Self::Later { .. } => formatter.write_str("the server was busy"),
             Self::Elsewhere => formatter.write_str("the owner of the partition was not found"),
-            Self::Gap { expected } => write!(formatter, "the server expected sequence {expected}"),
-            Self::SessionLost => {
-                formatter.write_str("the server no longer knew the producer session")
+            Self::Gap { expected } => {
+                write!(formatter, "the server expected sequence number {expected}")
             }
+            Self::SessionLost => formatter.write_str("the server had lost the producer session"),
             Self::NoSpace(reply) | Self::MaybeAppended(reply) | Self::Final(reply) => {
                 reply.fmt(formatter)
             }
@@ -343,7 +343,7 @@ pub struct Dispatcher {
     timers: BTreeSet<(Duration, PartitionId)>,
     refresh: Refresh,
     refresh_failures: u32,
-    /// The failure for all batches, once the log has been deleted or replaced.
+    /// The error with which all batches fail, once the log has been deleted or replaced.
     gone: Option<Failure>,
 }
 
@@ -493,7 +493,7 @@ impl Dispatcher {
         let (window, mut cx) = self.window(now, partition, out);
         if let Some(failure) = &gone {
             window.fail_all(&mut cx, failure);
-            // Lingering is pointless now, because the open batch must fail too.
+            // The open batch will fail too, so it need not wait for more records.
             window.mark_open_batch_urgent();
         }
         window.advance(&mut cx, route);

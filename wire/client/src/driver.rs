@@ -1,8 +1,8 @@
 //! The producer's background task, which executes the commands of the state machine (`dispatch`).
 //!
-//! The task owns the batches on their way from the producer to the connections. A batch builder is encoded when the
-//! batch is first sent, and the builder's columns become the batch's bytes without a copy. The bytes are kept until the
-//! batch is resolved, and their buffer is then reused for another batch.
+//! The task owns the batches on their way from the producer to the connections. A batch is encoded when it is first
+//! sent: the columns of its builder become its bytes without a copy. The bytes are kept until the batch is resolved,
+//! and their buffer is then reused for another batch.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -114,8 +114,8 @@ fn watch_growth(client: &Client, mut log: RoutedLog, notice: mpsc::Sender<Helper
 /// The channels and the timer that the task waits on.
 struct Inbox {
     handoffs: mpsc::Receiver<Handoff>,
-    /// The channel is unbounded, but each connection's queue and credit limit the number of requests, and so the number
-    /// of results.
+    /// The channel is unbounded, but it holds one result per request, and each connection's queue and credit limit the
+    /// number of requests.
     answers: mpsc::UnboundedReceiver<(AttemptToken, RequestResult)>,
     notices: mpsc::Receiver<HelperResult>,
     alarm: Option<(Duration, Job)>,
@@ -275,8 +275,8 @@ impl Driver {
         match notice {
             HelperResult::Linked(shard, result) => self.handle_connect_result(shard, result),
             HelperResult::Routed(Ok(log)) if log.identity() == self.log.identity() => {
-                // The producer can now open batches in the new partitions. Those batches are handled after the `Routed`
-                // event, so the dispatcher knows the partitions by then.
+                // From here on, the producer can open batches in the new partitions. Those batches are handled after
+                // the `Routed` event, so the dispatcher already knows their partitions.
                 self.workshop.grow(log.route.shards.len());
                 self.todo.push_back(Event::Routed { shards: log.route.shards });
             }
@@ -303,7 +303,8 @@ impl Driver {
         };
         match result {
             Ok(link) => {
-                // Skip batches that have already failed, because the application may have sent their records again.
+                // Do not send batches that have already failed. The application may have resent their records, which
+                // would then be duplicated.
                 let is_wanted = |outgoing: &Outgoing| match outgoing.reply_to {
                     ReplyTo::Queue((partition, ordinal, _), _) => {
                         self.batches.contains_key(&(partition, Ordinal(ordinal)))

@@ -346,7 +346,11 @@ impl fmt::Display for ClientError {
             Self::Config { setting, problem } => write!(f, "setting `{setting}`: {problem}"),
             Self::Name(error) => error.fmt(f),
             Self::Partition { partition, partitions } => {
-                write!(f, "no partition {partition}: the log has {partitions}, counted from 0")
+                write!(
+                    f,
+                    "partition {partition} does not exist: the log has {partitions} partitions, \
+                     numbered from 0"
+                )
             }
             Self::Record(error) => error.fmt(f),
             Self::BufferFull => f.write_str(
@@ -354,8 +358,8 @@ impl fmt::Display for ClientError {
                      `buffer_bytes`",
             ),
             Self::InsideRuntime => f.write_str(
-                "a blocking method was called inside an async runtime: use the async client \
-                 there, or `spawn_blocking`",
+                "a blocking method was called inside an async runtime: use the async client, or \
+                 call the method in `spawn_blocking`",
             ),
             Self::Closed => f.write_str("the client is closed, or its runtime has shut down"),
             Self::NothingToSkip => f.write_str("only corrupt records can be skipped"),
@@ -396,8 +400,8 @@ impl ClientError {
             }
             Self::SlotConflict { slot, nodes: [first, second] } => write!(
                 f,
-                "slot {slot} belongs to node {} ({}), but node {} ({}) also issues ids from it, \
-                 so their ids may be duplicates. Give each node slots of its own, restart the \
+                "id slot {slot} belongs to node {} ({}), but node {} ({}) also issues ids from \
+                 it, so their ids may be duplicates. Give each node slots of its own, restart the \
                  nodes, then restart this program",
                 first.0, first.1, second.0, second.1
             ),
@@ -423,7 +427,10 @@ impl ClientError {
     fn fmt_data(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DeliveryTimeout { after, attempts, maybe_appended, refusal } => {
-                write!(f, "not acknowledged within {after:?} (attempts: {attempts})")?;
+                write!(
+                    f,
+                    "the record was not acknowledged within {after:?} (attempts: {attempts})"
+                )?;
                 if let Some(refusal) = refusal {
                     write!(f, "; last error {refusal}")?;
                 }
@@ -435,8 +442,8 @@ impl ClientError {
             }
             Self::OutcomeUnknown { attempts } => write!(
                 f,
-                "no response (attempts: {attempts}), and the server then lost the producer \
-                 session: the record may be in the log"
+                "no response arrived (attempts: {attempts}), and the server then lost the \
+                 producer session: the record may be in the log"
             ),
             Self::Undelivered { records, first } => {
                 write!(f, "records not delivered: {records}; first error: {first}")
@@ -494,7 +501,7 @@ impl ClientError {
             Self::GroupsUnsupported { server } => write!(
                 f,
                 "the server (version {server}) does not store committed offsets for consumer \
-                 groups: upgrade it, which keeps its data"
+                 groups: upgrade it (an upgrade keeps its data)"
             ),
             _ => f.write_str("unspecified client error"),
         }

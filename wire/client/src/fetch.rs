@@ -5,7 +5,7 @@
 //! while it sends the current records. Likewise, the client verifies and delivers one response while the next arrives.
 //! The task processes a response only after it has delivered the previous one. It therefore holds at most two
 //! responses: one that waits for the consumer and one that is arriving. No further fetch can be in flight, because its
-//! start offset is not yet known. If the server pushed records without a request instead, the protocol, the client and
+//! start offset is not yet known. Rejected alternative: letting the server push records. The protocol, the client and
 //! the server would all need a credit window per reader.
 
 use std::collections::VecDeque;
@@ -74,7 +74,7 @@ pub(crate) fn start(
     let cursor = Cursor::new(from, config.stop, config.on_out_of_range, backoff);
     let reading = Reading::new(partition, cursor);
     let level = match client.level(&client.token(log), partition) {
-        // Verification reads from the leader, because replicas may lag its checkpoint.
+        // With verification, read from the leader, because other replicas may not have reached the leader's checkpoint.
         level if proving.is_some() && level.is_for_replicas() => ReadLevel::Committed,
         level => level,
     };
@@ -185,8 +185,8 @@ impl Fetcher {
         }
     }
 
-    /// Reads the partition, and returns only when the consumer is dropped. After reaching the end or failing, it
-    /// reports that outcome to the consumer and waits. The future can be dropped and restarted at another position.
+    /// Reads the partition until the consumer is dropped. When reading reaches the end or fails, this method reports
+    /// the outcome to the consumer and waits. The future can be dropped and restarted at another position.
     async fn read(&mut self) -> ConsumerDropped {
         let ended = match self.fetch_until_stopped().await {
             Ok(ended) => ended,
@@ -204,7 +204,8 @@ impl Fetcher {
         if let Some(proving) = &mut self.proving {
             proving.prove().await?;
         }
-        // `failing` is the time since which no fetch has succeeded, and `refusal` is the server's last rejection.
+        // `failing` is the start time of the first fetch since the last successful one, and `refusal` is the server's
+        // last rejection.
         let (mut ahead, mut failing, mut refusal) = (None, None, None);
         loop {
             let since = *failing.get_or_insert_with(|| self.client.host().now());
@@ -280,7 +281,7 @@ impl Fetcher {
         self.report_batches(batches).await?;
         if let Some(proving) = &mut self.proving {
             // Sampled batches that no checkpoint covers yet are verified later. Wait for a checkpoint only if too many
-            // are pending.
+            // such batches are pending.
             while !proving.prove().await? && proving.verifier().is_full() {
                 proving.wait().await;
             }
@@ -329,7 +330,7 @@ impl Fetcher {
         if batches.is_empty() { Ok(()) } else { self.report(FetchEvent::Batches(batches)).await }
     }
 
-    /// Returns the response to the current fetch, together with the lower bound on the log's end offset that was known
+    /// Returns the response to the current fetch. Also returns the lower bound on the log's end offset that was known
     /// when the fetch was sent. If the prefetch in `ahead` starts at the current position, uses its response. Otherwise
     /// sends a new fetch. Afterwards, `ahead` holds the next prefetch, if one could be sent.
     async fn fetch(

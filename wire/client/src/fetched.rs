@@ -53,8 +53,8 @@ impl<'a> FetchedRecord<'a> {
     }
 
     /// Returns the record's Scarab id, which is permanently unique within the cluster. Returns `None` if the record was
-    /// appended by a server that issues no ids. A batch stores only the id of its first record. The other records have
-    /// the following ticks, so the client computes their ids.
+    /// appended by a server that issues no ids. A batch stores only the id of its first record. The records of a batch
+    /// have consecutive ticks, so the client computes the other ids.
     #[must_use]
     pub const fn scarab(&self) -> Option<ScarabId> {
         if self.scarab_base == 0 {
@@ -205,7 +205,7 @@ impl ReceivedFetch<'_> {
                 let from =
                     self.cursor.offset().unwrap_or(self.fetched.low).max(offsets.0).max(begins);
                 let batch = FetchedBatch::new(self.partition, from, rows, self.fetched.high);
-                // Compaction may have removed all records from the position on.
+                // Compaction may have removed all records of the batch at or after the read position.
                 Ok((offsets.1, (!batch.is_empty()).then_some(batch)))
             });
             match opened {

@@ -2,11 +2,11 @@
 //! network, and their checksums are verified only once.
 //!
 //! The server reports which file contains a record, the record's position in the file, and the offset up to which
-//! records are committed. If the server is on another host, either that file does not exist locally, or the local
-//! file's commit marks identify a different file. The reader validates the data as the server does: the commit marks
-//! must belong to the current generation of the file, and each batch must start where the previous one ended. The file
-//! may be removed and overwritten at any time, so its header is read again after the records. Any inconsistency stops
-//! the reader. To learn the cause, start a consumer at the position where the reader stopped.
+//! records are committed. If the server is on another host, that path either does not exist locally or leads to a file
+//! whose commit marks do not match. The reader validates the data as the server does: the commit marks must belong to
+//! the current generation of the file, and each batch must start where the previous one ended. The file may be removed
+//! and overwritten at any time, so its header is read again after the records. Any inconsistency stops the reader. To
+//! learn the cause, start a consumer at the position where the reader stopped.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -74,7 +74,7 @@ pub struct FileReader {
 
 /// The reason why parsing a buffer stopped.
 enum ParseStopReason {
-    /// The next item needs this many contiguous bytes.
+    /// The next batch or commit mark needs this many contiguous bytes.
     Short(usize),
     /// The last record was reached.
     AtEnd,
@@ -188,7 +188,7 @@ impl FileReader {
             let rows = ArrowRows::open(bytes, &mut self.decoder).ok()?;
             let from = self.from.max(header.owner.base_offset);
             let batch = FetchedBatch::new(self.partition, from, rows, self.end);
-            // Compaction may have removed all records from `from` on.
+            // Compaction may have removed all records of the batch at or after `from`.
             self.ready.extend((!batch.is_empty()).then_some(batch));
         }
         self.expected = next;

@@ -4,8 +4,9 @@
 //! Any node of a fleet can issue ids, so one response from any node is enough:
 //!
 //! - The state machine keeps a connection to every node, so that it can fail over immediately. After a node fails, the
-//!   state machine waits for an exponential backoff with jitter and then sends it one probe request (a single-step
-//!   circuit breaker). Each request goes to a random node among the available nodes with the fewest requests in flight.
+//!   state machine backs off exponentially with jitter, and then sends the node one probe request (a single-step
+//!   circuit breaker). Each request goes to the available node with the fewest requests in flight, and ties are broken
+//!   randomly.
 //! - If a request takes longer than the node's recent 99th percentile latency, a second request is sent to another node
 //!   (a *hedge*; Dean and Barroso, *The Tail at Scale*, 2013). After twice that delay, a third node gets a request.
 //!   Every response is used, because blocks never overlap.
@@ -13,9 +14,9 @@
 //!   or late response therefore cannot create a duplicate.
 //!
 //! Only misconfiguration can create duplicates: two nodes that share an id slot, or nodes from two clusters. The state
-//! machine remembers which node issued ids from each slot, and the first cluster that it saw. On a mismatch it fails
-//! permanently ([`Conflict`]), because ids that are already in use may be duplicates, and no response can show which
-//! ids are affected.
+//! machine remembers which node issued ids from each slot, and the first cluster that it saw. If a later response
+//! contradicts either, the state machine fails permanently ([`Conflict`]). Ids that are already in use may then be
+//! duplicates, and no response can show which ids are affected.
 //!
 //! ```
 //! use std::time::Duration;
@@ -81,7 +82,7 @@ mod tests;
 pub struct Policy {
     /// The number of ids per lease.
     pub block: u32,
-    /// The number of available ids below which more are leased.
+    /// More ids are leased when the number of available ids falls below this threshold.
     pub low_water: u64,
     /// The time without a response after which a connection is closed.
     pub lease_timeout: Duration,
@@ -252,8 +253,8 @@ pub struct Fleet {
     now: Duration,
     nodes: Vec<Node>,
     leases: Vec<Lease>,
-    /// All in-flight requests. This includes requests whose lease is already fulfilled, because their responses are
-    /// used too.
+    /// All in-flight requests. This includes requests for a lease that is already fulfilled, because the ids in their
+    /// responses are used too.
     out: BTreeMap<Attempt, InFlightRequest>,
     attempts: u64,
     stock: u64,
@@ -334,7 +335,7 @@ impl Fleet {
             }
             Event::Disconnected { member, connection } => {
                 let node = &self.nodes[member.0];
-                // A connection that was reset is already marked as down.
+                // If the state machine has reset the connection, it is already marked as down.
                 if node.connection == connection && node.line != ConnectionState::Down {
                     self.down(member);
                 }
@@ -453,14 +454,14 @@ impl Fleet {
         }
     }
 
-    /// Removes an attempt that returned no ids from its lease.
+    /// Removes an attempt from its lease after the attempt returned no ids.
     fn ended(&mut self, attempt: Attempt) {
         for lease in &mut self.leases {
             lease.out.retain(|out| *out != attempt);
         }
     }
 
-    /// Counts a failure of the node and backs off accordingly, for at least `at_least`.
+    /// Counts a failure of the node and starts its backoff, which lasts no less than `at_least`.
     fn failed_at(&mut self, member: Member, at_least: Duration) {
         let node = &mut self.nodes[member.0];
         node.failures = node.failures.saturating_add(1);
@@ -557,8 +558,8 @@ impl Fleet {
     }
 
     /// Chooses a node for a lease. The node must be connected, must not be in backoff, and must not already have a
-    /// request for this lease. Prefers nodes with no unusually slow request, then those with fewer requests in flight.
-    /// Ties are broken randomly.
+    /// request for this lease. Prefers nodes that have no unusually slow request in flight, and among those, the nodes
+    /// with the fewest requests in flight. Ties are broken randomly.
     fn choose(&mut self, index: usize) -> Option<Member> {
         let asked: Vec<Member> =
             self.leases[index].out.iter().map(|a| self.out[a].member).collect();

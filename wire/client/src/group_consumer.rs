@@ -3,8 +3,8 @@
 //!
 //! A call to [`GroupConsumer::next`] signals that all previously returned batches are processed. Only at that point
 //! does the member commit offsets and release partitions. A background task sends the heartbeats, so a cancelled call
-//! loses no heartbeat response. Between calls, the task's heartbeats report only that the member is alive and is
-//! keeping its partitions.
+//! loses no heartbeat response. Between calls, the heartbeats only report that the member is alive and keeps its
+//! partitions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use crate::error::ClientError;
 use crate::fetched::FetchedBatch;
 use crate::requests::{RoutedLog, answer};
 
-/// The interval between commits while records arrive, which bounds the work repeated after a crash. Each commit is a
-/// write to the server's disk.
+/// The interval between offset commits while records arrive. It bounds the work that is repeated after a crash. Each
+/// commit is a write to the server's disk.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The backoff after a failed heartbeat. Several retries fit into the shortest session timeout, which is one second.
@@ -233,7 +233,8 @@ impl GroupConsumer {
         let answer = pending.await.unwrap_or(Err(ClientError::Closed));
         self.pending = None;
         let assigned = answer.inspect_err(|error| {
-            // The partitions may now belong to another member, so read nothing until a heartbeat succeeds.
+            // After a failed heartbeat, the partitions may belong to another member, so read nothing until a heartbeat
+            // succeeds.
             self.assigned.interval = Duration::ZERO;
             if error.code() == Some(ErrorCode::MemberFenced) {
                 self.assigned.positions.clear();
@@ -280,14 +281,14 @@ impl Heartbeats {
                 }
                 Some(None) => break,
                 None if self.request.epoch != 0 && host.now() < ordered + busy_max => {
-                    self.send_heartbeat(MemberIntent::Hold).await.ok(); // The next requested heartbeat reports the same error.
+                    self.send_heartbeat(MemberIntent::Hold).await.ok(); // An error can be ignored, because the next heartbeat that the consumer requests reports the same error.
                 }
                 None => {}
             }
         }
         if self.request.epoch != 0 {
             self.request.positions.clear();
-            self.send_heartbeat(MemberIntent::Leave).await.ok(); // On an error, the server removes the member when its heartbeats stop.
+            self.send_heartbeat(MemberIntent::Leave).await.ok(); // If this heartbeat fails, the server still removes the member once its heartbeats stop.
         }
     }
 
@@ -302,7 +303,7 @@ impl Heartbeats {
                 let version = self.client.server().server_version;
                 let text = format!(
                     "the server (version {version}) cannot assign partitions to the members of a \
-                     consumer group: upgrade it, which keeps its data"
+                     consumer group: upgrade it (an upgrade keeps its data)"
                 );
                 return Err(ClientError::Server(ErrorReply::new(ErrorCode::UnknownKind, text)));
             }

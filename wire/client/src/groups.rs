@@ -198,9 +198,9 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the number of active members of a group: consumers from [`Client::group_consumer`], HTTP clients and Kafka
-    /// clients. They would overwrite the offsets that a [`GroupMember`] commits. A member that has crashed counts until
-    /// its session times out.
+    /// Returns the number of active members of a group: consumers from [`Client::group_consumer`], HTTP clients and
+    /// Kafka clients. Such members would overwrite the offsets that a [`GroupMember`] commits. A crashed member is
+    /// counted until its session times out.
     ///
     /// # Errors
     /// Fails with [`ErrorCode::UnknownKind`] if the server is too old, or with a connection, timeout or server error.
@@ -280,7 +280,7 @@ impl Client {
 
     /// Returns the offset of the first record below `next` that was appended after `time`. If there is none, returns
     /// `next` or the end of the partition, whichever is lower. The search uses append timestamps instead of create
-    /// timestamps, because after a crash a producer may send records that it created earlier.
+    /// timestamps, because a producer may create records before a server crash and send them after it.
     async fn first_appended_after(
         &self,
         time: Timestamp,
@@ -403,7 +403,7 @@ impl GroupMember {
     }
 
     /// Returns the partitions in which the server lost records that the group had already read. Each partition is
-    /// paired with the offset at which the consumer from the last call to [`GroupMember::consumer`] resumed.
+    /// paired with the offset at which reading resumed in the last call to [`GroupMember::consumer`].
     #[must_use]
     pub fn set_back(&self) -> &[(PartitionId, Offset)] {
         &self.set_back
@@ -412,8 +412,8 @@ impl GroupMember {
     /// Creates a consumer that resumes at the committed offsets. `config.from` applies only if the group has no
     /// committed offsets. If the group has offsets for some partitions, the others start at their oldest record.
     ///
-    /// In a crash, a log with a durability below `synced` can lose records that the group has read, and then reuse
-    /// their offsets for new records. A consumer created after the crash resumes at the first new record; see
+    /// If a log's durability is below `synced`, a crash can lose records that the group has already read. The log then
+    /// reuses their offsets for new records. A consumer created after the crash resumes at the first new record; see
     /// [`GroupMember::set_back`]. A consumer that is running during the crash does not detect the loss.
     ///
     /// # Errors
@@ -455,7 +455,7 @@ impl GroupMember {
         let subject = Subject::Position(self.me.log, partition);
         let key = PositionKey { group: self.group.clone(), subject }.encode();
         let Some(committed) = self.keys.latest_in(POSITIONS, &key).await? else {
-            return Ok(next); // The group was deleted, which the next commit reports.
+            return Ok(next); // The group was deleted. The next commit reports that as an error.
         };
         let committed = committed.append_time();
         // Read from the leader, because a lagging replica would look as if it had lost records.

@@ -15,8 +15,8 @@ use crate::fetch::{self, FetchEvent, FetchReport};
 use crate::requests::RoutedLog;
 use crate::verify::Verification;
 
-/// The interval at which a client polls for new partitions. Each poll is one small request, and it is acceptable to
-/// start reading a new partition this late.
+/// The interval at which a client polls for new partitions. Each poll is one small request. Reading a new partition
+/// starts up to this much later, which is acceptable.
 pub(crate) const ROUTES_EVERY: Duration = Duration::from_secs(5);
 
 /// Waits until the log has more partitions, and returns its new route. Returns `None` if the receiver of `listener` is
@@ -29,7 +29,7 @@ pub(crate) async fn next<T>(
     while client.host().within(ROUTES_EVERY, listener.closed()).await.is_none() {
         let Ok(grown) = client.route(log.name()).await else { continue };
         if grown.identity() != log.identity() {
-            return None; // The next fetch or append also detects this and reports it.
+            return None; // The log was replaced. The next fetch or append also detects the replacement and reports it.
         }
         if grown.partitions() > log.partitions() {
             return Some(grown);

@@ -37,7 +37,8 @@ pub type Job = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// A future that resolves to a new connection.
 pub type Dialling = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send>>;
 
-/// A callback that receives the result of a request: the response, or the request's status if none arrived.
+/// A callback that receives the result of a request: either the response, or the request's `Fate` if no response
+/// arrived.
 pub type Listener = Box<dyn FnOnce(Result<&Answered, Fate>) + Send>;
 
 /// The environment in which a client runs.
@@ -116,7 +117,7 @@ pub async fn connect(
 /// Sends one request without retries, and waits up to the client's `request_timeout` for the response.
 ///
 /// # Errors
-/// Fails if no response arrives. The error gives the cause, and whether the server may have received the request.
+/// Fails if no response arrives. The error reports the cause, and whether the server may have received the request.
 pub async fn ask(
     client: &Client,
     target: Target,

@@ -54,8 +54,8 @@ enum Message {
         own_port: String,
         through: String,
     },
-    /// Drop the forwarding connections, because a forwarding shard rejected a request for another shard or did not
-    /// respond.
+    /// Drop the connections to shards that forward requests, because such a shard rejected a request for another shard
+    /// or did not respond.
     LeaveDetours,
     Learn {
         cluster: ClusterId,
@@ -111,8 +111,8 @@ impl Hub {
     }
 
     /// Drops the forwarding connections, which were opened because the target shards' own ports were unreachable. Those
-    /// ports are then tried again. This is needed because the forwarding shard may have been partitioned from the
-    /// cluster in the meantime.
+    /// ports are then tried again. The connections must be dropped because a forwarding shard may have been partitioned
+    /// from the cluster since they were opened.
     pub(crate) async fn leave_detours(&self) {
         // If the task has exited, there are no connections to drop.
         self.messages.send(Message::LeaveDetours).await.ok();
@@ -225,8 +225,8 @@ impl HubTask {
     fn welcome(&mut self, target: Target, connected: Connected) -> Link {
         let Connected { mut link, welcome, address } = connected;
         link.is_detour = matches!(target, Target::Shard(wanted) if wanted != welcome.shard);
-        // This connection replaces any other that was opened to the shard in the meantime. Callers that hold the other
-        // connection can keep using it.
+        // This connection replaces any other connection that was opened to the shard in the meantime. Callers that hold
+        // the replaced connection can keep using it.
         let shard = self.directory.welcomed(target, &address, &welcome);
         self.links.retain(|_, known| known.cluster() == link.cluster());
         self.links.insert(shard, link.clone());

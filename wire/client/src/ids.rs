@@ -1,9 +1,9 @@
 //! Generates Scarab ids locally, from blocks that are leased from a fleet of nodes.
 //!
-//! An id costs 10 to 20 ns (measured on a loaded host, without LTO), because it comes from a block that the handle
-//! already holds. All clones of a source share a stock of blocks, which a background task refills (`ids/task.rs`,
-//! driven by the state machine in `fleet`). The handles and the task share only a bounded queue of blocks and two
-//! counters, and never wait for a lock.
+//! Generating an id takes 10 to 20 ns (measured on a loaded host, without LTO), because the id comes from a block that
+//! the handle already holds. All clones of a source share a stock of blocks, which a background task refills
+//! (`ids/task.rs`, driven by the state machine in `fleet`). The handles and the task share only a bounded queue of
+//! blocks and two counters, and never wait for a lock.
 //!
 //! Rejected alternative: one counter that all threads increment. It would cost a contended cache line per id, whereas a
 //! block per handle costs one queue operation per ten thousand ids.
@@ -48,8 +48,8 @@ pub struct IdConfig {
     pub wait: Duration,
     /// The timeout for connecting to one address, including the handshake.
     pub connect_timeout: Duration,
-    /// The timeout for one lease request, after which its connection is closed. A hedged request goes to another node
-    /// much earlier.
+    /// The timeout for one lease request, after which its connection is closed. Long before this timeout, a hedged
+    /// request is sent to another node.
     pub lease_timeout: Duration,
     /// The backoff for a node after its first failure.
     pub backoff_min: Duration,
@@ -335,7 +335,8 @@ impl IdSource {
         range("count", count as usize, 1..=IDS_PER_CALL_MAX as usize)?;
         let (reply, answer) = oneshot::channel();
         let asking = async {
-            // The task exits only after a conflict, which is reported below, or when its runtime shuts down.
+            // A send error means that the task has exited, either after a conflict or because its runtime shut down.
+            // Both cases are reported below.
             self.asks.send(FreshIdsRequest { count, reply }).await.ok();
             answer.await.unwrap_or(Err(ClientError::Closed))
         };
@@ -362,8 +363,8 @@ impl IdSource {
         let block = self.shared.take();
         let taken = block.is_some();
         self.held.extend(block);
-        // A send error can be ignored. If the channel is full, the task wakes up anyway. If it is closed, the task has
-        // exited, which `failure` reports.
+        // A send error can be ignored. If the channel is full, the task wakes up anyway. If the channel is closed, the
+        // task has exited, and `failure` reports that.
         self.nudge.try_send(()).ok();
         taken
     }
@@ -388,7 +389,7 @@ impl IdSource {
                 arrived.await;
             }
         });
-        // Ignore a timeout here: the result depends only on the ids that the handle now holds.
+        // Ignore a timeout here. Even after a timeout, the handle may hold enough ids, which is checked below.
         gathered.await;
         if self.held_id_count() >= count && !self.shared.failed() {
             Ok(())
@@ -484,7 +485,7 @@ pub struct Timestamps {
 }
 
 impl Timestamps {
-    /// Returns the slot that issued the ticks.
+    /// Returns the id slot that the ticks belong to.
     #[must_use]
     pub const fn slot(&self) -> Slot {
         self.block.slot()

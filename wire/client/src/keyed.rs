@@ -83,7 +83,7 @@ pub struct KeyReader {
     log: RoutedLog,
     decoder: Decoder,
     rng: Rng,
-    /// The offsets seen so far, which ensure that no result is older than a previous one.
+    /// The offsets seen so far. They ensure that no lookup returns older data than an earlier lookup did.
     token: SessionToken,
 }
 
@@ -182,7 +182,7 @@ impl KeyReader {
     async fn reroute(&mut self) -> Result<(), ClientError> {
         let partitions = self.log.partitions();
         self.client.reroute(&mut self.log).await?;
-        // If partitions were added, the key may now map to a different partition.
+        // Fail if partitions were added, because the key may now map to a different partition.
         if self.log.partitions() == partitions { Ok(()) } else { Err(self.log.replaced()) }
     }
 }

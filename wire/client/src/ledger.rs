@@ -40,7 +40,7 @@ pub(crate) struct DeliveredBatch {
 }
 
 /// The counters shared by a producer and its task. They include the number of bytes released from the buffer. The
-/// producer itself counts the bytes that it charges to the buffer.
+/// number of bytes charged to the buffer is kept by the producer itself.
 #[derive(Debug, Default)]
 pub(crate) struct ProducerCounters {
     released: AtomicUsize,
@@ -78,7 +78,8 @@ impl ProducerCounters {
         self.room.notify_one();
     }
 
-    /// Waits for a release that has not been awaited yet. Called by the producer.
+    /// Waits until the task releases buffer space. Returns immediately if space was released since the last wait.
+    /// Called by the producer.
     pub(crate) async fn released(&self) {
         self.room.notified().await;
     }

@@ -23,7 +23,8 @@ declare_limits! {
     /// MB are in flight. The default is three times that, rounded up.
     pub const BUFFER_BYTES_DEFAULT: usize = 64 << 20, "bytes";
 
-    /// The maximum size of a producer's buffer. A queue larger than 4 GiB would be storage rather than a buffer.
+    /// The maximum size of a producer's buffer. A queue of more than 4 GiB would be storing records rather than
+    /// buffering them.
     pub const BUFFER_BYTES_MAX: usize = 4 << 30, "bytes";
 
     /// The default time that a batch waits for more records. One core fills a 1 MiB batch in 1 ms, so under load a
@@ -48,15 +49,15 @@ declare_limits! {
     pub const ADDRESS_ALONE: Duration = Duration::from_millis(250), "ms";
 
     /// The delay between connection attempts to successive servers in the address list. It is longer than
-    /// [`ADDRESS_ALONE`], because the user prefers the first server, and the kernel needs one second to retransmit a
-    /// lost packet to that server.
+    /// [`ADDRESS_ALONE`], because the user prefers the first server. If a packet to that server is lost, the kernel
+    /// retransmits it only after one second.
     pub const SERVER_ALONE: Duration = Duration::from_millis(1500), "ms";
-    /// The timeout for the handshake while other servers remain to be tried. A suspended server accepts connections but
-    /// never completes the handshake.
+    /// The timeout for the handshake while other servers remain to be tried. It is needed because a suspended server
+    /// accepts connections but never completes the handshake.
     pub const GREETING_ALONE: Duration = Duration::from_secs(1), "ms";
 
-    /// The number of times that the client retries a shard's own port, about once a second, while it reaches the shard
-    /// through another port. This is enough for a server whose cores start one after another.
+    /// The number of times that the client retries a shard's own port while it reaches the shard through another port.
+    /// Retries are about a second apart. This is enough for a server whose cores start one after another.
     pub const OWN_PORT_TRIES: u32 = 5, "tries";
 
     /// The default initial backoff between retries. It lasts a few round trips, which gives a busy server time to
@@ -96,8 +97,8 @@ declare_limits! {
     /// default checkpoint interval.
     pub const VERIFY_POLL: Duration = Duration::from_millis(100), "ms";
 
-    /// The minimum for `staleness_max`. A server creates a new checkpoint on request once its newest checkpoint is half
-    /// this old.
+    /// The minimum for `staleness_max`. When a client requests a checkpoint, the server creates a new one if its newest
+    /// checkpoint has reached half this age.
     pub const STALENESS_MIN: Duration = Duration::from_mins(1), "ms";
 
     /// The maximum number of partitions in a trust file. It covers 16 logs with the maximum number of partitions.
@@ -173,8 +174,8 @@ declare_limits! {
     /// therefore indicates a failure.
     pub const LEASE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2), "ms";
 
-    /// The minimum delay before a lease request is hedged. Timers have a resolution of 1 ms, and with a shorter delay
-    /// even a handoff between threads on a busy host would trigger a hedge.
+    /// The minimum delay before a lease request is hedged. Timers have a resolution of 1 ms. With a shorter delay, even
+    /// a handoff between threads on a busy host would trigger a hedged request.
     pub const HEDGE_DELAY_MIN: Duration = Duration::from_millis(2), "ms";
 
     /// The maximum delay before a lease request is hedged. This delay also applies while a node has too few latency
@@ -204,16 +205,16 @@ declare_limits! {
     /// The size of one read from a server's segment file. The data fits in the CPU caches until it is processed.
     pub const FILE_READ_BYTES: usize = 1 << 20, "bytes";
 
-    /// The backoff for a node with the wrong role or version. It can be long, because only a restart changes the role
-    /// or version, and a restart closes the connection.
+    /// The backoff for a node with the wrong role or version. The backoff can be long, because only a restart changes
+    /// the role or version, and the client notices a restart when the connection closes.
     pub const MISFIT_REST: Duration = Duration::from_secs(30), "ms";
 
     /// The maximum backoff that a node can request. The cap of one minute keeps an invalid value from disabling the
     /// node permanently.
     pub const RETRY_AFTER_MAX: Duration = Duration::from_mins(1), "ms";
 
-    /// The default count of numbers that a counter handle leases at a time. One round trip yields a thousand numbers,
-    /// and a dropped handle skips fewer numbers than a server crash does.
+    /// The default count of numbers that a counter handle leases at a time. One round trip yields a thousand numbers.
+    /// Dropping a handle then skips fewer numbers than a server crash does.
     pub const COUNTER_LEASE_DEFAULT: u32 = 1000, "numbers";
 
     /// The maximum count of numbers that a counter handle leases at a time. It equals the limit of one request.

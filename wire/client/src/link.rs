@@ -46,9 +46,9 @@ const ROUNDS: usize = 8;
 /// The interval at which a connection to a multi-node cluster checks that its server is still responsive.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The connection is closed if, while requests are pending, this many consecutive liveness checks find that the server
-/// has sent no data. The first of these checks sends a ping. By the last check, another node has taken over, or soon
-/// will. If the server is not part of a multi-node cluster, only the request timeout applies.
+/// The number of consecutive failed liveness checks after which the connection is closed. A check fails if requests are
+/// pending and the server has sent no data. The first failed check sends a ping. By the last check, another node has
+/// taken over, or soon will. If the server is not part of a multi-node cluster, only the request timeout applies.
 const MISSED_LIVENESS_CHECKS_MAX: u32 = 4;
 
 /// The id of an attempt: (partition, ordinal, attempt) for an append, and (0, attempt, 0) for a lease.
@@ -64,7 +64,7 @@ pub(crate) enum ReplyTo {
     /// A task that waits for many requests. The channel is unbounded, because the queue and the credit of the
     /// connection already limit the requests.
     Queue(AttemptToken, mpsc::UnboundedSender<(AttemptToken, RequestResult)>),
-    /// The host's listener, which is notified first, and then the original recipient.
+    /// Notifies the host's listener first, and then the original recipient.
     Heard(Listener, Box<Self>),
 }
 
@@ -147,7 +147,8 @@ pub(crate) struct Link {
     has_refused: Arc<AtomicBool>,
     /// Whether the server belongs to a multi-node cluster.
     pub(crate) has_others: bool,
-    /// Whether the connection leads to a shard other than the target. That shard forwards requests as long as it can.
+    /// Whether the connection leads to a shard other than the target. That shard forwards the requests to the target
+    /// while it is able to.
     pub(crate) is_detour: bool,
 }
 
@@ -294,7 +295,7 @@ struct LinkTask {
     resets: mpsc::Receiver<()>,
     /// Whether any `Link` handle still exists.
     is_wanted: bool,
-    /// Whether data has arrived since the last responsiveness check.
+    /// Whether data has arrived since the last liveness check.
     was_heard: bool,
     silent_looks: u32,
     fell_silent: Arc<AtomicBool>,
@@ -347,8 +348,8 @@ impl LinkTask {
         self.end(&cause);
     }
 
-    /// Runs one responsiveness check. Returns whether the server has been unresponsive for long enough to switch to
-    /// another node.
+    /// Runs one liveness check. Returns whether the client should switch to another node because the server has been
+    /// unresponsive for too long.
     fn is_silent(&mut self) -> bool {
         let owes_nothing = std::mem::take(&mut self.was_heard) || self.exchange.is_idle();
         self.silent_looks = if owes_nothing { 0 } else { self.silent_looks + 1 };

@@ -90,8 +90,8 @@ impl Client {
     }
 
     /// Increases the number of partitions of a log to a total of `partitions`. Many keys then map to a different
-    /// partition, so offsets no longer give the order of a key's records. Running producers and consumers discover the
-    /// new partitions within seconds.
+    /// partition, so a key's older and newer records can no longer be ordered by offset. Running producers and
+    /// consumers discover the new partitions within seconds.
     ///
     /// # Errors
     /// Fails with [`ClientError::UnknownLog`] if the log does not exist. Fails with a server error if the log already

@@ -6,8 +6,8 @@ use pyralog_formats::ids::PartitionId;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Partitioner {
-    /// Partition records with a key by [`partition_of_key`], so that records with the same key stay in order. Records
-    /// without a key go to one partition until its batch is sent, and then to the next.
+    /// Partition keyed records by [`partition_of_key`], so that records with the same key stay in order. Records
+    /// without a key go to one partition until its batch is sent, and then to the next partition.
     #[default]
     KeyHash,
     /// Send all records, with or without a key, to one partition until its batch is sent, and then to the next.

@@ -31,9 +31,9 @@ use crate::requests::RoutedLog;
 use crate::session_token::SessionToken;
 use crate::slot::{OpenBatchBuilder, Slot};
 
-/// The maximum number of messages to the task that one record can cause. Two hand over full batches: one from the
-/// record's partition, and one from the partition that the record then moves to. The third announces the next open
-/// batch. The fourth hands over that batch, if the task has already requested it.
+/// The maximum number of messages that adding one record can send to the task. Two messages hand over full batches: one
+/// from the record's partition, and one from the partition that the record then moves to. The third announces the next
+/// open batch. The fourth hands over that batch, if the task has already requested it.
 const HANDOFFS_PER_RECORD: usize = 4;
 
 /// The state that a producer shares with its task.
@@ -47,7 +47,7 @@ pub(crate) struct ProducerShared {
     /// The buffer accounting and statistics.
     pub(crate) ledger: ProducerCounters,
     pub(crate) host: Arc<dyn Host>,
-    /// The origin of the dispatcher's clock, by the host's clock.
+    /// The time at which the dispatcher's clock was zero, measured by the host's clock.
     pub(crate) began: Duration,
     pub(crate) config: ProducerConfig,
 }
@@ -90,7 +90,7 @@ pub struct Producer {
     /// The current partition for records that can go to any partition. The producer switches to another partition once
     /// this partition's batch is sealed.
     sticky: u32,
-    /// Whether such a record has opened a batch in the `sticky` partition.
+    /// Whether a record that can go to any partition has opened a batch in the `sticky` partition.
     stuck: bool,
     /// Whether the last `send` sealed a batch and the producer has not yet yielded to the background task.
     must_yield: bool,
@@ -102,8 +102,8 @@ pub struct Producer {
     token: SessionToken,
 }
 
-// Applications may catch panics around a producer. A panic leaves each record either resolved or pending, and the next
-// flush reports its outcome.
+// Applications may catch panics from code that uses a producer. After a panic, each record is either resolved or
+// pending, and the next flush reports its outcome.
 impl UnwindSafe for Producer {}
 impl RefUnwindSafe for Producer {}
 
@@ -251,7 +251,7 @@ impl Producer {
             Some(last) => last.await.map_err(|_| ClientError::Closed)?,
             None => Ok(()),
         };
-        // Earlier, cancelled flushes received their results no later than this one.
+        // The task responds to flushes in order, so the results of earlier, cancelled flushes are already available.
         let given_up = self.flushes.drain(..).filter_map(|mut flush| flush.try_recv().ok());
         given_up.fold(outcome, Result::and)
     }

@@ -85,10 +85,10 @@ impl Client {
         self.with_terms(RequestOptions { reads: level, ..self.terms().clone() })
     }
 
-    /// Returns a client whose reads are bounded in time. If a partition has been unavailable for
-    /// [`request_timeout`](crate::ClientConfig::request_timeout), a consumer that stops [at the
-    /// end](crate::Stop::AtEnd) reports a failure for it. By default a consumer retries forever. The new client shares
-    /// this client's connections.
+    /// Returns a client whose reads have a time limit. The limit applies to consumers that stop [at the
+    /// end](crate::Stop::AtEnd). Such a consumer reports a failure for a partition that has been unavailable for
+    /// [`request_timeout`](crate::ClientConfig::request_timeout). By default a consumer retries forever. The new client
+    /// shares this client's connections.
     #[must_use]
     pub fn with_bounded_reads(&self) -> Self {
         self.with_terms(RequestOptions { has_bounded_reads: true, ..self.terms().clone() })
@@ -190,7 +190,7 @@ pub(crate) struct NearestReplicaCache(watch::Sender<BTreeMap<LogIdentity, Neares
 #[derive(Debug, Default)]
 struct NearestOfLog {
     shards: BTreeMap<PartitionId, u16>,
-    /// The time until which reads go to the leaders because a request has failed.
+    /// Reads go to the leaders until this time, because a request has failed.
     leaders_until: Duration,
 }
 

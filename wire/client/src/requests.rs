@@ -17,8 +17,8 @@ use crate::exchange::Answered;
 use crate::fleet::backoff_after_error;
 use crate::link::{Link, Outgoing, ReplyTo, RequestFailure, RequestResult};
 
-/// The time that must remain before the deadline to start another attempt, in addition to the duration of the previous
-/// attempt. This margin covers a new connection and a round trip.
+/// The margin for starting another attempt. The time left before the deadline must exceed the duration of the previous
+/// attempt plus this margin. The margin covers a new connection and a round trip.
 const LAST_ATTEMPT: Duration = Duration::from_millis(100);
 
 /// The routing information that a cluster returned for a log: the log's id, and the shards that own its partitions.
@@ -81,7 +81,7 @@ pub(crate) fn is_temporary(reply: &ErrorReply) -> bool {
     matches!(reply.code(), Some(ErrorCode::Busy | ErrorCode::NotOwner | ErrorCode::ShuttingDown))
 }
 
-/// Returns whether the same request may succeed later, without another request before it.
+/// Returns whether resending the same request may succeed later, without first sending a different request.
 pub(crate) fn is_transient(error: &ClientError) -> bool {
     error.is_retryable() && error.reply().is_none_or(|reply| reply.retry != Retry::Same)
 }
@@ -122,7 +122,7 @@ pub(crate) struct CallResponse {
 pub(crate) struct RetriedCall {
     /// The result of the last attempt.
     pub(crate) result: Result<(Response, Buffer), ClientError>,
-    /// The error of the last attempt that may have taken effect although it failed.
+    /// The error of the most recent attempt that failed but may still have taken effect.
     pub(crate) unknown: Option<ClientError>,
 }
 
@@ -275,7 +275,8 @@ impl Client {
                     };
                 }
                 Ok(Answered { reply: Reply::Refused(reply), .. }) => {
-                    // A partition that closes abruptly also fails appends that it has already written.
+                    // `ShuttingDown` also leaves the outcome unknown: a partition that closes abruptly fails even the
+                    // appends that it has already written.
                     if reply.retry == Retry::UnknownOutcome || reply.is(ErrorCode::ShuttingDown) {
                         let retry = Retry::UnknownOutcome;
                         unknown = Some(ClientError::Server(ErrorReply { retry, ..reply.clone() }));
@@ -310,7 +311,7 @@ impl Client {
     /// # Errors
     /// Returns [`ClientError::UnknownLog`] if the log does not exist, or [`ClientError::LogReplaced`] if a different
     /// log has its name. If no server responds, the call succeeds and keeps the old route. The caller's next request
-    /// then fails too, which increases its backoff.
+    /// then fails too, so the caller backs off for longer.
     pub(crate) async fn reroute(&self, log: &mut RoutedLog) -> Result<(), ClientError> {
         self.nearest().forget(log.identity(), self.host().now());
         self.hub().leave_detours().await;
@@ -349,8 +350,9 @@ impl Client {
     /// Sends a request over any connection and waits for the response. A request is retried once, if that is safe,
     /// because the connection may have failed unnoticed.
     ///
-    /// In a cluster, a request that a node cannot serve now is sent to the other nodes in turn until the deadline. The
-    /// error is then the last rejection, which names the cause and proves that the request had no effect.
+    /// In a cluster, if a node cannot serve the request now, the other nodes are tried in turn until the deadline. If
+    /// none serves it, the call returns the last rejection, which names the cause and proves that the request had no
+    /// effect.
     pub(crate) fn call_within<'a>(
         &'a self,
         after: Duration,

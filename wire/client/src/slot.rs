@@ -111,7 +111,7 @@ mod tests {
         let used = slot.take().unwrap();
         assert!(slot.collect(Ordinal(0)).is_none());
         assert_eq!(slot.put(used).unwrap().ordinal, Ordinal(0));
-        // The request applies only to that batch.
+        // The task's request applied only to batch 0, so batch 1 stays in the slot.
         assert!(slot.put(open(1)).is_none());
     }
 

@@ -1,8 +1,8 @@
 //! The encoding stages of a batch. A batch is built once and stamped with its producer session when it is first sent.
 //! Every attempt within that session sends identical bytes.
 //!
-//! Invariant: shared bytes are never modified, because an abandoned connection may still be sending an earlier attempt.
-//! In that case a new stamp is written into a copy.
+//! Invariant: bytes that are shared are never modified, because an abandoned connection may still be sending them for
+//! an earlier attempt. If such a batch needs a new stamp, the stamp is written into a copy.
 
 use std::sync::Arc;
 

@@ -42,7 +42,8 @@ impl Transport for StateLog {
         mut payload: Vec<u8>,
     ) -> Result<(Response, Vec<u8>), ClientError> {
         let (client, mut log) = (&self.0, self.1.clone());
-        // An unconditional append needs a producer session, or a delayed first attempt could be applied after its retry.
+        // Give an unconditional append a producer session. Without one, a delayed first attempt could be applied after
+        // its retry.
         let needs_session = matches!(request, Request::Append(_))
             && Batch::parse(&payload).is_ok_and(|it| it.header().session.is_none());
         if needs_session {
@@ -51,12 +52,14 @@ impl Transport for StateLog {
             restamp(&mut payload, session).expect("the batch was just parsed");
         }
         let payload = (!payload.is_empty()).then(|| Arc::new(payload));
-        // An attempt that reaches an unresponsive leader takes one whole timeout.
+        // An attempt that reaches an unresponsive leader uses up a whole request timeout, so allow time for a second
+        // attempt.
         let after = 2 * client.config().request_timeout;
         let sent = client.call_owner((&mut log, PartitionId::ZERO), request, payload, after).await;
         let (mut response, payload) = sent.result?;
         if let Response::Append(appended) = &mut response {
-            // The caller takes a duplicate for another writer's batch.
+            // The producer session was added here, so a duplicate is only this call's retry. Clear the flag, or the
+            // caller would mistake the batch for another writer's.
             appended.duplicate &= !needs_session;
         }
         Ok((response, payload.to_vec()))

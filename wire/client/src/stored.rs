@@ -109,9 +109,9 @@ impl Client {
     /// exist are left unchanged and cause no error, so the call is safe to retry after any outcome.
     ///
     /// # Errors
-    /// Returns [`ClientError::Server`] with [`ErrorCode::OutOfTurn`] if the partition ends before the first batch or
-    /// within the batches. Connection errors, timeouts and other server errors are also possible. Transient errors are
-    /// retried for up to the client's `request_timeout`.
+    /// Returns [`ClientError::Server`] with [`ErrorCode::OutOfTurn`] if the partition ends before the first batch
+    /// starts, or between the start and the end of the batches. Connection errors, timeouts and other server errors are
+    /// also possible. Transient errors are retried for up to the client's `request_timeout`.
     pub async fn append_stored(
         &self,
         log: &str,

@@ -166,9 +166,11 @@ fn explain(error: io::Error) -> io::Error {
     let text = match error.get_ref().and_then(|source| source.downcast_ref::<Error>()) {
         Some(Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        )) => "the server's certificate is from an unknown authority: run `pyralog tls show` on the \
+        )) => {
+            "the server's certificate is from an unknown authority: run `pyralog tls show` on the \
              server to find its CA file, and pass that file with --ca FILE"
-            .to_owned(),
+                .to_owned()
+        }
         Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
             expected,
             ..
@@ -181,7 +183,11 @@ fn explain(error: io::Error) -> io::Error {
         }
         Some(Error::InvalidCertificate(
             CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. },
-        )) => "the server's certificate has expired, or a clock is wrong: `pyralog tls init` on the server renews it".to_owned(),
+        )) => {
+            "the server's certificate has expired, or a clock is wrong: run `pyralog tls init` on \
+             the server to renew the certificate"
+                .to_owned()
+        }
         Some(Error::AlertReceived(
             alert @ (AlertDescription::UnknownCA
             | AlertDescription::BadCertificate
@@ -189,10 +195,12 @@ fn explain(error: io::Error) -> io::Error {
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnsupportedCertificate),
         )) => format!(
-            "the server refuses the client certificate ({alert:?}): `pyralog tls issue USER` on the server writes a new one"
+            "the server refuses the client certificate ({alert:?}): run `pyralog tls issue USER` \
+             on the server to create a new one"
         ),
         Some(Error::InvalidMessage(_)) => {
-            "the server does not speak TLS: run `pyralog tls init` there, or connect without TLS".to_owned()
+            "the server does not speak TLS: run `pyralog tls init` there, or connect without TLS"
+                .to_owned()
         }
         _ => return error,
     };

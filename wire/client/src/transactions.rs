@@ -1,8 +1,8 @@
-//! Transactions across logs and partitions, and end offsets that do not split a transaction.
+//! Transactions across logs and partitions, and snapshots of end offsets that do not split a transaction.
 //!
-//! Each transaction has its own epoch, so a delayed request cannot affect a later one. The producer fills one batch per
-//! partition. When a batch or the buffer is full, and at the commit, it registers new partitions with the coordinator and
-//! then appends all batches concurrently.
+//! Each transaction has its own epoch, so a delayed request cannot affect a later transaction. The producer fills one
+//! batch per partition. It flushes when a batch or the buffer is full, and before the commit. A flush registers new
+//! partitions with the coordinator and then appends all batches concurrently.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,8 +33,9 @@ const BUFFER_BYTES: usize = 4 << 20;
 /// The settings of a [`TransactionalProducer`].
 #[derive(Clone, Debug)]
 pub struct TransactionConfig {
-    /// The time after which the server aborts a transaction, counted from its first append or offset. Readers of its
-    /// partitions may have to wait this long after a crash. The default is one minute, and the maximum 15 minutes.
+    /// The time after which the server aborts a transaction, counted from when it first appends records or adds
+    /// offsets. If the producer crashes, readers of the transaction's partitions may have to wait this long. The
+    /// default is one minute, and the maximum is 15 minutes.
     pub timeout: Duration,
     /// The compression of the batches.
     pub codec: Codec,
@@ -58,8 +59,9 @@ pub struct LogSnapshot {
 
 /// Writes records to several logs, and commits consumed offsets, in atomic transactions.
 ///
-/// It runs one transaction at a time. After an error or a cancelled call, call [`Self::abort`]. If the producer is
-/// dropped, its open transaction blocks readers until it times out or the transactional id is used again.
+/// The producer runs one transaction at a time. After an error or a cancelled call, call [`Self::abort`]. If the
+/// producer is dropped, its open transaction blocks readers until the transaction times out or the transactional id is
+/// used again.
 pub struct TransactionalProducer {
     client: Client,
     id: String,
@@ -94,8 +96,8 @@ struct PartitionWriter {
 }
 
 impl Client {
-    /// Creates a producer for a transactional id, which follows the rules for log names. This fences any earlier producer
-    /// with that id, and ends its open transaction.
+    /// Creates a producer for a transactional id, which follows the rules for log names. The call fences any earlier
+    /// producer with that id, and ends that producer's open transaction.
     ///
     /// # Errors
     /// Fails with [`ErrorCode::UnknownKind`] if a server is too old, or with a connection, timeout or server error.
@@ -119,12 +121,12 @@ impl Client {
         Ok(producer)
     }
 
-    /// Returns the end offsets of the logs, in their order, such that every transaction is either wholly below them or
-    /// not at all. All transactions that were committed before the call are below them.
+    /// Returns the end offsets of the logs, in the order of `logs`. No transaction has records on both sides of these
+    /// offsets. All transactions that were committed before the call are below the offsets.
     ///
-    /// An open transaction delays the call only if records of a committed transaction follow its own, or if
-    /// the partition's leader has restarted since it began. The server may
-    /// then delay new transactions on these logs by up to a second.
+    /// An open transaction delays the call in only two cases: its records are followed by records of a committed
+    /// transaction, or the partition's leader has restarted since the transaction began. The server may then delay new
+    /// transactions on these logs by up to a second.
     ///
     /// # Errors
     /// Fails with [`ErrorCode::Busy`] if an open transaction prevents a snapshot until the request timeout, with
@@ -153,7 +155,8 @@ impl Client {
         let until = self.host().now() + self.config().request_timeout;
         let (backoff, mut rng, mut failures) = (self.config().backoff(), self.rng(), 0);
         loop {
-            // `Harmful` makes `call` report every attempt with an unknown outcome.
+            // With `Harmful`, `call` returns an unknown outcome as an error instead of retrying, so this loop sees
+            // every such attempt.
             let error = match self.call(request.clone(), RetrySafety::Harmful).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
@@ -164,7 +167,8 @@ impl Client {
                 || !matches!(error, ClientError::Server(_) | ClientError::Connect { .. });
             failures += 1;
             let delay = backoff.delay(failures, &mut rng);
-            // The logs of a snapshot are known to exist, but the coordinator's node may not have learned of them yet.
+            // For a snapshot, `UnknownLog` is retried. The logs are known to exist, but the coordinator's node may not
+            // have learned of them yet.
             let is_gone = error.code() == Some(ErrorCode::UnknownLog)
                 && !matches!(request, Request::SnapshotOffsets(_));
             let is_final = !is_transient(&error) || is_gone;
@@ -205,8 +209,8 @@ impl TransactionalProducer {
         Ok(())
     }
 
-    /// Adds a record for `log` to the transaction. It goes to its own partition if it names one, and otherwise to the
-    /// partition of its key. Waits only when buffered records must be appended first.
+    /// Adds a record for `log` to the transaction. If the record names no partition, its key selects the partition. The
+    /// call waits only if buffered records must be appended first.
     ///
     /// # Errors
     /// Fails if no transaction is open, the log or partition does not exist, the record is too large, or earlier records
@@ -248,7 +252,8 @@ impl TransactionalProducer {
         Ok(())
     }
 
-    /// Appends the buffered records. They stay invisible until the commit, which calls this method itself.
+    /// Appends the buffered records. They stay invisible to readers until the commit. `commit` calls this method
+    /// automatically.
     ///
     /// # Errors
     /// Fails like [`Self::send`].
@@ -285,12 +290,13 @@ impl TransactionalProducer {
     /// Commits the transaction. When the call returns, its records and offsets are on stable storage.
     ///
     /// # Errors
-    /// If [`ClientError::is_outcome_unknown`] is true, the transaction may be committed, and another call can find out.
-    /// After any other error it is not committed: call [`Self::abort`].
+    /// If [`ClientError::is_outcome_unknown`] is true, the transaction may have been committed: call `commit` again to
+    /// find out. After any other error, the transaction is not committed: call [`Self::abort`].
     pub async fn commit(&mut self) -> Result<(), ClientError> {
         let mut is_in_doubt = self.state == State::Committing;
         if !is_in_doubt {
-            // The flush may fail with an unknown outcome, but the outcome of the transaction is certain.
+            // Even if the flush fails with an unknown outcome, the transaction is certainly not committed, because no
+            // commit was sent.
             self.flush().await.map_err(|error| {
                 if error.is_outcome_unknown() { aborted(&error) } else { error }
             })?;
@@ -333,7 +339,7 @@ impl TransactionalProducer {
         Ok(())
     }
 
-    /// Marks the open transaction as failed, until the caller has completed its step.
+    /// Marks the open transaction as failed. The caller restores the state once its step has succeeded.
     fn start_step(&mut self) -> Result<(), ClientError> {
         let problem = match self.state {
             State::Open => {
@@ -355,8 +361,8 @@ impl TransactionalProducer {
     }
 
     async fn append_batches(&mut self) -> Result<(), ClientError> {
-        // Only partitions that get records are registered. A commit marker in any other partition could publish a
-        // delayed batch of an earlier transaction.
+        // Register only the partitions that receive records. In any other partition, this transaction's commit marker
+        // could make a delayed batch of an earlier transaction visible.
         let new = self
             .partitions
             .iter()
@@ -416,7 +422,8 @@ impl PartitionWriter {
         let (target, after) = ((&mut self.log, request.partition), client.config().request_timeout);
         match client.call_owner(target, request.into(), batch, after).await.result {
             Ok(_) => Ok(()),
-            // A timeout also fences the session. The abort shows whether a newer producer has taken over.
+            // A transaction timeout also fences the producer session, so report only that the transaction must be
+            // aborted. The abort then shows whether a newer producer has taken over.
             Err(error)
                 if matches!(
                     error.code(),
@@ -444,6 +451,6 @@ impl fmt::Debug for TransactionalProducer {
 
 /// Returns the error for a transaction that cannot be committed because of `cause`.
 fn aborted(cause: &ClientError) -> ClientError {
-    let text = format!("the transaction cannot be committed, abort it and repeat it: {cause}");
+    let text = format!("the transaction cannot be committed ({cause}): abort it, then repeat it");
     ClientError::Server(ErrorReply::new(ErrorCode::TransactionAborted, text))
 }

@@ -98,7 +98,7 @@ impl Client {
     }
 
     /// Returns up to `count` nodes of a partition's Merkle tree, starting at node number `from_node`. Returns fewer
-    /// nodes if the tree of the newest checkpoint ends before that many.
+    /// nodes if the range extends past the tree of the newest checkpoint.
     ///
     /// # Errors
     /// Fails like [`Client::checkpoint`].

@@ -98,9 +98,8 @@ impl TrustFile {
                 Some(version) => {
                     format!("its format is {version}, which this program does not support")
                 }
-                None => {
-                    "it does not begin with `pyralog trust 1`: is it the right file?".to_owned()
-                }
+                None => "the file does not begin with `pyralog trust 1`: is it the right file?"
+                    .to_owned(),
             });
         }
         let damaged = || {

@@ -99,7 +99,8 @@ impl Verification {
         if let Some(last) = kept {
             trust.resume(last).map_err(|distrust| {
                 failed(format!(
-                    "the stored checkpoint cannot be trusted: {distrust}. If the key was changed, give the former one too"
+                    "the stored checkpoint cannot be trusted: {distrust}. If the key was changed, \
+                     also specify the previous key"
                 ))
             })?;
         }
@@ -216,7 +217,7 @@ impl PartitionVerification {
                 Err(error) => error,
             };
             match &error {
-                // `NotInTree` counts as a definite response, even though a later retry might succeed.
+                // `NotInTree` is treated as a permanent rejection, even though a later retry might succeed.
                 ClientError::Server(reply)
                     if reply.is(ErrorCode::NotInTree) || !reply.retry.is_retryable() =>
                 {

@@ -3,11 +3,11 @@
 //! and consumes the responses.
 //!
 //! *Every*: the verifier keeps the peaks (roots of the complete subtrees) of the Merkle tree over all batches before
-//! the read position. It gets the initial peaks from the first inclusion proof, whose left siblings are those peaks. It
-//! then hashes each arriving batch and appends the hash to that tree. The server only has to supply a consistency proof
-//! that the resulting tree is a prefix of the checkpoint's tree. One such proof covers a whole *window* of batches, so
-//! a response with a thousand batches costs one request. No data from the server is trusted. Batches are withheld until
-//! a checkpoint covers them.
+//! the read position. The initial peaks are the left siblings in the first inclusion proof. The verifier then hashes
+//! each arriving batch and appends the hash to that tree. The server only has to supply a consistency proof that the
+//! resulting tree is a prefix of the checkpoint's tree. One such proof covers a whole *window* of batches, so a
+//! response with a thousand batches costs one request. No data from the server is trusted. Batches are withheld until a
+//! checkpoint covers them.
 //!
 //! *Sampled*: one in N batches is checked with an inclusion proof after it has been returned. A secret determines which
 //! batches are sampled.
@@ -15,9 +15,9 @@
 //! In both modes, the offsets of the batches must be contiguous. The log must also reach at least the end offset of the
 //! checkpoint that was trusted when the fetch was sent.
 //!
-//! Rejected alternative: reading the window's leaves with `ReadTree` and comparing them one by one. The root would
-//! still have to be computed from those leaves, and it can be computed from the hashes of the received batches just as
-//! well. Leaves are requested only after a mismatch, to identify the affected batch.
+//! Rejected alternative: reading the window's leaves with `ReadTree` and comparing them one by one. That saves no work,
+//! because the root would still have to be computed from those leaves, and the hashes of the received batches serve
+//! equally well. Leaves are requested only after a mismatch, to identify the affected batch.
 
 mod unverified;
 
@@ -123,7 +123,8 @@ pub enum Choice {
     Sampled {
         /// The sampling rate: one in this many batches. It must be at least 1.
         one_of: u32,
-        /// A random secret. Without it, the server cannot predict which batches are verified.
+        /// A random secret that selects the sampled batches. The server does not know the secret, so it cannot
+        /// predict which batches are verified.
         secret: Hash,
     },
 }
@@ -272,7 +273,7 @@ impl Verifier {
     /// sent.
     ///
     /// # Errors
-    /// Fails if the response has a gap or ends too early. None of its batches may then be returned.
+    /// Fails if the response has a gap or ends too early. In that case, the caller must not return any of its batches.
     ///
     /// # Panics
     /// Panics if batches of the previous response are still withheld.

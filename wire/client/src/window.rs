@@ -6,9 +6,9 @@
 //!    first sent in the order in which they were filled, and an attempt never overtakes an earlier batch. After any
 //!    failure the window *drains*: it waits until every in-flight attempt has a response or has lost its connection. It
 //!    then resends all unresolved batches in order, with identical bytes.
-//! 2. An attempt without a response taints its batch (`unknown`), because a dying connection may still deliver the
-//!    batch to the server at any later time. Within the same producer session this is harmless, because the server
-//!    detects the duplicate by its sequence number.
+//! 2. An attempt without a response taints its batch (`unknown`), because a failed connection may still deliver the
+//!    batch to the server at any later time. A late delivery is harmless within the same producer session, because the
+//!    server detects the duplicate by its sequence number.
 //! 3. A batch may therefore move to a new session (be *restamped*) only if it is not tainted. If the session is lost,
 //!    tainted batches fail with [`Failure::OutcomeUnknown`], and the others continue in a new session.
 //!
@@ -26,8 +26,8 @@ use pyralog_formats::ids::{PartitionId, SessionId};
 use crate::backoff::Backoff;
 use crate::dispatch::{Answer, Appended, Attempt, Command, Failure, Ordinal, Outcome, Refusal};
 
-/// While a batch cannot be sent, it stays open for at most the delivery timeout divided by this number. Its records
-/// therefore have nearly the same age, so the whole batch can time out without failing a recently added record.
+/// While a batch cannot be sent, it stays open for at most the delivery timeout divided by this number. All records of
+/// the batch therefore have nearly the same age and can time out together.
 const OPEN_SHARE: u32 = 16;
 
 /// The producer settings that apply to its windows.
@@ -260,8 +260,9 @@ impl Window {
                 stale = true;
                 self.schedule_resend(Duration::ZERO);
             }
-            // If an earlier batch was unresolved when this attempt was sent, reordering can explain both errors, so the
-            // producer session is kept. The server may not have received the session's first batch yet.
+            // If an earlier batch was unresolved when this attempt was sent, keep the producer session, because
+            // reordering can explain either error. For `SessionLost`, the server may not have received the session's
+            // first batch yet.
             Refusal::Gap { .. } | Refusal::SessionLost => {
                 self.renew |= led;
                 self.schedule_resend(Duration::ZERO);

@@ -96,7 +96,8 @@ impl AsyncWrite for Admitted {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // A TLS shutdown sends a closing alert, which would wait forever for a peer that does not read.
+        // A TLS shutdown sends a closing alert. If the peer does not read, that send would block forever, so apply the
+        // idle timeout.
         if self.silence.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

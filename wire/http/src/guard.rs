@@ -39,7 +39,7 @@ pub(crate) async fn guard(
         "/" | "/healthz" => {}
         "/readyz" => {
             let answer = next.run(request).await;
-            // The reasons contain log names, so only authorized clients see them.
+            // The reasons why the node is not ready contain log names, so only authorized clients see them.
             let is_told = answer.status().is_success() || may_watch().await.is_ok();
             return Ok(if is_told {
                 answer

@@ -101,7 +101,8 @@ pub fn record<'l>(
     line: &'l [u8],
     key_field: Option<&KeyPath>,
 ) -> Result<Option<JsonRecord<'l>>, KeyError> {
-    // A byte order mark can start any line, because `cat` concatenates files that each have one.
+    // Any line can start with a byte order mark, because the input may be several concatenated files that each have
+    // one.
     let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
     let value = line.strip_suffix(b"\r").unwrap_or(line);
     if value.trim_ascii().is_empty() {

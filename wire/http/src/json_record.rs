@@ -132,7 +132,7 @@ fn take_bytes(object: &mut Object, name: &str) -> Result<Option<Vec<u8>>, String
             STANDARD.decode(text).map(Some).map_err(|error| format!("`{name}_base64`: {error}"))
         }
         _ => Err(format!(
-            "`{name}` must be a string or null, or be replaced by the string `{name}_base64`"
+            "expected either `{name}` as a string or null, or `{name}_base64` as a string"
         )),
     }
 }

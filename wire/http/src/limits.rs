@@ -36,8 +36,8 @@ declare_limits! {
     /// metrics and health checks.
     pub const RECORD_CALLS_MAX: usize = CONNECTIONS_MAX / 2, "requests";
 
-    /// Maximum number of request body lines that are appended together. With this many lines, a response that lists the
-    /// failed lines takes 200 KB.
+    /// Maximum number of request body lines that are appended together. If this many lines fail, the response that
+    /// lists them is 200 KB long.
     pub const APPEND_LINES_MAX: usize = 16 << 10, "lines";
 
     /// Maximum time that lines of a slow request body are buffered before they are appended.
@@ -49,18 +49,18 @@ declare_limits! {
     /// Maximum time spent draining the body of a rejected request, so that the client can read the error response.
     pub const REFUSED_BODY_MAX: Duration = Duration::from_secs(10), "ms";
 
-    /// Size at which a response stops adding records. Building such a response takes a few milliseconds, after which
-    /// metrics requests can run.
+    /// Size at which no more records are added to a response. Building a response of this size takes a few
+    /// milliseconds, so metrics requests are delayed by no more than that.
     pub const ANSWER_BYTES: usize = 1 << 20, "bytes";
 
-    /// Maximum time that a request waits for new records. It is below the 30 s after which proxies and [`IDLE_MAX`]
-    /// close an idle connection.
+    /// Maximum time that a request waits for new records. It is below 30 s, because proxies and this listener
+    /// ([`IDLE_MAX`]) close a connection that is idle for that long.
     pub const WAIT_MAX: Duration = Duration::from_secs(20), "ms";
 
     /// Maximum number of partitions that one request may wait on. Each partition needs its own fetch call.
     pub const WAIT_PARTITIONS_MAX: usize = 64, "partitions";
 
-    /// Maximum `N` in `last:N`. It is more records than one response holds.
+    /// Maximum `N` in `last:N`. It exceeds the number of records that one response holds.
     pub const LAST_RECORDS_MAX: u64 = 10_000, "records";
 
     /// Maximum depth, in fields, of the path to the key in a JSON document. Real documents are not nested this deeply.

@@ -43,7 +43,10 @@ impl Lines {
         let end = newline.map_or(self.buffer.len(), |offset| self.searched + offset);
         if end - self.start > self.bytes_max {
             self.line += 1;
-            return Err(format!("longer than the maximum record size ({} bytes)", self.bytes_max));
+            return Err(format!(
+                "the line is longer than the maximum record size ({} bytes)",
+                self.bytes_max
+            ));
         }
         if newline.is_none() {
             self.searched = end;

@@ -98,7 +98,7 @@ impl IntoResponse for Refusal {
             let seconds = wait.as_millis().div_ceil(1000).max(1);
             let seconds = HeaderValue::from_str(&seconds.to_string()).expect("digits");
             response.headers_mut().insert(header::RETRY_AFTER, seconds);
-            // Closing frees the connection slot for other clients, such as a metrics scraper.
+            // Close the connection to free its slot for other clients, such as a metrics scraper.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         response

@@ -101,7 +101,8 @@ async fn execute_request(store: &Store, asked: &RegistryRequest) -> Result<Value
     loop {
         match attempt(store, asked).await {
             Ok(Some(document)) => return Ok(document),
-            // A `503` is retried, because the server is busy or a partition is being opened.
+            // A `503` is retried until the deadline, because it only means that the server is busy or a partition is
+            // being opened.
             Err(failure)
                 if failure.0.status != StatusCode::SERVICE_UNAVAILABLE
                     || Instant::now() > deadline =>

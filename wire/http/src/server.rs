@@ -1,4 +1,5 @@
-//! The HTTP thread and its Tokio runtime. The socket is bound first, so that an address in use causes a startup error.
+//! The HTTP thread and its Tokio runtime. The socket is bound before the thread starts, so that an address in use
+//! causes a startup error.
 
 use std::fmt;
 use std::future::IntoFuture;
@@ -97,7 +98,7 @@ impl HttpServer {
                 {
                     tracing::error!(%error, "the HTTP listener failed");
                 }
-                // Connections that outlive the grace period are closed without waiting for them.
+                // Close the connections that outlive the grace period, and do not wait for their tasks.
                 runtime.shutdown_background();
             })
             .map_err(HttpError::Start)?;

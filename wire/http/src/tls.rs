@@ -67,7 +67,7 @@ pub async fn accept(
         if first != [HANDSHAKE_RECORD] {
             return Ok::<Accepted, io::Error>((Box::new(stream), plain));
         }
-        stream.set_nodelay(true)?; // Otherwise a response of several TLS records waits for an ACK.
+        stream.set_nodelay(true)?; // Disable Nagle's algorithm. Otherwise a response of several TLS records stalls until an ACK arrives.
         let stream = TlsAcceptor::from(certificate.rustls()).accept(stream).await?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let name = shown.and_then(|der| Subject::from_der(der)?.common_name);

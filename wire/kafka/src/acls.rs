@@ -1,8 +1,8 @@
 //! Maps Kafka access control lists (ACLs) to Pyralog grants.
 //!
 //! An ACL is never translated into a grant that allows more than the ACL does. An ACL that has no equivalent grant is
-//! rejected. The only exceptions are the extra ACLs that `kafka-acls --producer` and `--consumer` send. These are
-//! accepted if they accompany a grant on the same resource, and have no effect.
+//! rejected. The only exceptions are the extra ACLs that `kafka-acls --producer` and `--consumer` send. An extra ACL is
+//! accepted if it accompanies a grant on the same resource, but it has no effect.
 
 use std::collections::BTreeMap;
 
@@ -256,8 +256,8 @@ pub(crate) async fn describe(broker: Broker, filter: AclFilter) -> DescribeAclsR
 /// Handles `CreateAcls` by creating grants.
 pub(crate) async fn create(broker: Broker, request: CreateAclsRequest) -> CreateAclsResponse {
     // `mains` maps each principal and resource to the ACLs that have an equivalent grant, each with its result. An
-    // extra ACL gets the result of the ACL that it accompanies. The map includes the existing ACLs, because tools do
-    // not resend them.
+    // extra ACL has no grant of its own, and gets the result of the main ACL that it accompanies. The map also includes
+    // the ACLs that already exist, because tools do not resend those.
     let key = |acl: &Acl| (acl.principal.clone(), acl.resource_name.clone());
     let mut mains: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (acl, _) in broker.acls().await.unwrap_or_default() {

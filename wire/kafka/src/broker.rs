@@ -66,7 +66,7 @@ pub trait Core {
         Box::pin(std::future::ready(Vec::new()))
     }
 
-    /// Returns where a partition is led, relative to the broker that the client has connected to.
+    /// Returns the location of a partition's leader, relative to the broker that the client has connected to.
     fn locate(&self, _log: LogId, _partition: PartitionId) -> LeaderLocation {
         LeaderLocation::ThisBroker
     }
@@ -107,11 +107,11 @@ pub struct Broker {
     /// Executes requests with the client's rights.
     pub(crate) host: Rc<dyn Host>,
     pub(crate) core: Rc<dyn Core>,
-    /// The core handle for the coordinator and the offsets log. It equals `host`, but has the server's rights once the
-    /// [`guard`] has authorized the request.
+    /// The core handle for calling the coordinator and reading the offsets log. It starts as a copy of `host`, and is
+    /// given the server's rights once the [`guard`] has authorized the request.
     pub(crate) keeper: Rc<dyn Host>,
     pub(crate) settings: Rc<Settings>,
-    /// Identifies the connection to the transaction coordinator.
+    /// The id by which the transaction coordinator identifies this connection.
     pub(crate) connection: Connection,
     pub(crate) login: Rc<Cell<login::Stage>>,
     pub(crate) sequences: Rc<produce::Sequences>,
@@ -136,9 +136,9 @@ impl Broker {
         }
     }
 
-    /// Starts handling a request. `frame` has no length prefix. By the time the returned future resolves, the core has
-    /// accepted any records that the request appends, so the records of the next request are ordered after them. If the
-    /// request is an authentication step, that step is also complete.
+    /// Starts handling a request. `frame` has no length prefix. When the returned future resolves, the core has
+    /// accepted all records that the request appends. The records of the next request are therefore ordered after them.
+    /// If the request is an authentication step, that step is also complete by then.
     ///
     /// # Errors
     /// Fails if the frame is malformed or unsupported. The caller must then close the connection.

@@ -123,14 +123,14 @@ impl Broker {
         }
     }
 
-    /// Returns whether another broker leads the partition. If so, this broker must leave the entry out of list
-    /// responses, because clients merge the lists from all brokers and would count the entry twice.
+    /// Returns whether another broker leads the partition. If so, this broker must omit the partition's data from list
+    /// responses, because clients merge the lists from all brokers and would count that data twice.
     fn is_led_by_other_broker(&self, log: LogId, partition: PartitionId) -> bool {
         self.core.locate(log, partition) != LeaderLocation::ThisBroker
     }
 
-    /// Responds with `list`, which lists groups or transactions, if this broker is their coordinator. If another broker
-    /// is the coordinator, responds with `none`.
+    /// Selects the response to a request that lists groups or transactions. Responds with `none` if another broker is
+    /// the coordinator, and with `list` otherwise.
     pub(crate) fn if_coordinator(&self, list: Pending, none: Vec<u8>) -> Pending {
         let broker = self.clone();
         Box::pin(async move {

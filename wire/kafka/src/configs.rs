@@ -40,7 +40,7 @@ const RESET: i8 = 1;
 enum Setting {
     /// The cleanup policy: `delete`, `compact` or both.
     Policy,
-    /// A numeric setting. Kafka's value `none` corresponds to 0 in the log's configuration.
+    /// A numeric setting. The field `none` holds the Kafka value that corresponds to 0 in the log's configuration.
     Number { none: i64, get: fn(&LogConfig) -> u64, set: fn(&mut LogChanges) -> &mut Option<u64> },
     /// Whether segments are tiered to the object store.
     Tiered,
@@ -154,7 +154,7 @@ impl Setting {
                     number if number == *none => 0,
                     // These values also mean "no limit".
                     i64::MAX | -1 if *none != 0 => 0,
-                    // In Kafka 0 retains nothing, but in a log's configuration it would retain everything.
+                    // In Kafka, 0 retains nothing. In a log's configuration, 0 retains everything, so use 1 instead.
                     0 => 1,
                     number => u64::try_from(number).ok()?,
                 };
@@ -352,7 +352,7 @@ impl Broker {
     ) -> AlterConfigsResourceResponse {
         let altered = async {
             if kind == GROUP {
-                // The retry happens here because clients do not retry this request.
+                // Retry while the server is busy, because clients do not retry this request themselves.
                 let change =
                     async || self.change_share_settings(&topic, &wanted, validate_only).await;
                 return self.retry_while_busy(change, |(code, _)| *code).await;

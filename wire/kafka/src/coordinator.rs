@@ -40,7 +40,8 @@ impl Destination {
     }
 }
 
-/// Returns whether a request is an `OffsetFetch`, which groups also send without using transactions.
+/// Returns whether a request is an `OffsetFetch`. Consumer groups send this request even if they do not use
+/// transactions.
 #[must_use]
 pub fn is_offset_fetch(frame: &[u8]) -> bool {
     matches!(frame, [0, 9, ..])

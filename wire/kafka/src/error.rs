@@ -136,8 +136,8 @@ pub(crate) fn of(error: &ErrorReply) -> i16 {
         Some(ErrorCode::OffsetOutOfRange) => OFFSET_OUT_OF_RANGE,
         Some(ErrorCode::InvalidBatch | ErrorCode::DataDamaged) => CORRUPT_MESSAGE,
         Some(ErrorCode::UnknownLog | ErrorCode::UnknownPartition) => UNKNOWN_TOPIC_OR_PARTITION,
-        // `LoginRequired` means that the client's login session has ended. `NOT_LEADER` makes the client retry. It is
-        // then disconnected, and gets the real error when it authenticates again.
+        // `LoginRequired` means that the client's login session has ended. `NOT_LEADER` makes the client retry. The
+        // retry closes the connection, and the client gets the real error when it authenticates again.
         Some(ErrorCode::NotOwner | ErrorCode::ShuttingDown | ErrorCode::LoginRequired) => {
             NOT_LEADER
         }

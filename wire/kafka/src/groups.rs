@@ -123,7 +123,7 @@ impl Broker {
                     let error_code = denied.unwrap_or(error::UNKNOWN_TOPIC_OR_PARTITION);
                     return Ok(OffsetFetchResponsePartition { error_code, ..none });
                 };
-                // A failure fails the whole group, because clients retry only group-level errors.
+                // An error for one partition fails the whole group, because clients retry only group-level errors.
                 let found = self.keeper.committed_offset(positions, group, (log, number)).await?;
                 Ok::<_, ErrorReply>(
                     found.map_or(none, |committed| response_partition(committed, index)),
@@ -141,7 +141,7 @@ impl Broker {
         match self.coordinate(frame).await {
             Reply::Frame(answer) => match answer.concat()[..] {
                 [is_pending, high, low] => (is_pending != 0, i16::from_be_bytes([high, low])),
-                ref answer => (answer != [0], error::NONE), // An older node sends only the flag.
+                ref answer => (answer != [0], error::NONE), // An older node sends only the `is_pending` byte.
             },
             _ => (true, error::NONE),
         }
@@ -181,9 +181,9 @@ fn response_partition(committed: Committed, partition_index: i32) -> OffsetFetch
 
 /// Responds to `OffsetFetch`, or closes the connection if the offsets are temporarily unavailable.
 ///
-/// If the coordinator is unavailable, the connection is closed instead of sending `COORDINATOR_NOT_AVAILABLE`.
-/// librdkafka retries this request after a lost connection, but not after that error code. Its consumer would stay in
-/// the group and never read its partitions.
+/// If the coordinator is unavailable, the broker closes the connection instead of sending `COORDINATOR_NOT_AVAILABLE`.
+/// librdkafka retries this request after a lost connection, but not after that error code. Without a retry, the
+/// consumer would stay in the group and never read its partitions.
 pub(crate) async fn fetch_offsets(
     broker: Broker,
     head: RequestHead,

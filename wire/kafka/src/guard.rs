@@ -59,8 +59,8 @@ struct RequestAuthorizer<'a> {
     has_refused: Cell<bool>,
 }
 
-/// Creates a closure that builds an error response of the given type. If a field is named, it receives the error
-/// message.
+/// Creates a closure that builds an error response of the given type. The optional second argument names the field that
+/// receives the error message.
 macro_rules! refusal {
     ($answer:ident $(, $message:ident)?) => {
         |refusal: Refusal| $answer {
@@ -83,7 +83,8 @@ pub(crate) fn authorize_request(
     let member = |group: &str| judge.require(Read, Scope::Group, group);
     let producer = |id: &str| judge.require(Write, Scope::Transaction, id);
     match *api {
-        // These requests only return broker addresses, or concern logs or accounts, which the core authorizes.
+        // These requests need no check here. They either return only broker addresses, or operate on logs or
+        // accounts, which the core authorizes.
         api::DESCRIBE_CLUSTER
         | api::FIND_COORDINATOR
         | api::METADATA
@@ -104,8 +105,8 @@ pub(crate) fn authorize_request(
             judge.authorize_whole(refusal!(JoinGroupResponse), |it: JoinGroupRequest| {
                 member(&it.group_id)?;
                 let protocols = it.protocols.iter().filter(|_| it.protocol_type == CONSUMER);
-                // Metadata that cannot be parsed needs no authorization, because no other member could extract a topic
-                // from it either.
+                // If the metadata cannot be parsed, there are no topics to authorize, because no other member could
+                // extract a topic from it either.
                 judge.reads(protocols.flat_map(|it| subscription(&it.metadata).unwrap_or_default()))
             })
         }
@@ -211,9 +212,9 @@ impl RequestAuthorizer<'_> {
         })
     }
 
-    /// Authorizes a member's heartbeat by its group and topics. The coordinator must also check topics, because it
-    /// resolves regular expressions and remembers subscriptions. The account's current grants on logs are therefore
-    /// appended to each heartbeat. See [`parse_heartbeat_trailer`].
+    /// Authorizes a member's heartbeat by its group and topics. The coordinator must check topics too, because it
+    /// resolves regular expressions and remembers earlier subscriptions. For that check, the account's current grants
+    /// on logs are appended to each heartbeat. See [`parse_heartbeat_trailer`].
     fn heartbeat<Q: Field>(
         &self,
         named: fn(Q) -> (String, Option<Vec<String>>),
@@ -281,8 +282,8 @@ impl Broker {
     }
 }
 
-/// Parses the data that follows a heartbeat. If the account's rights are limited, the data starts with the account's
-/// grants on logs. It ends with the member's address.
+/// Parses the data that follows a heartbeat. The data ends with the member's address. If the account's rights are
+/// limited, the account's grants on logs precede the address.
 pub(crate) fn parse_heartbeat_trailer(rest: &str) -> (Option<Rights>, &str) {
     let Some((grants, host)) = rest.split_once('\0') else { return (None, rest) };
     let grants = grants.split(' ').flat_map(str::parse).collect();

@@ -388,7 +388,7 @@ fn no_request_makes_it_panic_or_answer_without_end() {
     fn property(Session(requests): Session, is_limited: bool) -> bool {
         let broker = connect(Rc::new(Server::default()), is_limited.then(limited));
         requests.into_iter().all(|request| {
-            broker.login.take(); // A failed login would reject all later requests.
+            broker.login.take(); // Reset the login state, because all requests after a failed login would be rejected.
             let begun = broker
                 .begin(request.into())
                 .now_or_never()

@@ -12,12 +12,12 @@ declare_limits! {
     /// together.
     pub const REQUEST_BYTES_MAX: usize = 32 << 20, "bytes";
 
-    /// Maximum size of a request before authentication. It fits one SASL message, and the same amount again for the
-    /// client id.
+    /// Maximum size of a request before authentication. It is twice the maximum size of a SASL message, which leaves
+    /// room for the client id.
     pub const STRANGER_REQUEST_BYTES_MAX: usize = 2 * pyralog_wire::limits::LOGIN_BYTES_MAX, "bytes";
 
-    /// Maximum total number of array elements in a request. It allows for 10,000 partitions with several fields
-    /// each, which need 20 MB.
+    /// Maximum total number of array elements in a request. It allows for 10,000 partitions with several fields each.
+    /// That many elements need 20 MB.
     pub const ELEMENTS_MAX: usize = pyralog_wire::fields::ELEMENTS_MAX, "elements";
 
     /// Maximum size of the records in one response. Clients accept 50 MB, but the limit is lower because a core serves

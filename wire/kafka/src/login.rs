@@ -20,9 +20,9 @@ pub(crate) enum Stage {
     Failed,
 }
 
-/// Handles `SaslHandshake`, which selects the mechanism. Even a server without accounts accepts the handshake. It
-/// reports the problem in the `SaslAuthenticate` response instead, because only that response has a field for an error
-/// message.
+/// Handles `SaslHandshake`, which selects the mechanism. Even a server without accounts accepts the handshake. That
+/// server reports the lack of accounts in the `SaslAuthenticate` response instead, because only that response has a
+/// field for an error message.
 pub(crate) fn handshake(
     broker: &Broker,
     request: &SaslHandshakeRequest,

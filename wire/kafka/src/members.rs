@@ -1,4 +1,4 @@
-//! Lets programs that reach the coordinator over another protocol list group members.
+//! Helpers for listing group members, for programs that reach the coordinator over a protocol other than Kafka's.
 //!
 //! These functions encode and decode the payloads of `AskCoordinator`, which are Kafka requests and responses.
 

@@ -47,7 +47,7 @@ pub(crate) async fn list(broker: Broker, request: ListOffsetsRequest) -> ListOff
 }
 
 /// Handles `OffsetForLeaderEpoch` by reporting that every epoch extends to the end of its partition. That is safe
-/// because consumers read only committed records, which no failover truncates.
+/// because consumers receive only committed records, which no failover truncates.
 pub(crate) async fn epoch_ends(
     broker: Broker,
     request: OffsetForLeaderEpochRequest,
@@ -75,9 +75,8 @@ async fn end_for_validation(broker: &Broker, log: LogId, index: i32) -> Result<i
     let latest =
         ListOffsetsPartition { partition_index: index, timestamp: END, ..Default::default() };
     let (end, _) = find(broker, log, &latest).await?;
-    // A new leader may still hide the records of a transaction that the previous leader has already exposed, so a
-    // consumer may be past `end`. Detect that case with a read beyond `end`, to which such a leader responds with
-    // `Busy`.
+    // A new leader may still hide transactional records that the previous leader has already exposed, so a consumer may
+    // be past `end`. To detect that case, read beyond `end`. A leader that hides such records responds with `Busy`.
     let from = FetchFrom::Offset(Offset::new(end.unsigned_abs() + 1));
     let (partition, level) = (partition(index)?, ReadLevel::default());
     let probe = Fetch { log, partition, from, bytes_min: 0, bytes_max: 1, wait_ms: 0, level };
@@ -100,7 +99,7 @@ async fn find(
         time @ 0.. => FetchFrom::Time(Timestamp::new(time.saturating_mul(1000))),
         _ => return Err(error::UNSUPPORTED_VERSION),
     };
-    // A deposed leader would report an end offset that is below acknowledged records.
+    // Use a linearizable read, because a deposed leader would report an end offset that excludes acknowledged records.
     let find = FindOffset { log, partition, at, level: ReadLevel::Linearizable };
     let (found, _) = ask!(broker, FindOffset, find).map_err(|refused| error::of_read(&refused))?;
     let OffsetFound { offset, high, .. } = found;

@@ -39,7 +39,8 @@ const SEQUENCES: u64 = 1 << 31;
 /// - forwards requests instead of redirecting them. When `KafkaJS` retries a `send`, it skips the brokers that have
 ///   already responded. If a partition has moved to one of those brokers, `KafkaJS` would drop the partition's records
 ///   and report success.
-/// - compares the records of [`duplicates`], which costs a second pass over each batch.
+/// - compares the records of each duplicate batch with the stored records (see [`duplicates`]), which costs a second
+///   pass over each batch.
 const KAFKAJS_VERSION_MAX: i16 = 7;
 
 /// For each producer and partition whose sequence numbers have wrapped, the amount to add to a Kafka sequence number to
@@ -49,14 +50,14 @@ pub(crate) type Sequences = RefCell<BTreeMap<ProducerPartition, u64>>;
 /// A producer id, and a partition to which that producer writes.
 type ProducerPartition = (i64, LogId, PartitionId);
 
-/// The failed batches that the producers on a connection must retry. For each producer and partition, it holds the
-/// producer epoch and the first sequence number of the last such batch.
+/// The failed batches that the producers on a connection must retry. For each producer and partition, the map holds the
+/// producer epoch and the first sequence number of the last failed batch.
 ///
 /// A producer has several batches in flight. If one fails with an uncertain outcome, the outcome of a later batch would
 /// mislead the producer. If the later batch gets `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka concludes that the failed
-/// batch is missing, and resends it in a new epoch, which duplicates it. If the later batch succeeds, librdkafka
-/// concludes that the failed batch is stored, which is false if the failed batch reused a sequence number. Every batch
-/// after a failed one is therefore reported as timed out, until the producer retries the failed batch.
+/// batch is missing and resends it in a new epoch, which creates a duplicate. If the later batch succeeds, librdkafka
+/// concludes that the failed batch is stored. That is false if the failed batch reused a sequence number. The broker
+/// therefore reports every later batch as timed out, until the producer retries the failed batch.
 #[derive(Debug, Default)]
 pub(crate) struct Pipelines(BTreeMap<ProducerPartition, (i16, i32)>);
 
@@ -136,8 +137,9 @@ pub(crate) async fn produce(
                 };
                 let mut answer = partition_response(index, appended);
                 if answer.error_code == error::UNKNOWN_PRODUCER {
-                    // The partition may have forgotten a producer that was idle for a long time. That producer resets
-                    // its sequence numbers if the error includes the log start offset, and fails otherwise.
+                    // The partition may have forgotten a producer that was idle for a long time. Include the log start
+                    // offset in the error, so that the producer resets its sequence numbers. Without that offset, the
+                    // producer fails.
                     answer.log_start_offset = log_start(&broker, log, index).await.unwrap_or(-1);
                 }
                 answer
@@ -202,7 +204,8 @@ struct PendingProduce {
     is_transactional: bool,
     /// The producer session. Its first sequence number is the full number that the partition uses, which does not wrap.
     session: Option<Session>,
-    /// The record checksums, if a duplicate must be compared with its original.
+    /// The checksums of the records. They are present only if a duplicate batch must be compared with the stored
+    /// original.
     checksums: Option<RecordChecksums>,
     /// The pending response, or an error code if the records were not submitted to the core.
     answer: Result<Answer, i16>,
@@ -310,8 +313,9 @@ impl PendingProduce {
     }
 }
 
-/// Returns the error for a transactional batch that reuses sequence numbers. The error code makes clients abort the
-/// transaction and get a new epoch. `OUT_OF_ORDER_SEQUENCE_NUMBER` would be fatal for librdkafka.
+/// Returns the error for a transactional batch that reuses sequence numbers. The chosen error code makes clients abort
+/// the transaction and get a new epoch. `OUT_OF_ORDER_SEQUENCE_NUMBER` is not used, because librdkafka treats it as
+/// fatal.
 fn reused_in_transaction() -> ProduceError {
     let text =
         "different records already have these sequence numbers: abort the transaction and retry it";
@@ -335,8 +339,8 @@ async fn expected_sequence(
     {
         return Ok(None);
     }
-    // Only a gap error includes the expected number, so provoke one with a probe batch. The probe is never appended,
-    // because its sequence number is higher than any session can reach.
+    // Only a `SequenceGap` error includes the expected sequence number, so provoke that error with a probe batch. The
+    // probe is never appended, because its sequence number is higher than any session can reach.
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     builder.push(&Record::default()).expect("an empty record fits");
     let probe = builder.finish(Some(Session { first_sequence: 1 << 62, ..session }));

@@ -70,7 +70,7 @@ fn convert(batch: &Batch<'_>, decoder: &mut Decoder, out: &mut Vec<u8>) -> Resul
     } else {
         put(57, &header.record_count.to_be_bytes());
         let len = header.uncompressed_len as usize;
-        out.reserve(len + len / 8); // Small records need slightly more space than in columns.
+        out.reserve(len + len / 8); // Small records need slightly more space in Kafka's format than in columns.
         write_rows(&decoder.rows(batch)?, header.owner.base_offset.get(), first_time, out);
     }
     let len =
@@ -81,8 +81,8 @@ fn convert(batch: &Batch<'_>, decoder: &mut Decoder, out: &mut Vec<u8>) -> Resul
     Ok(())
 }
 
-/// Writes the placeholder for internal and aborted records: a transaction marker without a producer, which clients
-/// skip. An empty batch would work for most clients, but `kafkajs` would refetch it forever.
+/// Writes the placeholder that replaces internal and aborted records. It is a transaction marker without a
+/// producer, which clients skip. An empty batch would work for most clients, but `kafkajs` would refetch it forever.
 fn write_marker(delta: i64, out: &mut Vec<u8>) {
     let (committed, of_no_epoch) = ([0, 0, 0, 1], [0; 6]);
     let mut record = vec![0, 0]; // attributes, timestamp

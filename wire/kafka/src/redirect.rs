@@ -1,8 +1,9 @@
 //! Handles requests of group members and transactional producers that reach a broker other than their coordinator.
 //!
-//! These requests are not forwarded if the client can reach the coordinator itself, because they may be stale. A
+//! If the client can reach the coordinator itself, these requests are not forwarded, because they may be stale. A
 //! request may wait in the socket of a paused node while its client continues on another node. If the paused node
-//! forwarded it later, a stale commit would move an offset back, and a stale `EndTxn` would end the next transaction.
+//! forwarded the request later, a stale commit would move an offset back, and a stale `EndTxn` would end the next
+//! transaction.
 
 use bytes::Bytes;
 use pyralog_formats::ids::PartitionId;
@@ -43,7 +44,7 @@ impl Broker {
             let request = [&frame, client].concat();
             match broker.ask_coordinator(request).await {
                 Ok(answer) => Reply::Frame(vec![answer]),
-                // Clients treat the outcome as unknown after this code.
+                // After `COORDINATOR_NOT_AVAILABLE`, clients treat the outcome as unknown.
                 Err(refused) if error::is_transient(&refused) => {
                     failure(frame, error::COORDINATOR_NOT_AVAILABLE).unwrap_or(Reply::Close)
                 }

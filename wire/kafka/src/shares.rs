@@ -1,5 +1,5 @@
-//! The share group requests (KIP-932) that a connection serves. It reads the records itself, and has the coordinator
-//! decide which member gets which offsets.
+//! The share group requests (KIP-932) that a connection serves. The connection reads the records itself, and the
+//! coordinator decides which member gets which offsets.
 
 pub(crate) mod admin;
 pub(crate) mod session;

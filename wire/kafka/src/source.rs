@@ -165,7 +165,7 @@ pub struct Fetched {
     records: Bytes,
 }
 
-/// The records fetched from a partition, or the topic, the partition index and the error.
+/// The result of fetching from a partition. An error comes with its topic and partition index.
 pub type FetchOutcome = Result<Fetched, (String, i32, SourceError)>;
 
 impl Fetched {

@@ -84,7 +84,7 @@ impl Broker {
             Ok(Some(topic)) => return self.describe_log(topic).await,
             Ok(None) if name::check_new(&name).is_err() => error::INVALID_TOPIC,
             Ok(None) => error::UNKNOWN_TOPIC_OR_PARTITION,
-            // librdkafka fails queued records after most other codes.
+            // Use `LEADER_NOT_AVAILABLE`, because librdkafka fails its queued records after most other codes.
             Err(refused) if error::is_transient(&refused) => error::LEADER_NOT_AVAILABLE,
             Err(refused) => error::of(&refused),
         };
@@ -228,7 +228,8 @@ impl Broker {
             self.replicate(&name, topic.replication_factor).await?;
             (log.config, self.topic_id(log.id))
         };
-        // A factor of 1 or less keeps the cluster's default, which only the catalog knows.
+        // With a replication factor of 1 or less, the topic gets the cluster's default. Only the catalog knows that
+        // value, so look it up for the response.
         let mut replication_factor = topic.replication_factor.max(1);
         if replication_factor == 1
             && let Ok((log, _)) = ask!(self, ListReplicas, ListReplicas { name: name.clone() })

@@ -1,4 +1,5 @@
-//! Lets programs that reach the coordinator over another protocol inspect and abort transactions.
+//! Helpers for inspecting and aborting transactions, for programs that reach the coordinator over a protocol other than
+//! Kafka's.
 //!
 //! These functions encode and decode the payloads of `AskCoordinator`, which are Kafka requests and responses.
 

@@ -72,7 +72,7 @@ pub trait Core {
     /// Returns the key-value space whose name or database number is `selected`.
     fn space(&self, selected: &str) -> Option<Rc<SpaceInfo>>;
 
-    /// Creates the key-value space of a database with the server's own authority.
+    /// Creates the key-value space for a Redis database number, using the server's own rights.
     fn create(&self, name: &str, database: u16) -> ResponseFuture;
 
     /// Returns the nodes at which the client reaches the partitions of a space.
@@ -190,8 +190,8 @@ impl RedisConnection {
         self.blocked.is_some()
     }
 
-    /// Executes the first commands of `input`. Returns the number of bytes consumed, and the number of bytes that must
-    /// be available after the consumed part before another call is useful.
+    /// Executes commands from the start of `input`. Returns two byte counts: the bytes consumed, and the bytes that
+    /// must follow them before another call can make progress.
     pub async fn process_input(&mut self, input: &[u8]) -> (usize, usize) {
         let (mut rest, mut words, mut needed) = (input, Vec::new(), 0);
         self.space = None;
@@ -267,7 +267,7 @@ impl RedisConnection {
             .is_ok()
     }
 
-    /// Caches the selected space, if it exists and the client may read it.
+    /// Caches the selected key-value space, if it exists and the client may read it.
     fn open(&mut self, rights: &Rights) {
         let allows =
             |permission, space: &SpaceInfo| rights.allow(permission, Scope::Log, &space.name);
@@ -309,8 +309,8 @@ impl RedisConnection {
         true
     }
 
-    /// Looks up a command and checks that the client may run it now. On success, the selected space is open if the
-    /// command needs it.
+    /// Looks up a command and checks that the client may run it now. If the command needs the selected key-value space,
+    /// also opens that space.
     async fn admit(&mut self, words: Words<'_>) -> Result<&'static Command, CommandError> {
         let command = commands::find(words, false).inspect_err(|_| {
             // A command named `POST` or `Host:` means that a web page made a browser send an HTTP request. Close the
@@ -533,11 +533,12 @@ impl RedisConnection {
         .await;
     }
 
-    /// Cleans up after the client has disconnected, so that no more elements are popped or messages queued for it.
+    /// Cleans up after the client has disconnected, so that no more elements are popped for the client and no more
+    /// messages are queued for it.
     pub async fn leave(&mut self) {
         self.blocked = None;
         if let Some(asked) = self.subscriber.hub.take() {
-            // If this request fails, the space is gone too, so the error can be ignored.
+            // The error can be ignored, because this request fails only if the key-value space no longer exists.
             send(&self.core, asked, command(&["unblock", &self.id.to_string(), "gone"])).await.ok();
         }
     }

@@ -15,7 +15,8 @@ pub struct Retention {
     pub age_ms: u64,
     /// The maximum size of a partition across all tiers, in bytes.
     pub bytes: u64,
-    /// The age in milliseconds at which a segment's local file is deleted, if the segment is also in the object store.
+    /// The age in milliseconds at which a segment's local file is deleted. The file is deleted only if the segment is
+    /// also in the object store.
     pub local_age_ms: u64,
     /// The maximum size in bytes of a partition's local files. Above it, files that are also in the object store are
     /// deleted.
@@ -27,7 +28,7 @@ pub struct Retention {
 pub struct Compaction {
     /// Whether compaction is enabled.
     pub is_on: bool,
-    /// The time in milliseconds after its append during which a record is not compacted.
+    /// The minimum age in milliseconds that a record must reach, counted from its append, before it can be compacted.
     pub lag_ms: u64,
     /// The time in milliseconds for which a tombstone is kept, so that readers see the deletion.
     pub tombstone_ms: u64,

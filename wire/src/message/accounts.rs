@@ -186,7 +186,7 @@ impl ChangeAccount {
             Self::Add(account, verifier) => {
                 let is_token = account.kind == AccountKind::Token;
                 if is_token != (name::user_of(&account.name) != account.name) {
-                    Err("a token must be named USER+LABEL, and other accounts must not be"
+                    Err("a token must be named USER+LABEL, and only tokens may have such a name"
                         .to_owned())
                 } else if verifier.is_none() != (account.kind == AccountKind::Role) {
                     Err("users and tokens must have a password, and roles must not".to_owned())

@@ -72,7 +72,8 @@ impl fmt::Display for InvalidVersion2Field {
 impl core::error::Error for InvalidVersion2Field {}
 
 fn acks(bytes: [u8; 1]) -> Result<Acks, InvalidVersion2Field> {
-    Acks::from_code(bytes[0]).ok_or(InvalidVersion2Field("its acks: 0 leader, 1 quorum, 2 all"))
+    Acks::from_code(bytes[0])
+        .ok_or(InvalidVersion2Field("its acks code (0 leader, 1 quorum, 2 all)"))
 }
 
 fn level([code, after @ ..]: [u8; LEVEL_BYTES]) -> Result<ReadLevel, InvalidVersion2Field> {
@@ -82,7 +83,7 @@ fn level([code, after @ ..]: [u8; LEVEL_BYTES]) -> Result<ReadLevel, InvalidVers
         2 => Ok(ReadLevel::Session { after: Offset::new(u64::from_le_bytes(after)) }),
         3 => Ok(ReadLevel::Eventual),
         _ => Err(InvalidVersion2Field(
-            "its read level: 0 committed, 1 linearizable, 2 session, 3 eventual",
+            "its read level (0 committed, 1 linearizable, 2 session, 3 eventual)",
         )),
     }
 }

@@ -41,7 +41,7 @@ impl Request {
         limits: &ConnectionLimits,
     ) -> Result<(), ErrorReply> {
         let fits = match self.kind() {
-            Kind::Replicate => true, // Without batches, it queries the replica's progress.
+            Kind::Replicate => true, // The payload is optional. A `Replicate` without batches queries the replica's progress.
             kind => kind.request_has_payload() == (payload_len > 0),
         };
         if !fits {
@@ -183,9 +183,11 @@ impl GroupHeartbeat {
     fn check(&self) -> Result<(), ErrorReply> {
         check_group_name(&self.group)?;
         name::check_existing(&self.name)?;
-        // The field holds the client's name and a part that distinguishes its processes.
+        // The limit is doubled, because the field holds the client's name plus a part that distinguishes the client's
+        // processes.
         in_range("bytes of client", self.client.len() as u64, 0, 2 * CLIENT_TEXT_BYTES_MAX as u64)?;
-        // Kafka's integers are signed. Only a member that has joined can have partitions.
+        // The upper limit is `i32::MAX`, because Kafka's integers are signed. A member that has partitions must have
+        // joined, so its epoch must be at least 1.
         let has_joined = self.intent == MemberIntent::Hold || !self.positions.is_empty();
         in_range("epoch", self.epoch.into(), has_joined.into(), i32::MAX as u64)?;
         in_range("number of positions", self.positions.len() as u64, 0, PARTITIONS_MAX.into())?;
@@ -195,7 +197,7 @@ impl GroupHeartbeat {
         if matches!(self.from, FetchFrom::Earliest | FetchFrom::Latest) {
             return Ok(());
         }
-        Err(ErrorReply::new(ErrorCode::InvalidRequest, "from must be earliest or latest"))
+        Err(ErrorReply::new(ErrorCode::InvalidRequest, "`from` must be earliest or latest"))
     }
 }
 

@@ -44,7 +44,7 @@ pub struct PartitionEpoch {
     pub epoch: Epoch,
 }
 
-/// Makes replicas reject further records from the leaders of the given epochs and all earlier ones.
+/// Makes replicas reject further records from the leaders of the given epochs and of all earlier epochs.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SealPartitions {
     /// The partitions, each with the epoch to seal. The limit is [`crate::limits::PARTITIONS_PER_REQUEST_MAX`].
@@ -54,8 +54,8 @@ pub struct SealPartitions {
 /// The response to a [`SealPartitions`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PartitionsSealed {
-    /// The result for each partition, in request order. If not all results fit into the response, it contains only the
-    /// first results, but always at least one. Send another request for the remaining partitions.
+    /// The result for each partition, in request order. If the results do not all fit into the response, the list is
+    /// truncated, but it has at least one result. Send another request for the remaining partitions.
     pub partitions: Vec<Result<SealedReplica, ErrorBody>>,
 }
 
@@ -146,7 +146,8 @@ pub struct CommitRecords {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RecordsCommitted {}
 
-/// A report from a leader to the coordinator of a Raft group. It gives the outcome of the epochs that the sender leads.
+/// A report from a partition leader to the coordinator of a Raft group. It states whether the sender has established or
+/// abandoned each epoch that it was assigned to lead.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReportEpochs {
     /// The number of the Raft group.
@@ -204,7 +205,7 @@ pub enum ReplicaPart {
     Digest,
     /// One checksum over all batches, and a checksum of each record.
     Checksums,
-    /// The producer sessions that have appended nothing at or after the first offset.
+    /// The producer sessions that have appended nothing at or after the start of the requested range.
     Sessions,
 }
 
@@ -258,8 +259,8 @@ impl Default for NodeAbilities {
 /// the member's addresses may have changed.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct JoinCluster {
-    /// The proof that the node has the token which `pyralog cluster init` printed. See [`JoinCluster::with_token`]. An
-    /// existing member sends zeros.
+    /// The proof that the node has the join token, which `pyralog cluster init` prints. See
+    /// [`JoinCluster::with_token`]. An existing member sends zeros.
     pub proof: [u8; 32],
     /// The joining node.
     pub node: ClusterNode,

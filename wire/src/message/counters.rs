@@ -20,8 +20,8 @@ pub enum CounterMode {
     Always,
     /// Like [`CounterMode::Always`], but all waiting requests share one sync.
     Group,
-    /// The counter is made durable in the background, so a crash repeats the numbers issued since the last sync. Use it
-    /// only for caches.
+    /// The counter is synced in the background, so after a crash, the numbers issued since the last sync are issued
+    /// again. Use this mode only for caches.
     UnsafeInterval,
     /// The counter is kept only in memory, and starts over when the process restarts.
     Memory,
@@ -52,7 +52,7 @@ impl fmt::Display for CounterMode {
 pub struct CounterConfig {
     /// The mode, which determines how a number is made durable before it is issued.
     pub mode: CounterMode,
-    /// The count of numbers that one durable extension reserves, with [`CounterMode::Reserve`].
+    /// With [`CounterMode::Reserve`], the count of numbers that each durable reservation covers.
     pub block: u64,
     /// Milliseconds between extensions, with [`CounterMode::UnsafeInterval`].
     pub interval_ms: u32,
@@ -129,7 +129,7 @@ pub struct DescribeCounter {
 pub struct RaiseCounter {
     /// Name of the counter.
     pub name: String,
-    /// The value up to which no more numbers will be issued.
+    /// The highest number to skip. The counter continues above this value.
     pub value: u64,
 }
 

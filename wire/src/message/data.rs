@@ -26,15 +26,16 @@ pub struct Append {
 
 /// Appends like [`Append`], but only if the partition ends at `expected_end`. The log must be `synced`.
 ///
-/// The append is always `synced` on a write quorum. A duplicate is acknowledged before the condition is checked. The
-/// request has its own kind, so that an older server rejects it instead of ignoring the condition.
+/// The append is always `synced` on a write quorum. If the batch is a duplicate, it is acknowledged without checking
+/// the condition. The request has its own kind, so that an older server rejects it instead of ignoring the condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AppendIf {
     /// The log id.
     pub log: LogId,
     /// The partition within the log.
     pub partition: PartitionId,
-    /// The offset after the leader's last record, including uncommitted records and transaction markers.
+    /// The offset at which the leader's log must end. Uncommitted records and transaction markers count toward that
+    /// end.
     pub expected_end: Offset,
     /// Whether the acknowledgement waits for [`Acks::All`] instead of [`Acks::Quorum`].
     pub waits_for_all: bool,
@@ -116,7 +117,7 @@ pub struct Fetch {
     pub level: ReadLevel,
 }
 
-/// The response to a [`Fetch`], which locates the payload within its partition.
+/// The response to a [`Fetch`]. It gives the offsets of the payload within the partition.
 ///
 /// The payload is a sequence of sealed batches and commit marks. Readers recognize marks by their magic bytes and skip
 /// them.

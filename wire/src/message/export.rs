@@ -16,8 +16,8 @@ pub enum CatalogSection {
     Counters,
 }
 
-/// Requests a page of the catalog. The cluster's leader responds. If the receiving node cannot reach a quorum, it
-/// responds itself.
+/// Requests a page of the catalog. Normally the cluster's leader responds. If the receiving node cannot reach a quorum,
+/// that node responds itself.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ExportCatalog {
     /// The part to export.
@@ -26,14 +26,14 @@ pub struct ExportCatalog {
     pub after: String,
 }
 
-/// The response to [`ExportCatalog`]. Only the list for the requested section has entries. They are ordered by name.
+/// The response to [`ExportCatalog`]. Only the list for the requested section has entries, which are ordered by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CatalogExport {
     /// Whether the node has no quorum, so that the page may be outdated.
     pub is_isolated: bool,
     /// The logs.
     pub logs: Vec<ExportedLog>,
-    /// The changes that would add the accounts.
+    /// The accounts, each as the change that would recreate it.
     pub accounts: Vec<ChangeAccount>,
     /// The counters.
     pub counters: Vec<ExportedCounter>,
@@ -46,7 +46,7 @@ pub struct CatalogExport {
 pub struct ExportedLog {
     /// The description of the log, without the state of its partitions.
     pub description: LogDescription,
-    /// The configuration of the log's key-value space, if it is one.
+    /// The key-value space configuration, if the log stores a key-value space.
     pub space: Option<SpaceConfig>,
     /// The number of replicas of each partition. On a restored server, it is the number that each partition will get
     /// once more nodes have joined.

@@ -13,7 +13,7 @@ pub struct ClusterHealth {
     pub life: u64,
     /// The duration in milliseconds of the node's last disk probe, or of the current probe if that has taken longer.
     pub disk_latency_ms: u32,
-    /// A catalog version since which the node's accounts have not changed. Every catalog of this or a later version has
+    /// The catalog version since which the node's accounts have been unchanged. All catalogs from this version on have
     /// the same accounts.
     pub accounts_version: u64,
     /// The members, including the responding node.
@@ -31,7 +31,7 @@ pub struct MemberCondition {
     pub relay: Option<u64>,
     /// The reason why the member is unfit to lead, such as `disk stalled`. It is empty if the member is fit.
     pub problem: String,
-    /// Whether the member has handed over its leaderships because of `problem`.
+    /// Whether the member has transferred the leadership of its partitions because of `problem`.
     pub is_standby: bool,
     /// The highest value of the member's disk clock that the responding node has seen. A disk clock is a counter that
     /// advances with synced writes.
@@ -53,8 +53,8 @@ impl ClusterHealth {
 /// be sent only after its response has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Relay {
-    /// The member to forward the requests to. With `None`, the requests are already authorized client requests, and the
-    /// node routes them like the requests of its own clients.
+    /// The member to forward the requests to. `None` means that the requests come from clients and are already
+    /// authorized. The node then routes them like the requests of its own clients.
     pub to: Option<u64>,
 }
 

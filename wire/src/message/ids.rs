@@ -10,7 +10,7 @@ pub struct DealIds {
     pub count: u32,
 }
 
-/// The response to a [`DealIds`]. It allocates `count` consecutive ticks of one slot.
+/// The response to a [`DealIds`]. It allocates `count` consecutive ticks of one id slot.
 ///
 /// Tick `t` of slot `s` is the id `(t >> 13) << 23 | s << 13 | t & 8191` (`docs/concepts/sequencers.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

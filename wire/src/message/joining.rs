@@ -93,7 +93,7 @@ mod tests {
             |node| node.node += 1,
             |node| node.key[31] ^= 1,
             |node| node.address.push('0'),
-            // The concatenated bytes are the same, and only the field boundary moves.
+            // This change moves only the boundary between two fields. Their concatenated bytes stay the same.
             |node| (node.name, node.rack) = ("nr".into(), String::new()),
         ];
         for change in changes {

@@ -72,8 +72,8 @@ pub struct FindFile {
 pub struct FileFound {
     /// The path of the file on the server's host. It is empty if no file contains the record.
     pub path: String,
-    /// An id that distinguishes this use of the file from its earlier and later uses, and from files with the same path
-    /// on other hosts. See [`pyralog_formats::mark::StampKey::name`].
+    /// An id for the current contents of the file. It differs when the file is reused, and between files with the same
+    /// path on different hosts. See [`pyralog_formats::mark::StampKey::name`].
     pub name: u64,
     /// The byte position in the file at which to start reading.
     pub position: u64,

@@ -113,15 +113,16 @@ pub struct Gauge {
 pub struct DescribeEndpoints {
     /// The requesting node.
     pub from: u64,
-    /// The highest value of the receiver's disk clock that the requesting node has seen. It confirms the data directory of a node
-    /// that cannot connect to its peers, for example because they have new addresses.
+    /// The highest value of the receiver's disk clock (a counter that advances with synced writes) that the requesting
+    /// node has seen. The receiver uses it to confirm its own data directory if it cannot connect to its peers, for
+    /// example because they have new addresses.
     pub disk_clock: u64,
 }
 
 /// The response to [`DescribeEndpoints`].
 ///
-/// If the cores have their own ports, each list has one address per core. Otherwise it has only the shared address. A
-/// list is empty if its listener is disabled, or if the clients of other nodes cannot reach that listener.
+/// If the cores have their own ports, each list has one address per core. Otherwise each list has only the shared
+/// address. A list is empty if its listener is disabled, or if the clients of other nodes cannot reach that listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeEndpoints {
     /// The addresses for Kafka clients.

@@ -77,8 +77,8 @@ pub struct ReadTree {
 
 /// The response to a [`ReadTree`].
 ///
-/// The payload contains the tree nodes, 40 bytes each. It has fewer nodes than requested if the tree of the newest
-/// checkpoint ends before that many.
+/// The payload contains the tree nodes, 40 bytes each. It has fewer nodes than requested if the range extends past the
+/// tree of the newest checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct TreeRead {
     /// The number of batches that the newest checkpoint covers.

@@ -3,7 +3,7 @@
 use pyralog_formats::ids::{LogId, Offset, PartitionId};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Reads and verifies those closed segments of a partition that have a local file on the server.
+/// Reads and verifies each closed segment of a partition, if the segment has a local file on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Scrub {
     /// The log id.
@@ -25,7 +25,7 @@ pub struct Scrubbed {
     pub damaged: Vec<DamagedRange>,
 }
 
-/// A range of records in a segment that cannot be read.
+/// A range of unreadable records in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct DamagedRange {
     /// The base offset of the segment, as in its file name.

@@ -178,7 +178,7 @@ macro_rules! stats {
                 vec![$((stringify!($name), self.$name)),+]
             }
 
-            /// Adds the statistics in a partition's reply to `STATS`.
+            /// Adds the statistics from one partition's `STATS` reply to these totals.
             pub fn add(&mut self, reply: &Reply) {
                 let Reply::List(numbers) = reply else { return };
                 let mut numbers = numbers.iter().map(|number| match number {

@@ -27,7 +27,7 @@ pub struct Transact {
 /// The action of a [`Transact`] request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum TransactionStep {
-    /// Aborts the id's open transaction, if any, and returns a new epoch for the next transaction.
+    /// Aborts the open transaction of the transactional id, if any, and returns a new epoch for the next transaction.
     Begin,
     /// Adds partitions and offsets to the transaction.
     Add,
@@ -83,7 +83,8 @@ pub struct PartitionOffset {
     pub offset: Offset,
 }
 
-/// Requests end offsets for all partitions of some logs, such that no transaction has records on both sides.
+/// Requests end offsets for all partitions of the given logs, such that no transaction has records on both sides of the
+/// offsets.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SnapshotOffsets {
     /// The names of the logs.
@@ -99,7 +100,7 @@ pub struct OffsetSnapshot {
     pub ends: Vec<PartitionOffset>,
 }
 
-/// Requests the offset below which a partition's records are readable, confirmed with a quorum.
+/// Requests the offset below which a partition's records are readable. The leader confirms the result with a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FindStableOffset {
     /// The id of the log.

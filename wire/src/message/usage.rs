@@ -13,8 +13,8 @@ pub struct MeasureLogs {
 /// The response to a [`MeasureLogs`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogsMeasured {
-    /// The number of requested names that this response covers, counted from the first. Send another request for the
-    /// rest.
+    /// The number of requested names that this response covers. It covers a prefix of the request's list, so send
+    /// another request for the rest.
     pub names: u32,
     /// The partitions of the covered logs, ordered by log id and partition number. Logs that do not exist are omitted.
     pub partitions: Vec<PartitionUsage>,

@@ -42,8 +42,8 @@ impl ServerConfig {
     /// Returns an error for the first value that is out of range.
     pub fn check(&self) -> Result<(), ConfigError> {
         let limits = &self.limits;
-        // The outbox must hold the largest reply plus the small reservations of all other requests. Otherwise the
-        // reservations of fetches that wait at the tail could leave no room for another fetch's payload.
+        // The outbox must hold the largest reply, plus the room that all other requests reserve for small replies.
+        // Otherwise, fetches that wait at the tail could reserve the room that another fetch needs for its payload.
         let small = u64::from(limits.credit_requests) * u64::from(SMALL_REPLY_BYTES_MAX);
         let outbox_bytes_min = u64::from(FRAME_BYTES_MAX) + small;
         for (field, value, min, max) in [

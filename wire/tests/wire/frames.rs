@@ -200,6 +200,6 @@ fn what_is_too_large_is_not_encoded_and_leaves_the_outbox_alone() {
     assert!(error.to_string().contains("at most 1048576 fit a frame"), "{error}");
     let ping = Ping { token: 1 }.into();
     let error = encode_request(&mut out, Correlation::new(1), &ping, 64).unwrap_err();
-    assert_eq!(error.to_string(), "the payload has 64 bytes: at most 0 are allowed here");
+    assert_eq!(error.to_string(), "the payload has 64 bytes, but the limit for this message is 0");
     assert_eq!(out, b"before");
 }

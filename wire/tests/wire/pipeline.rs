@@ -80,8 +80,8 @@ fn a_token_answers_once() {
     assert!(server.refuse(first.token, &ErrorCode::Internal.into(), &mut down).is_err());
     assert!(server.reserve_reply(first.token, 1).is_err());
     assert_eq!(down.len(), len);
-    // The new request reuses the slot of the old request, but the old request's token must not be valid for replying to
-    // it.
+    // The new request reuses the slot of the old request. The old token must not be accepted for a reply to the new
+    // request.
     replies(&mut client, &down);
     up.clear();
     let again = client.send(&ping(2), 0, &mut up).unwrap();
@@ -93,7 +93,7 @@ fn a_token_answers_once() {
 }
 
 #[test]
-#[should_panic(expected = "Ping was answered as Stats")]
+#[should_panic(expected = "a request of kind Ping got a response of kind Stats")]
 fn an_answer_of_another_kind_is_a_bug() {
     let (mut client, mut server) = open(ServerConfig::default());
     let mut up = Vec::new();
@@ -168,7 +168,7 @@ fn an_answer_too_large_for_a_frame_becomes_an_error() {
     let answered = replies(&mut client, &down).remove(0);
     assert_eq!(answered.0, list.correlation);
     let Reply::Refused(error) = answered.1 else { panic!("{:?}", answered.1) };
-    assert!(error.is(ErrorCode::InvalidRequest) && error.message.contains("ask for less"));
+    assert!(error.is(ErrorCode::InvalidRequest) && error.message.contains("request less data"));
     assert!(client.requests_in_flight() == 0 && server.requests_in_flight() == 0);
 }
 

@@ -252,17 +252,47 @@ fn file_found() -> FileFound {
     }
 }
 
+/// Returns an error with the message that its golden frame contains, so that rewording a message changes no frame.
+fn error(code: ErrorCode) -> ErrorReply {
+    let message = match code {
+        ErrorCode::TimedOut => {
+            "nothing complete arrived in time: connect again, and ping when idle"
+        }
+        ErrorCode::UnsupportedVersion => {
+            "no common protocol version: use a client of the server's age"
+        }
+        ErrorCode::UnknownKind => {
+            "the server does not know this kind of request: it may be older than the client"
+        }
+        ErrorCode::OffsetOutOfRange => "the offset lies outside what the partition has",
+        ErrorCode::DataDamaged => {
+            "the records asked for are damaged on disk: fetch after them, or restore a copy"
+        }
+        ErrorCode::Busy => "the server is at its limit: wait and retry",
+        ErrorCode::SequenceGap => {
+            "an earlier batch of the session is missing: resend from the expected sequence"
+        }
+        ErrorCode::WrongEpoch => "another epoch counts on the replica",
+        ErrorCode::OutOfTurn => "the batches do not begin where the log of the replica ends",
+        ErrorCode::LacksFinalRecords => {
+            "the leader lacks records that are final on the replica: choose another leader"
+        }
+        _ => return code.into(),
+    };
+    ErrorReply::new(code, message)
+}
+
 /// Returns a sample error for each detail, with the name of its golden file and the kind of its request.
 pub(crate) fn errors() -> Vec<(&'static str, u16, ErrorReply)> {
     let range = ErrorDetail::OffsetOutOfRange { low: Offset::new(10), high: Offset::new(20) };
     let damaged = ErrorDetail::DataDamaged { first: Offset::new(10), next: Offset::new(20) };
     let (append, fetch) = (Kind::Append.number(), Kind::Fetch.number());
-    let with = |code: ErrorCode, detail| ErrorReply::from(code).with_detail(detail);
+    let with = |code: ErrorCode, detail| error(code).with_detail(detail);
     let versions = ErrorDetail::UnsupportedVersion { min: 1, max: 1 };
     vec![
-        ("error-connection", 0, ErrorCode::TimedOut.into()),
+        ("error-connection", 0, error(ErrorCode::TimedOut)),
         ("error-version", Kind::Hello.number(), with(ErrorCode::UnsupportedVersion, versions)),
-        ("error-unknown-kind", 999, ErrorCode::UnknownKind.into()),
+        ("error-unknown-kind", 999, error(ErrorCode::UnknownKind)),
         ("error-offset", fetch, with(ErrorCode::OffsetOutOfRange, range)),
         ("error-damaged", fetch, with(ErrorCode::DataDamaged, damaged)),
         ("error-busy", append, with(ErrorCode::Busy, ErrorDetail::RetryAfter { ms: 50 })),

@@ -83,8 +83,9 @@ impl Default for BuilderConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PushError {
-    /// The record does not fit in the current batch, or its create time is 2^32 us (71 minutes) or more away from that
-    /// of another record in the batch. Finish the batch and push the record again. An empty builder is never full.
+    /// The record does not fit in the current batch, or its create time differs from that of another record in the
+    /// batch by 2^32 us (71 minutes) or more. Finish the batch and push the record again. An empty builder is never
+    /// full.
     Full,
     /// The record exceeds a per-record limit, so it cannot fit in any batch.
     TooLarge {
@@ -143,7 +144,8 @@ pub struct RowsBuilder {
     headers: HeaderColumns,
     /// Whether any record has headers. If none does, the header columns stay empty.
     headed: bool,
-    /// Set while a batch is rewritten without some of its records: the offset deltas and the number of offsets spanned.
+    /// The offset deltas of the kept records, and the number of offsets that the batch spans. Set only while a batch is
+    /// being rewritten without some of its records.
     thinned: Option<(Vec<u8>, u32)>,
 }
 
@@ -278,7 +280,7 @@ impl RowsBuilder {
     }
 
     /// Starts a batch that spans at least `offset_count` offsets, some of which have no record. The caller must call
-    /// [`Self::push_offset_delta`] after pushing each record. The next batch is an ordinary batch again.
+    /// [`Self::push_offset_delta`] after pushing each record. This mode ends when the batch is finished.
     pub(super) fn thin(&mut self, config: BuilderConfig, offset_count: u32) {
         self.clear();
         self.config = config;

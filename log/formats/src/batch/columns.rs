@@ -158,9 +158,10 @@ impl CreateTimeSpan {
 
 /// The column of create times.
 ///
-/// The smallest create time is not known in advance, so deltas are first stored relative to the first record's create
-/// time, modulo 2^32. All create times lie within 2^32 us, so subtracting the stored delta of the smallest create time
-/// gives the final deltas. This step is skipped if the first create time is the smallest.
+/// The smallest create time is not known in advance, so each delta is first stored relative to the first record's
+/// create time, modulo 2^32. The final deltas are obtained by subtracting the stored delta of the smallest create time
+/// from every delta. This works because the create times span less than 2^32 us. The subtraction is skipped if the
+/// first create time is the smallest.
 #[derive(Default)]
 pub(super) struct CreateTimes {
     /// One little-endian `u32` per record.

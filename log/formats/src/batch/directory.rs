@@ -112,7 +112,7 @@ impl Extents {
     /// Adds a column while a body is being built. Columns must be added in order.
     ///
     /// # Panics
-    /// Panics if the range does not fit in `u32`. The body size limit is far below that range.
+    /// Panics if the range does not fit in `u32`. The body size limit is far below `u32::MAX`.
     pub(super) fn set(&mut self, kind: ColumnKind, place: Range<usize>) {
         let fits = "the body is smaller than BATCH_BYTES_MAX";
         let offset = u32::try_from(place.start).expect(fits);

@@ -48,8 +48,8 @@ pub enum BatchError {
         /// All flag bits.
         found: u8,
     },
-    /// A byte that must be zero is not zero. This applies to reserved bytes, padding, and the header fields that the
-    /// partition's owner has yet to fill in an unsealed batch.
+    /// A byte that must be zero is not zero. This applies to reserved bytes and padding. In an unsealed batch, it also
+    /// applies to the header fields that the partition's owner fills in later.
     NotZero {
         /// The position of the byte in the batch.
         position: usize,

@@ -278,7 +278,8 @@ pub fn record_count(batch: &[u8]) -> u32 {
 /// Seals the batch at the start of `batch` by filling in the owner's header fields in place. Writes only to the first
 /// 64 bytes, reads the next 64 bytes, and checksums 120 bytes. The body does not need to be in `batch`.
 ///
-/// Sealing a batch again replaces the owner's fields. A promoted replica may do so if the batch has not been read yet.
+/// Sealing a batch again replaces the owner's fields. A replica that has become the leader may reseal a batch that has
+/// not been read yet.
 ///
 /// # Panics
 /// Panics if `batch` is shorter than a header, does not start with the magic, or has offsets that would overflow. The
@@ -325,8 +326,8 @@ pub(super) fn write_body_crc(batch: &mut [u8]) {
     batch[BODY_CRC..VERSION].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Writes the producer's checksum into a header whose body is stored separately. `sum` receives the checksum of the
-/// header fields, and must return that checksum extended over the body.
+/// Writes the producer's checksum into a header whose body is stored separately. The callback `sum` receives the CRC32C
+/// of the header fields. It must continue that CRC over the body and return the result.
 #[cfg(feature = "kafka")]
 pub(super) fn write_body_crc_with(line: &mut [u8; HEADER_BYTES], sum: impl FnOnce(u32) -> u32) {
     let crc = sum(crc32c::crc32c(&line[VERSION..]));

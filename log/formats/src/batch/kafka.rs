@@ -154,8 +154,8 @@ impl<'a> KafkaBatch<'a> {
             .map_or(Codec::None, Compression::closest_native_codec)
     }
 
-    /// Calls `take` for each record with its offset delta, and with either the record or the reason why Pyralog cannot
-    /// store it. Compressed records may expand to at most `bytes_max` bytes.
+    /// Calls `take` for each record. The first argument is the record's offset delta. The second is the record, or the
+    /// reason why Pyralog cannot store it. Compressed records may expand to at most `bytes_max` bytes.
     ///
     /// # Errors
     /// Fails if the records cannot be decoded or if `take` returns an error.
@@ -239,8 +239,8 @@ impl From<UnsupportedHeaders> for BadRecords {
     }
 }
 
-/// A cursor over the remaining bytes of encoded records. Methods return `None` for malformed input. Parsing is as
-/// strict as in the strictest Kafka client, because consumers later receive these bytes unchanged.
+/// A cursor over the remaining bytes of encoded records. Methods return `None` for malformed input. The parser is as
+/// strict as the strictest Kafka client, because consumers later receive these bytes unchanged.
 struct KafkaRecordReader<'a>(&'a [u8]);
 
 #[expect(

@@ -5,8 +5,8 @@ use super::{Batch, BatchError, HEADER_BYTES, Session};
 
 /// Writes a new session into the unsealed batch in `batch`, and recomputes the checksum in one pass over the body.
 ///
-/// Use this when the server no longer has the producer's session, and only for a batch that was definitely not
-/// appended. If the batch was appended, the log would not recognize the copy with the new session as a duplicate.
+/// Use this function when the server no longer has the producer's session, and only for a batch that was definitely not
+/// appended. If the batch had been appended, the log would not recognize the restamped copy as a duplicate.
 ///
 /// ```
 /// use pyralog_formats::batch::{Batch, BuilderConfig, Record, RowsBuilder, Session, restamp};

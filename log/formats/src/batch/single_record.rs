@@ -1,7 +1,7 @@
 //! Reads a single record from a body that may be only partly available. It reads only the bytes that the record needs.
 //!
-//! The prover runs this code over the whole body, and the verifier runs it over the disclosed parts. The ranges that
-//! the prover reads are therefore exactly the ranges that the verifier needs.
+//! The prover runs this code over the whole body, and the verifier runs it over the disclosed parts. Because both run
+//! the same code, the prover reads exactly the byte ranges that the verifier will need.
 
 use std::fmt;
 use std::ops::Range;

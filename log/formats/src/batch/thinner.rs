@@ -38,9 +38,9 @@ impl Default for Thinner {
 }
 
 impl Thinner {
-    /// Rebuilds the batch given by `header` and `rows` into `out`, keeping only the rows whose index `keep` accepts. At
-    /// least one row must be kept. The result is unsealed, so call [`super::seal_behind_gap`] to restore the owner's
-    /// fields. A rows body keeps its codec.
+    /// Rebuilds the batch given by `header` and `rows` into `out`, keeping only the rows for whose index `keep` returns
+    /// true. At least one row must be kept. The result is unsealed, so call [`super::seal_behind_gap`] to restore the
+    /// owner's fields. A rows body keeps its codec.
     ///
     /// Returns false if the remaining rows and the delta column do not fit in one batch. The caller must then discard
     /// `out`.
@@ -52,7 +52,8 @@ impl Thinner {
         out: &mut Vec<u8>,
     ) -> bool {
         let config = BuilderConfig {
-            // A Kafka body or an encrypted body may be compressed internally, although its header has no codec.
+            // A Kafka body or an encrypted body may be compressed internally although its header has no codec, so
+            // compress the rewritten rows with LZ4.
             codec: if header.body_kind == BodyKind::Rows { header.codec } else { Codec::Lz4 },
             batch_bytes_max: BATCH_BYTES_MAX,
             records_max: RECORDS_PER_BATCH_MAX,

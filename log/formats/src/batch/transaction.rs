@@ -3,8 +3,8 @@
 //! A transaction consists of the batches that a producer session has sent with [`Flags::TRANSACTIONAL`] since its last
 //! marker. A marker is a batch of the same session that also has [`Flags::CONTROL`], so readers skip it. The marker's
 //! sequence number field encodes the outcome and is not part of the session's numbering. The marker's schema id field
-//! holds the coordinator's epoch. That epoch lets a partition reject a long-delayed marker, which could arrive after
-//! the producer has begun its next transaction.
+//! holds the transaction coordinator's epoch. A partition uses that epoch to reject a long-delayed marker, which could
+//! arrive after the producer has begun its next transaction.
 
 use super::header::{header_bytes_mut, write_body_crc};
 use super::{
@@ -45,7 +45,8 @@ impl BatchHeader {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// The last argument is the coordinator's epoch and the wall-clock time.
+/// The last argument is a pair: the transaction coordinator's epoch, and the wall-clock time that becomes the marker's
+/// create time.
 ///
 /// # Panics
 /// Panics if the session id is zero.

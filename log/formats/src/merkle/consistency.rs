@@ -71,8 +71,8 @@ impl ConsistencyProof {
             return Err(self.step_count_error());
         }
         let mut pairs = self.nodes.iter().copied().zip(ranges);
-        // Start with a subtree that both trees share. If the first tree as a whole is a subtree of the second, use it.
-        // Otherwise use the last complete subtree of the first tree.
+        // Start with a subtree that both trees share. That is the whole first tree if it is a subtree of the second
+        // tree, and otherwise the last complete subtree of the first tree.
         let is_whole = first.size == second.size || first.size.is_power_of_two();
         let below = if is_whole { Some((first.node, 0..first.size)) } else { pairs.next() };
         let (node, mut part) = below.ok_or_else(|| self.step_count_error())?;

@@ -7,8 +7,8 @@ use super::inclusion::{InclusionProof, Place, Step};
 use super::numbering::{NodeId, cover};
 use crate::ids::Offset;
 
-/// A search in progress from the root to a leaf. Invariant: `offset` is at least `first`, and lies under one of the
-/// `wanted` nodes unless the tree ends before `offset`.
+/// A search in progress from the root to a leaf. Invariant: `offset` is at least `first`. Unless the tree ends before
+/// `offset`, the subtree of one of the `wanted` nodes contains `offset`.
 #[derive(Clone, Debug)]
 pub struct Descent {
     offset: Offset,

@@ -113,8 +113,8 @@ impl Root {
         Self { size: 0, node: Node::empty() }
     }
 
-    /// Returns whether this root is impossible, given that every batch has at least one record and an empty tree has
-    /// none. Call this on an untrusted root before computing anything from the root.
+    /// Returns whether the root's batch and record counts are impossible: every batch has at least one record, and an
+    /// empty tree has no records. Check an untrusted root with this method before computing anything from it.
     #[must_use]
     pub fn is_impossible(&self) -> bool {
         let Self { size, node } = self;

@@ -35,7 +35,7 @@ impl NodeId {
     /// Returns the post-order number of the node, which is the number of nodes completed before it.
     #[must_use]
     pub const fn number(self) -> u64 {
-        // The node is completed `height` joins after its last leaf is appended.
+        // In post-order, the node comes `height` positions after its last leaf.
         nodes_before(self.leaves().end - 1) + self.height as u64
     }
 

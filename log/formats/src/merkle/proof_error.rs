@@ -48,9 +48,13 @@ impl fmt::Display for ProofError {
                     "the proof has {found} steps, which does not match a tree of that size"
                 )
             }
-            Self::Counts => formatter.write_str("the record counts do not fit the tree"),
-            Self::Size => formatter.write_str("the sizes of the trees are impossible"),
-            Self::Root => formatter.write_str("the hashes do not lead to the expected root"),
+            Self::Counts => formatter
+                .write_str("the record counts in the proof are impossible for a tree of that size"),
+            Self::Size => formatter.write_str(
+                "the first tree is larger than the second, or a tree size is impossible",
+            ),
+            Self::Root => formatter
+                .write_str("the root computed from the proof does not match the expected root"),
         }
     }
 }

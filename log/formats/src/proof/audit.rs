@@ -1,8 +1,8 @@
 //! The data that an auditor stores for each batch, and the classification of changes.
 //!
-//! For each batch, the auditor stores the leaf and an order-independent digest of the records. The leaf detects any
-//! change, and the digest distinguishes reordering from altered content. The digest is a sum of hashes, so it is only
-//! used to classify a difference that the leaf has already detected.
+//! For each batch, the auditor stores the Merkle leaf and an order-independent digest of the records. The leaf detects
+//! any change, and the digest distinguishes reordering from altered content. The digest is merely a sum of hashes, so
+//! it is not used to detect a difference, only to classify one that the leaf has detected.
 
 use std::ops::Range;
 
@@ -139,7 +139,7 @@ pub fn difference(
     if let Some(count) = reordered(&remembered[index..], &found[index..]) {
         return Some((Change::Reordered, offsets(count)));
     }
-    // If this position now holds the batch that used to come next, the current batch was dropped.
+    // If the batch found at this position is the one that used to come next, the remembered batch was dropped.
     let moved_up = remembered
         .get(index + 1)
         .is_some_and(|next| next.digest.is_some() && next.digest == is.digest);

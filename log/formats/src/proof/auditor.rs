@@ -20,7 +20,7 @@ mod alarm;
 
 pub use alarm::{Alarm, Kind};
 
-/// The maximum number of batches after a difference that are compared to classify it.
+/// After a difference is found, at most this many following batches are compared to classify the difference.
 const COMPARED_MAX: usize = 64;
 
 /// The maximum number of alarms in one pass, so that a log that differs everywhere does not raise an alarm for every
@@ -92,8 +92,8 @@ pub struct Coverage {
 /// A batch that was read: its offsets, and either its entry or the reason that it is invalid.
 type AuditedBatch = (Range<Offset>, Result<Entry, String>);
 
-/// The auditor for one partition. Invariant: the frontier matches the entries, and entries beyond the last accepted
-/// checkpoint are discarded at the end of each round.
+/// The auditor for one partition. Invariant: the frontier matches the entries. At the end of each round, the entries
+/// beyond the last accepted checkpoint are discarded.
 pub struct Auditor {
     trust: Trust,
     frontier: Frontier,
@@ -216,7 +216,7 @@ impl Auditor {
         new: &SignedCheckpoint,
     ) -> Result<bool, S::Error> {
         let (size, end) = (new.checkpoint().tree_size, new.checkpoint().end_offset);
-        // The low watermark can be in the middle of a batch.
+        // The low watermark can be in the middle of a batch, so track it separately from the end of the tree.
         let mut low = Offset::ZERO;
         while self.frontier.size() < size {
             let from = Offset::new(self.frontier.records());
@@ -270,7 +270,7 @@ impl Auditor {
         self.entries.push(entry);
     }
 
-    /// For records that were deleted before they were audited, appends the leaves that the server reports. The root
+    /// Appends the leaves that the server reports for records that were deleted before they could be audited. The root
     /// comparison later verifies these leaves.
     fn append_removed_leaves<S: Source>(
         &mut self,
@@ -363,13 +363,13 @@ impl Auditor {
                 "the records that were read do not produce the signed root, and the server does \
                  not provide its Merkle tree"
             } else {
-                "the signed root is not the root of the tree that is served"
+                "the signed root is not the root of the Merkle tree that the server provides"
             };
             return Alarm::new(Kind::Forked, audited_end..new.checkpoint().end_offset, what);
         };
         let offsets = Offset::new(start)..Offset::new(start.saturating_add(entry.leaf.records));
         if (same as u64) < audited {
-            let what = "the served tree is not the tree that was audited: this batch is the first that differs";
+            let what = "the server's Merkle tree is not the tree that was audited: this batch is the first that differs";
             let alarm = Alarm::new(Kind::Forked, offsets, what);
             return self.with_fork_evidence(source, alarm, new, &leaves);
         }

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The signed bytes include the magic, and the key signs only checkpoints, so no other Pyralog data can be passed off
-//! as a checkpoint. `previous` is the hash of the preceding checkpoint, so a node that presents two histories must sign
-//! two successors of the same checkpoint. The timestamp is only the signer's claim.
+//! as a checkpoint. `previous` is the hash of the preceding checkpoint. A node that presents two histories is therefore
+//! forced to sign two successors of the same checkpoint. The timestamp is only the signer's claim.
 //!
 //! A serialization library (CBOR, rkyv) was rejected because its encoding would have to be proven canonical. A fixed
 //! layout of 224 bytes is canonical by construction.
@@ -160,8 +160,8 @@ impl Checkpoint {
             time: Timestamp::new(i64_at(bytes, TIME)),
             previous: array_at(bytes, PREVIOUS),
         };
-        // A valid signature is not enough: with trust on first use, a client accepts these values from an unknown
-        // signer and computes with them.
+        // Validate the tree even if the signature is valid. With trust on first use, a client accepts these values from
+        // an unknown signer and uses them in computations.
         if found.tree().is_impossible() { Err(CheckpointError::Format) } else { Ok(found) }
     }
 }

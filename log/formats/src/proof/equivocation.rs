@@ -4,8 +4,8 @@
 //!
 //! - A fork: the checkpoints have the same size but different trees.
 //! - A rollback: the later checkpoint (by the signer's own clock) is smaller.
-//! - A fork: when the larger tree had the size of the smaller tree, their roots differed. The evidence includes that
-//!   past root and a consistency proof from it to the larger tree.
+//! - A fork: the smaller tree's root differs from the root that the larger tree had at the same size. The evidence
+//!   includes that past root, and a consistency proof from the past root to the larger tree.
 //!
 //! ```text
 //! | magic 8 | first checkpoint 224 | second checkpoint 224 | has a past u32 | 0 u32 | [past root 40 | proof] |
@@ -26,7 +26,7 @@ const FIXED_BYTES: usize = 8 + 2 * CHECKPOINT_BYTES + 8;
 pub enum Misdeed {
     /// Two conflicting histories were signed.
     Fork,
-    /// A history was signed that is shorter than an earlier signed history.
+    /// The node signed a history that is shorter than one it had signed earlier.
     Rollback,
 }
 
@@ -59,7 +59,7 @@ impl Equivocation {
         Self { first, second, past: None }
     }
 
-    /// Creates evidence from a checkpoint, a larger checkpoint, and the root that the larger tree had when it was the
+    /// Creates evidence from two checkpoints of different sizes, and the root that the larger tree had when it was the
     /// size of the smaller tree.
     #[must_use]
     pub const fn with_past(

@@ -62,9 +62,9 @@ impl std::error::Error for KeyError {
     }
 }
 
-/// An Ed25519 public key in compressed form. The decompressed point is six times as large, so it is not stored. It is
-/// recomputed for every signature, which costs a tenth as much as the verification. Invariant: the point is not weak,
-/// so a signature is valid for only one message.
+/// An Ed25519 public key in compressed form. The decompressed curve point is six times as large, so it is not stored.
+/// The point is decompressed again for each signature check, which adds a tenth to the cost of the check. Invariant:
+/// the point is not weak, so a signature is valid for only one message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct PublicKey([u8; KEY_BYTES]);
 

@@ -4,10 +4,11 @@
 //! receipt's description of the file. The salt is 32 random bytes, so the commitment reveals nothing without the
 //! receipt. No part of the receipt's description can be changed without changing the commitment.
 //!
-//! A receipt proves a statement by the key holder: a record with this commitment was in this log when the checkpoint
-//! was signed. A receipt may also include an earlier checkpoint that ends before the record. It then also proves that
-//! the record was not yet in the log at that earlier time, by the same signer's clock. A receipt does not prove that
-//! the signer's clock was correct, who created the file, or that the file did not exist earlier.
+//! A receipt proves this statement by the key holder: a record with this commitment was in this log when the checkpoint
+//! was signed. A receipt may also include an earlier checkpoint that ends before the record. Such a receipt also proves
+//! that the record was not yet in the log when the earlier checkpoint was signed, according to the same signer's clock.
+//! A receipt does not prove that the signer's clock was correct, who created the file, or that the file did not exist
+//! earlier.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -103,8 +104,10 @@ impl fmt::Display for ReceiptError {
             Self::Record(error) => write!(formatter, "the record is not proven: {error}"),
             Self::Commitment => formatter
                 .write_str("the record holds another commitment than the receipt describes"),
-            Self::Before => formatter
-                .write_str("the receipt's earlier checkpoint does not belong to this receipt"),
+            Self::Before => formatter.write_str(
+                "the receipt's earlier checkpoint has a different key or partition, already \
+                     covers the record, or is not earlier",
+            ),
             Self::Consistency(error) => {
                 write!(
                     formatter,

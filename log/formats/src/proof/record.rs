@@ -274,7 +274,7 @@ fn index_of(header: &BatchHeader, offset: Offset) -> Result<usize, RecordProofEr
         return Err(RecordProofError::NotRows);
     }
     if header.next_offset().since(base) != u64::from(header.record_count) {
-        // The batch has gaps from compaction, but logs with proofs are never compacted.
+        // Reject a batch with gaps from compaction, because logs with proofs are never compacted.
         return Err(RecordProofError::Format);
     }
     usize::try_from(offset.since(base)).map_err(|_| RecordProofError::Format)

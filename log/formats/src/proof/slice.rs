@@ -1,8 +1,9 @@
 //! Chunk slices: parts of some content, with a proof that they belong to the content that has a given BLAKE3 hash.
 //!
 //! BLAKE3 hashes 1 KiB chunks and combines them in a binary tree. A slice is a pre-order traversal (walk) of that tree,
-//! left before right. A subtree with no disclosed chunk is encoded as its chaining value, a fully disclosed subtree as
-//! its bytes, and any other subtree as its two halves. Replaying the traversal computes the hash of the whole content.
+//! left before right. A subtree with no disclosed chunk is encoded as its chaining value. A fully disclosed subtree is
+//! encoded as its bytes, and any other subtree as its two halves. Replaying the traversal computes the hash of the
+//! whole content.
 //!
 //! ```text
 //! | content length u32 | runs u32 | runs x (first chunk u32, chunks u32) | the walk |
@@ -64,9 +65,9 @@ impl fmt::Display for SliceError {
                      {BATCH_BYTES_MAX}"
                 )
             }
-            Self::Runs => {
-                formatter.write_str("the runs of chunks are not in order, or outside the content")
-            }
+            Self::Runs => formatter.write_str(
+                "the slice's chunk runs are invalid, out of order, or outside the content",
+            ),
         }
     }
 }

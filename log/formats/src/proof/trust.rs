@@ -107,16 +107,17 @@ impl fmt::Display for Distrust {
             ),
             Self::Rollback { known, found, .. } => write!(
                 formatter,
-                "the log was rolled back: a checkpoint covered the offsets below {known}, the newest ends at {found}"
+                "the log was rolled back: an earlier checkpoint ended at offset {known}, but the \
+                 newest ends at offset {found}"
             ),
             Self::Fork { end, .. } => write!(
                 formatter,
-                "the history was forked: two checkpoints of the offsets below {end} differ"
+                "the history was forked: two checkpoints differ for the offsets below {end}"
             ),
             Self::Inconsistent { known, found, source } => write!(
                 formatter,
-                "the history was forked: the checkpoint that ends at offset {found} does not continue the one that ended \
-                 at {known}: {source}"
+                "the history was forked: the checkpoint that ends at offset {found} does not \
+                 extend the one that ended at {known} ({source})"
             ),
         }
     }
@@ -283,7 +284,7 @@ mod tests {
     const SUBJECT: Subject =
         Subject { cluster: 1, log: LogId::new(2), partition: PartitionId::new(3) };
 
-    /// Builds a tree of `size` batches, in which the batch at index `odd` differs from that batch in other trees.
+    /// Builds a tree of `size` identical batches. If `odd` is set, the batch at that index has a different hash.
     fn tree(size: u64, odd: Option<u64>) -> (Frontier, Vec<Node>) {
         let (mut frontier, mut nodes) = (Frontier::new(), Vec::new());
         for number in 0..size {

@@ -138,7 +138,8 @@ fn deltas_that_are_no_offsets_of_the_batch_are_refused() {
     for wrong in [[0, 0, 3], [2, 0, 3], [0, 2, 4], [0, 2, u32::MAX]] {
         assert!(matches!(rows(wrong), Err(BatchError::Column { .. })), "{wrong:?}");
     }
-    // Test a delta column that the header does not declare, and a header that declares a missing delta column.
+    // Test two cases: the header does not declare a delta column that exists, and the header declares one that is
+    // missing.
     let mut complete = good.clone();
     complete[124..128].fill(0);
     recompute_body_crc(&mut complete);

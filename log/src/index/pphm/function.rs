@@ -1,9 +1,9 @@
 //! The minimal perfect hash function of a partition, which consists of buckets and their pilots.
 //!
-//! Buckets are placed largest first, while many slots are still free. The last buckets have one key each, and find one
-//! of the few free slots after a few thousand attempts. With four keys per bucket, the pilots take 4 bits per key and
-//! the search takes about a hundred attempts. Five keys per bucket would save 0.8 bits and need five times as many
-//! attempts.
+//! Buckets are placed largest first, while many slots are still free. The last buckets have one key each, and need a
+//! few thousand attempts to find one of the few remaining slots. With four keys per bucket, the pilots take 4 bits per
+//! key and the search takes about a hundred attempts. Five keys per bucket would save 0.8 bits per key and need five
+//! times as many attempts.
 
 /// The average number of keys per bucket.
 const BUCKET_KEYS: usize = 4;
@@ -63,8 +63,8 @@ pub(super) fn pilots(scattered: &[u64]) -> Option<Vec<u16>> {
                 !std::mem::replace(&mut taken[slot], true)
             });
             if !settled {
-                // The last slot in `slots` caused the collision, so do not free it as its own entry. It belongs to
-                // another bucket, or to an earlier key of this bucket, whose slot is freed below.
+                // The last entry of `slots` is the slot that was already taken, so skip it. If another bucket took that
+                // slot, it must stay taken. If an earlier key of this bucket took it, the loop below frees it.
                 slots.pop();
                 for slot in &slots {
                     taken[*slot] = false;

@@ -1,4 +1,4 @@
-//! Writes a file one partition at a time, so that only one partition is in memory.
+//! Writes a PPHM file one hash partition at a time, so that only one partition is in memory.
 
 use std::fmt;
 
@@ -140,8 +140,10 @@ impl fmt::Display for BuildError {
                 write!(formatter, "a duplicate key has the values {first} and {second}")
             }
             Self::Overflow => formatter.write_str("the sum of a key's values overflows 64 bits"),
-            Self::Crowded { found } => write!(formatter, "too many keys in one partition: {found}"),
-            Self::TooLarge => formatter.write_str("a partition exceeds 4 GiB"),
+            Self::Crowded { found } => {
+                write!(formatter, "too many keys in one hash partition: {found}")
+            }
+            Self::TooLarge => formatter.write_str("a hash partition exceeds 4 GiB"),
             Self::NoFunction => formatter.write_str("no seed gives a perfect hash function"),
         }
     }

@@ -35,8 +35,8 @@ fn finished(world: &mut PartitionSimulation) -> Vec<(u64, Result<u64, AppendErro
 
 const ENDS_AT_3: AppendError = AppendError::ConditionFailed { end: Offset::new(3) };
 
-/// Returns a leader on which append 1 has won offsets 0 to 2, append 2 has lost, and append 3 repeats append 1. The
-/// records are synced locally but not committed.
+/// Returns a leader after three conditional appends: append 1 got offsets 0 to 2, append 2 failed its condition, and
+/// append 3 is a duplicate of append 1. The records are synced locally but not committed.
 fn leader_after_a_race() -> PartitionSimulation {
     let mut world = PartitionSimulation::new(Durability::Synced);
     world.machine.enter(Role::Leader, Epoch::new(1));

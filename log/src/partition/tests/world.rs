@@ -1,9 +1,10 @@
 //! The test simulation: a partition state machine, its disk, and a model of the expected log.
 //!
-//! For each segment, the disk tracks the bytes on stable storage and the unsynced writes. A kill keeps all completed
-//! writes and random sectors of the write in flight, but does not make them durable. A power failure keeps random
-//! sectors of every write since the last sync. The data of a failed sync stays readable, but no later sync writes it.
-//! Recovery runs the production scan and adoption code over these bytes, and a power failure may interrupt it too.
+//! For each segment, the simulated disk tracks the bytes on stable storage and the unsynced writes. After a process
+//! kill, all completed writes and random sectors of the write in flight remain, but are not durable. After a power
+//! failure, only random sectors remain of each write since the last sync. The data of a failed sync stays readable, but
+//! no later sync writes it. Recovery runs the production code for scanning and rewriting over these bytes, and a power
+//! failure may interrupt recovery too.
 
 mod life;
 
@@ -302,7 +303,7 @@ impl PartitionSimulation {
                 self.machine.written(self.now);
             }
             Outcome::Full => {
-                // At least the last block is not written.
+                // Simulate a partial write that omits at least the last block.
                 let bytes = write.buffer[..write.buffer.len() - 4096].to_vec();
                 file.tear(at, &bytes, &mut Random(at as u64 + 99));
                 self.machine.handle_no_space(FULL, self.now);

@@ -18,8 +18,8 @@ use crate::segment_writer::{NewSegment, WrittenSegment};
 
 impl PartitionShell {
     /// Returns the parameters of the new segment that replaces the segments in this offset range. The new commit marks
-    /// carry the incarnation that readers expect. That is the current incarnation if it started in or before the range,
-    /// and otherwise the previous incarnation.
+    /// must carry the incarnation that readers expect. If the current incarnation started in or before the range, they
+    /// carry the current incarnation. Otherwise they carry the previous one.
     pub(in super::super) fn replacement(
         &self,
         files: &PartitionFiles,
@@ -64,7 +64,8 @@ impl PartitionShell {
         let swap = SegmentSwap { first, end, generation: closed.generation };
         let is_named = files.manifest.update(|manifest| {
             // An uploaded segment must not be swapped, or the manifest would list the old object as a copy of the new
-            // segment. Once the manifest contains the swap, it accepts no upload of these offsets.
+            // segment. A later upload cannot cause this, because uploads of these offsets are rejected while the
+            // manifest contains the swap.
             let is_stored = has_stored(manifest, first..end);
             manifest.swap = (!is_stored).then_some(swap);
             !is_stored
@@ -104,8 +105,8 @@ impl PartitionShell {
     ) {
         let opening = files.opening.get();
         if closed.base <= opening.segment && opening.segment < closed.end {
-            // The current incarnation started in a replaced segment. Move its start to the beginning of the new
-            // segment, because all marks in the new segment carry this incarnation.
+            // The current incarnation started in one of the replaced segments. Move the incarnation's start to the
+            // beginning of the new segment, because all commit marks in the new segment carry this incarnation.
             let position = FilePosition::STREAM_START;
             files.opening.set(IncarnationStart { segment: closed.base, position, ..opening });
         }
@@ -137,8 +138,8 @@ impl PartitionShell {
         segment_file::remove_if_exists(&files.dir.join(SWAP_NAME)).await
     }
 
-    /// Completes an interrupted swap in the background, unless compaction is running. The next compaction run cannot be
-    /// relied on for this, because compaction may have been disabled. Nothing is uploaded until the swap is removed
+    /// Completes an interrupted swap in the background, unless compaction is running. Waiting for the next compaction
+    /// run is not enough, because compaction may have been disabled. No segment is uploaded until the swap is removed
     /// from the manifest.
     pub(in super::super) fn start_swap_recovery(self: &Rc<Self>) {
         let Some(files) = &self.files else { return };

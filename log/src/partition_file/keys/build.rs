@@ -147,8 +147,8 @@ impl Partition {
         if !self.shell.has_closed_segment(closed)
             && let Some(files) = &self.shell.files
         {
-            // The segment was deleted before its index file was written, so that file is left over and must be deleted
-            // here.
+            // The segment was deleted before its index file was written. The index file is therefore an orphan, and
+            // must be deleted here.
             remove_if_exists(&files.dir.join(keys_name(closed.base))).await.ok();
         }
         // Drop the table even if it could not be written to a file. Lookups then scan the segment.
@@ -213,8 +213,8 @@ impl Partition {
         }
     }
 
-    /// Reads the keys of a closed segment that belong to hash shard `first`, and to as many following shards as fit in
-    /// the table.
+    /// Reads the keys of a closed segment into a table. The table covers hash shard `first`, and as many following
+    /// shards as fit.
     async fn read_keys(
         &self,
         keys: &Rc<PartitionKeyIndex>,
@@ -424,8 +424,8 @@ impl KeyFileWriter {
         // Estimate the total by assuming that every pass has as many keys as the first.
         let all = (first.len() * SHARDS).div_ceil(first.covered().len().max(1));
         let whole = first.covered().len() == SHARDS;
-        // Each hash partition must come from a single pass, and passes end at shard boundaries. With several passes,
-        // use at least one hash partition per shard.
+        // Each hash partition must be built in a single pass, and passes end at shard boundaries. If there are several
+        // passes, use at least one hash partition per shard, so that no hash partition spans two passes.
         let bits_min = if whole { 0 } else { SHARDS.ilog2().try_into().unwrap_or(0) };
         let bits = partition_bits(all as u64).max(bits_min);
         let (mode, seed, tag) = (Mode::Fingerprint, keys.seed, tag(closed));

@@ -6,8 +6,8 @@
 //! of every 6.6 ms. With read-ahead, the next read starts as soon as the previous one completes. This costs one extra
 //! task per block and no copy.
 //!
-//! - Read-ahead applies only to a reader that continues where a file read ended, and to one block at a time: the next
-//!   block is started when a fetch takes the current one. Random reads cause no extra disk I/O.
+//! - Read-ahead applies only to a reader that continues where a previous file read ended. It stays one block ahead:
+//!   reading of the next block starts when a fetch takes the current one. Random reads cause no extra disk I/O.
 //! - A read-ahead block holds the same bytes as an ordinary read, so it contains only visible records. The first fetch
 //!   at the block's offset takes the block and verifies it. If the read-ahead failed, the fetch reads the data itself
 //!   and reports its own error.
@@ -103,7 +103,8 @@ impl ReadAhead {
         fits.then(|| self.fetched.try_take(bytes)).flatten()
     }
 
-    /// Returns whether a file read ended at `at`, and removes that entry because the reader has now continued.
+    /// Returns whether an earlier file read ended at `at`. If so, removes that entry, because its reader has now
+    /// continued.
     fn take_read_end(&self, at: ReadAheadKey) -> bool {
         let mut ends = self.ends.borrow_mut();
         let found = ends.iter().position(|end| *end == at);

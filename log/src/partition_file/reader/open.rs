@@ -43,7 +43,8 @@ pub(super) enum Handle {
 }
 
 impl OpenSegment {
-    /// Creates an open segment. For a segment in the object store, `index` determines the block boundaries from now on.
+    /// Creates an open segment. If the segment is in the object store, later reads align their block boundaries to
+    /// `index`.
     fn new(handle: Handle, index: Index) -> Self {
         match &handle {
             Handle::Remote(remote) => remote.align_blocks_to_index(&index),

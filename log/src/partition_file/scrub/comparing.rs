@@ -149,7 +149,7 @@ impl Partition {
 /// Adds the checksum of each record in a batch, or one checksum for the whole batch if its body cannot be decoded.
 fn add_records(records: &mut Vec<(Offset, u32)>, decoder: &mut Decoder, batch: &Batch<'_>) {
     if batch.header().flags.contains(Flags::CONTROL) {
-        return; // Replicas store different placeholders for aborted records, so these cannot be compared.
+        return; // Skip control batches, because replicas store different placeholder batches for aborted records.
     }
     let owner = batch.header().owner;
     let mut seed = crc32c::crc32c(&owner.epoch.get().to_le_bytes());

@@ -4,8 +4,8 @@
 //! replica can therefore replace the corrupt ones. The repaired segment is swapped in the same way as a compacted
 //! segment.
 //!
-//! Compacted ranges are not repaired. The other replica may have been compacted at a different time, so a repair could
-//! bring back a record that this replica has already removed, along with the record's tombstone.
+//! Compacted ranges are not repaired. The other replica may have been compacted at a different time. A repair could
+//! then bring back a record after this replica has already removed both the record and its tombstone.
 
 use std::ops::Range;
 use std::pin::Pin;
@@ -39,9 +39,9 @@ struct RepairTarget {
 
 impl Partition {
     /// Rewrites the closed segments that have corrupt records, using the records of another replica. `also` lists
-    /// corruption that the partition has not recorded. Returns the number of records fetched from other replicas.
-    /// Records that cannot be repaired now stay corrupt. Do not drop the future before it completes, or the partition
-    /// must be reopened.
+    /// additional corrupt ranges that the partition has not recorded. Returns the number of records fetched from other
+    /// replicas. Records that cannot be repaired now stay corrupt. If the future is dropped before it completes, the
+    /// partition must be reopened.
     ///
     /// # Errors
     /// Fails if a segment cannot be written. Readers see correct data even then.
@@ -56,7 +56,7 @@ impl Partition {
             let Some(files) = &shell.files else { return Ok(0) };
             let Some(_pass) = shell.background.enter() else { return Ok(0) };
             if shell.machine.borrow_mut().roll_if_damaged() {
-                shell.work.notify_all(); // The next call repairs the segment, once it is closed.
+                shell.work.notify_all(); // Wake the writer to roll the corrupt active segment. A later call repairs the segment once it is closed.
             }
             let _turn = files.compacting.take().await;
             shell.recover_interrupted_swap(files).await?;
@@ -71,8 +71,8 @@ impl Partition {
 }
 
 impl PartitionShell {
-    /// Returns the segments that can be repaired. Their corrupt records are committed, at or after `clean`, and not
-    /// served from the object store.
+    /// Returns the segments that can be repaired. A segment qualifies if its corrupt records are committed, are at or
+    /// after the offset `clean`, and are not served from the object store.
     fn repair_targets(&self, clean: Offset, also: &[CorruptRange]) -> Vec<RepairTarget> {
         let (machine, files) = (self.machine.borrow(), self.files.as_ref());
         let is_local = |closed: &ClosedSegment| {
@@ -107,7 +107,7 @@ impl PartitionShell {
         if BatchHeader::parse(&batches).is_ok_and(|header| is_compacted(&header))
             || batches.is_empty()
         {
-            return Ok(0); // The repair cannot succeed, so stop before reading or writing the segment.
+            return Ok(0); // The other replicas returned no copy, or only a compacted one, so stop before reading or writing the segment.
         }
         let needed = hurt.closed.map_or(0, |closed| closed.end_position.get());
         if file::free_space(&files.dir).await? < needed + PREALLOCATE_STEP_MAX {
@@ -207,8 +207,8 @@ impl PartitionShell {
     }
 }
 
-/// Returns whether compaction has removed records from the batch or just before it. A placeholder for aborted records
-/// does not count, because it was never appended.
+/// Returns whether compaction has removed records from the batch, or directly before the batch. Returns false for a
+/// placeholder batch that stands in for aborted records, because such a batch was never appended.
 fn is_compacted(header: &BatchHeader) -> bool {
     let is_filler = header.flags == Flags::CONTROL && header.owner.append_time == Timestamp::ZERO;
     !is_filler && (header.gap_before > 0 || header.removed > 0)

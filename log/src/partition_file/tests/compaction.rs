@@ -105,7 +105,7 @@ impl Model {
             let newest = self.log.iter().rfind(of_key).unwrap();
             let visible = found.iter().rfind(of_key);
             match (newest.1.1, visible) {
-                // Compaction may have had to keep an older tombstone.
+                // The key was deleted. Compaction may have had to keep an older tombstone, but no value may be visible.
                 (None, visible) if self.cleared => {
                     assert!(visible.is_none_or(|(_, kept)| kept.1.is_none()), "{key} came back");
                 }
@@ -394,7 +394,8 @@ fn nothing_is_read_when_nothing_is_new() {
 fn what_is_in_memory_for_readers_goes_with_what_was_removed() {
     let host = Host::new(5);
     assert!(host.run_process(|bench, _| async move {
-        // The whole log fits in the tail. This covers both readers that start in the tail and readers that reach it.
+        // The whole log fits in the tail. The test covers readers that start in the tail, and readers that start in the
+        // files and reach the tail.
         let bench = bench.in_subdirectory("here", |config| config.tail_bytes = 64 << 20);
         let (partition, model) = filled(&bench).await;
         partition.compact(&policy(100, Duration::ZERO), &unpaced()).await.unwrap();

@@ -85,7 +85,7 @@ fn a_full_disk_lets_go_of_what_is_in_the_store() {
                 .machine
                 .borrow_mut()
                 .change(PartitionConfigChanges { tiering, ..bench.changes() });
-            // The first round may lack the space to record an upload.
+            // Run several tiering rounds, because the first may not have enough disk space to record an upload.
             for _ in 0..3 {
                 partition.tier(&BackgroundRateLimiter::new(1 << 40)).await.ok();
             }
@@ -96,9 +96,9 @@ fn a_full_disk_lets_go_of_what_is_in_the_store() {
     }));
 }
 
-/// A checkpoint that is written while a batch is in flight includes that batch in its producer session. The batch is
-/// then rejected for lack of disk space, and another batch takes its offset. After a restart, a retry of the rejected
-/// batch must not count as a duplicate.
+/// Scenario: a checkpoint is written while a batch is in flight, so the checkpoint lists the batch in its producer
+/// session. The batch is then rejected for lack of disk space, and another batch takes its offset. After a restart, a
+/// retry of the rejected batch must not count as a duplicate.
 #[test]
 fn a_batch_that_was_refused_is_no_repeat_after_a_loss_of_power() {
     let host = host();
@@ -182,8 +182,8 @@ fn a_partition_on_a_full_disk_opens_again_and_can_be_freed() {
     }
 }
 
-/// An idle partition closes its file descriptors. If none is available when it needs one again, nothing is written:
-/// appends are rejected until a descriptor is free.
+/// An idle partition closes its file descriptors. If no descriptor is available when the partition needs to reopen its
+/// file, nothing is written, and appends are rejected until a descriptor is free.
 #[test]
 fn a_partition_without_a_descriptor_refuses_appends_and_goes_on() {
     let host = host();

@@ -92,7 +92,7 @@ impl PartitionFixture {
     pub(super) fn with(&self, change: impl FnOnce(&mut PartitionConfig)) -> Self {
         let mut other = self.clone();
         change(&mut other.config);
-        // Each variant of the configuration gets its own directory, unless only the ids differ.
+        // Use a separate directory for each durability level. If the log id was changed, keep the directory.
         if other.config.log == self.config.log {
             other.move_to(other.config.durability.code().into());
         }

@@ -589,7 +589,7 @@ fn the_power_may_fail_at_any_call_while_an_index_is_made() {
     let place = |bench: PartitionFixture| indexed(&bench, "power");
     for calls in 0.. {
         let host = Host::new(calls);
-        // A run without a key index leaves closed segments that have no index files.
+        // Run once without a key index, to create closed segments that have no index files.
         assert!(host.run_process(|bench, _| async move {
             let bench = bench.in_subdirectory("power", |config| config.tail_bytes = 0);
             let (partition, _) = bench.open().await;

@@ -106,9 +106,9 @@ pub(super) async fn forget_checkpoint(bench: &PartitionFixture) {
 #[test]
 fn a_cut_may_be_broken_off_at_any_call() {
     let old = Leader::default().next(0, 15);
-    // The truncation points are: inside a write group; between two groups; at the start of the last segment; and inside
-    // a group of the previous segment. The last two cases drop everything, because the leader has deleted those
-    // records.
+    // The first four cases truncate inside a write group, between two groups, at the start of the last segment, and
+    // inside a group of the previous segment. In the last two cases, the follower drops all its records, because the
+    // leader has deleted them.
     for (at, low) in [(14, 0), (12, 0), (9, 0), (4, 0), (15, 17), (12, 20)] {
         let new = Leader { low, ..old.next(at, 11) };
         let at = at.max(low);
@@ -200,10 +200,10 @@ fn a_cut_near_the_end_of_a_long_segment_reads_little_of_it() {
     });
 }
 
-/// Without the recovery checkpoint, only the manifest shows how many incarnations wrote after the truncation point. If
-/// it did not, the next incarnation would mistake a stale mark of the previous incarnation for its own. In this test,
-/// the next incarnation writes exactly up to such a mark, which is at the start of a block. The log has `memory`
-/// durability, so no zeros are written ahead that could hide the mark.
+/// If the recovery checkpoint is lost, only the manifest shows how many incarnations wrote after the truncation point.
+/// Without that information, the next incarnation would mistake a stale commit mark of the previous incarnation for its
+/// own. In this test, the next incarnation's writes end exactly at such a stale mark, which is at the start of a block.
+/// The log has `memory` durability, so no zeros are written ahead that could erase the mark.
 #[test]
 fn marks_behind_a_cut_are_older_than_those_that_come_up_to_them() {
     let (host, mut old) = (Host::new(1), Leader::default().next(0, 3));

@@ -128,7 +128,8 @@ fn what_is_missing_is_told_as_damaged_and_read_around() {
 fn a_gap_that_reaches_back_over_what_is_there_is_made_shorter() {
     on_core(async |bench: PartitionFixture| {
         let mut batches = kept(&bench, 10).await;
-        // Compaction removed the batches at offsets 4, 6 and 8, but the batches at 4 and 6 had already been copied.
+        // Simulate a compaction during the copy. It removed the batches at offsets 4, 6 and 8, but the batches at 4 and
+        // 6 had already been copied.
         let owner: Owner = BatchHeader::parse(&batches[5]).unwrap().owner;
         seal_behind_gap(&mut batches[5], owner, 6);
         batches.remove(4);

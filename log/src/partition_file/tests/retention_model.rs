@@ -36,8 +36,8 @@ struct Model {
     closed: Vec<Segment>,
     /// The base offset of the active segment.
     head: u64,
-    /// The newest append time. After losing its checkpoint, the log may remember an earlier timestamp, but not one
-    /// before `known_us`.
+    /// The newest append time. If the log loses its recovery checkpoint, its own value may be earlier than this, but
+    /// never earlier than `known_us`.
     append_us: i64,
     known_us: i64,
     life: SegmentLifecycle,
@@ -91,7 +91,7 @@ impl Model {
 
     /// Drops the oldest segments while any retention limit is exceeded.
     fn retain(&mut self, head_bytes: u64, now_us: i64) {
-        self.discard(); // Drop a segment that was active when the log was truncated past its end.
+        self.discard(); // If the log was truncated past the end of a segment while that segment was still active, drop the segment now.
         while let Some(oldest) = self.closed.first() {
             let held: u64 = head_bytes + self.closed.iter().map(|kept| kept.bytes).sum::<u64>();
             let old = u64::try_from(now_us.saturating_sub(self.newest_us(oldest))).unwrap_or(0);
@@ -373,7 +373,7 @@ fn whatever_is_kept_or_cut_readers_see_what_the_model_kept() {
 
 #[test]
 fn the_steps_that_are_drawn_take_records_by_age_by_size_and_by_request() {
-    // The seed is fixed because eight random cases may not behave like the average.
+    // Use a fixed seed, because with only eight cases an unlucky seed might not meet the expectations below.
     let mut g = Gen::from_size_and_seed(80, 6);
     let (mut segments, mut cut) = (0, 0);
     for seed in 0..8 {

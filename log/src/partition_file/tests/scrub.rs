@@ -60,7 +60,7 @@ fn a_flipped_byte_of_a_closed_segment_is_found_with_its_offsets_and_is_new_once(
         partition.close().await;
         assert!(matches!(partition.scrub(&pace).await, Err(ReadError::Closed)));
 
-        // A start after a clean close reads no closed segment, but still reports the corruption.
+        // After a clean close, opening the partition reads no closed segment, but still reports the corruption.
         let (partition, report) = bench.open().await;
         assert_eq!((report.clean, report.scanned_bytes, report.damaged_new), (true, 0, 0));
         assert_eq!(report.damaged, first.damaged);

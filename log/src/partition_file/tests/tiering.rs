@@ -33,7 +33,7 @@ pub(super) fn tiered(bench: &PartitionFixture, local_bytes: u64) -> PartitionFix
 /// Runs tiering rounds until nothing is left to upload.
 pub(super) async fn settle(partition: &Partition) -> Result<(), TierError> {
     while partition.tier(&BackgroundRateLimiter::new(1 << 40)).await? {}
-    // One more round can delete the local file of the last upload.
+    // Run one more round, which may delete the local file of the last uploaded segment.
     partition.tier(&BackgroundRateLimiter::new(1 << 40)).await.map(drop)
 }
 
@@ -302,7 +302,8 @@ fn the_store_is_busy_with_what_comes_next_before_a_reader_has_what_it_asked_for(
         let mut next = Offset::ZERO;
         for _ in 0..4 {
             next = partition.read(next, 4 << 20).await.unwrap().next_offset;
-            // No other task has run on the core since the read, so the read itself must have started all its requests.
+            // Count the requests before any other task runs. The read itself must have started all of them, so the
+            // count must not grow afterwards.
             let begun = store.stats().calls;
             time::sleep(Duration::from_millis(1)).await;
             assert_eq!(store.stats().calls, begun, "at {next}");

@@ -177,8 +177,8 @@ fn whichever_replica_leads_next_has_the_oldest_record() {
         );
         replicas.append(next, 200, &[new]).await;
 
-        // The former leader resumes as if it were still the leader, and the other replicas sweep the orphaned objects
-        // that it creates.
+        // The former leader resumes, unaware that it was replaced. The other replicas' sweeps delete the orphaned
+        // objects that it creates.
         time::sleep(SWEEP_INTERVAL + ORPHAN_AGE_MIN).await;
         let agreed = Rc::clone(&replicas.agreed);
         settle(&replicas.partition(halted)).await.unwrap();

@@ -1,5 +1,5 @@
-//! Tests the Merkle checkpoints of replicas on one core. The checkpoints of all leaders form one chain, and no client
-//! sees a checkpoint that a later leader might not have.
+//! Tests the Merkle checkpoints of several replicas that run on one core. The checkpoints of all leaders form one
+//! chain, and no client sees a checkpoint that a later leader might not have.
 
 use super::harness::{PartitionFixture, on_core};
 use super::tree::{computed, provable};

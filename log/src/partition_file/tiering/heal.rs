@@ -1,7 +1,7 @@
 //! Replaces corrupt local segment files with their copies in the object store, which serve all further reads.
 //!
 //! A segment is verified before it is uploaded, so the object is an intact copy of the file. The corrupt file is
-//! deleted in the same way as by local retention, and its corruption entries are cleared.
+//! deleted like a file that exceeds local retention, and its corruption entries are cleared.
 
 use std::rc::Rc;
 
@@ -13,8 +13,8 @@ use crate::partition::ClosedSegment;
 use crate::partition_file::{PartitionFiles, PartitionShell};
 
 impl PartitionShell {
-    /// Returns whether a corrupt segment, or the segment with base offset `hurt`, can be replaced by its copy in the
-    /// object store.
+    /// Returns whether any local segment file can be repaired from its copy in the object store. The candidates are the
+    /// segments that are known to be corrupt, and the segment with base offset `hurt`.
     pub(in crate::partition_file) fn can_repair_from_store(
         &self,
         files: &PartitionFiles,
@@ -23,8 +23,9 @@ impl PartitionShell {
         files.tier.is_some() && !self.corrupt_uploaded_segments(files, hurt).is_empty()
     }
 
-    /// Deletes the local files of corrupt segments and of the segment `hurt`, if the object store has copies. Returns
-    /// whether all of them were deleted. The repair continues if the future is dropped.
+    /// Deletes the local files of corrupt segments, if the object store has copies. The segment with base offset `hurt`
+    /// counts as corrupt too. Returns whether all the files were deleted. The repair continues if the future is
+    /// dropped.
     pub(in crate::partition_file) async fn repair_from_store(
         self: &Rc<Self>,
         hurt: Option<Offset>,

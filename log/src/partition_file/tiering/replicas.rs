@@ -2,16 +2,16 @@
 //! store.
 //!
 //! The leader uploads a segment and proposes its object to the other replicas ([`Partition::objects_to_agree`]). Once
-//! they agree, each replica lists the object in its manifest ([`Partition::apply_agreed_objects`]). A replica deletes
-//! its local files when they exceed local retention and the agreed objects contain their records. No replica therefore
-//! relies on an object that the next leader does not know about.
+//! they agree, each replica lists the object in its manifest ([`Partition::apply_agreed_objects`]). A replica deletes a
+//! local file only if the file exceeds local retention and the agreed objects contain its records. As a result, no
+//! replica relies on an object that the next leader does not know about.
 //!
 //! Deletion uses the reverse order: the leader removes the records, the replicas agree to drop their objects from the
 //! list, and the leader deletes the objects.
 //!
-//! A former leader that is unaware of its successor does no harm. The replicas never agree on its uploads. It deletes
-//! only objects that were dropped from the list before it became the leader, or objects of an earlier epoch that were
-//! never agreed on.
+//! A former leader that is unaware of its successor does no harm. Its uploads are never added to the agreed list. It
+//! deletes only two kinds of object: those that were dropped from the list before it became the leader, and those of an
+//! earlier epoch that were never agreed on.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -62,8 +62,9 @@ impl Partition {
         });
     }
 
-    /// Returns the leader's low watermark, or the end of the records in the object store if that is higher. If this
-    /// follower shares no record with the leader from that offset onwards, it restarts its log there.
+    /// Returns the offset from which a follower must have the leader's records: the leader's low watermark, or the end
+    /// of the records in the object store if that is higher. If the follower shares no record with the leader from that
+    /// offset onwards, the follower's log restarts at that offset.
     ///
     /// # Errors
     /// Returns [`ReplicaError::UnknownObjects`] if this replica's object list is older than the leader's. Also fails if
@@ -97,7 +98,7 @@ impl Partition {
         }
         let uploaded = self.shell.uploaded(files);
         let (objects, is_due) = match &*files.tiering.agreed.borrow() {
-            // The log was tiered before it had replicas.
+            // No list has been agreed on yet. Any objects in the manifest were uploaded before the log had replicas.
             None => {
                 let objects = files.manifest.get().remote.clone();
                 let is_due = !objects.is_empty() || machine.settings().tiering.is_on;
@@ -123,11 +124,11 @@ impl Partition {
             return Ok(());
         };
         if files.manifest.get().remote.last().is_some_and(|known| agreed.end() < known.end) {
-            return Ok(()); // The list is outdated: after a restart, a node replays all agreed lists in order.
+            return Ok(()); // Ignore an outdated list. Such lists occur because a node replays all agreed lists in order after a restart.
         }
         let low = agreed.low.min(self.committed());
         if let Err(error) = self.truncate_before(low).await {
-            // The manifest keeps listing the objects of records that could not be deleted.
+            // The records could not be deleted, so the manifest continues to list their objects.
             tracing::warn!(partition = ?self, %error, "cannot delete records that other replicas have already deleted");
         }
         let turn = files.removing.take().await;
@@ -155,8 +156,9 @@ impl Partition {
     }
 }
 
-/// Returns the newest incarnation whose commit marks a reader of the plan may encounter. Objects may come from other
-/// replicas, which number their incarnations independently.
+/// Returns the newest incarnation whose commit marks a reader of the plan may encounter. For a replicated segment that
+/// is only in the object store, any incarnation is allowed. The object may come from another replica, and replicas
+/// number their incarnations independently.
 pub(in crate::partition_file) fn opening_of(
     files: &PartitionFiles,
     plan: &FilePlan,
@@ -243,8 +245,8 @@ impl PartitionShell {
             .map(|first| first.base)
     }
 
-    /// Returns the offset range that starts at the oldest local file and extends over the contiguous files that
-    /// `segments` lists.
+    /// Returns the offset range of the oldest local files. The range starts at the oldest file, and continues for as
+    /// long as the files are contiguous and listed in `segments`.
     pub(super) fn oldest_files(
         &self,
         files: &PartitionFiles,

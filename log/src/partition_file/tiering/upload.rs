@@ -224,7 +224,7 @@ impl PartitionShell {
             if is_replaced || !self.has_closed_segment(closed) || manifest.replica.is_some() {
                 return Vec::new();
             }
-            // Overlapping objects belong to segments that compaction has replaced.
+            // Remove any objects that overlap the new one. They belong to segments that compaction has replaced.
             let overlaps =
                 |found: &mut RemoteSegment| found.base < remote.end && remote.base < found.end;
             let replaced = manifest.remote.extract_if(.., overlaps).collect();

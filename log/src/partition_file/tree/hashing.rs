@@ -12,7 +12,7 @@ use pyralog_runtime::buffer::Slice;
 use pyralog_runtime::offload;
 use std::ops::Range;
 
-/// Hashes the settled records of one read. Returns whether there were any.
+/// Reads and hashes the next records that are both visible and synced. Returns whether there were any.
 pub(super) async fn hash_some(partition: &Partition, tree: &Tree) -> Result<bool, TreeFault> {
     let shell = &partition.shell;
     let unhashed = || {

@@ -23,7 +23,7 @@ const NEIGHBOURS: usize = 100;
 /// A node reader that caches the nodes read for one request.
 struct NodeReader {
     file: Rc<NodeFile>,
-    /// The number of the first node, and the nodes, of each read.
+    /// The result of each read: the node number at which it started, and the nodes.
     read: Vec<(u64, Vec<Node>)>,
 }
 

@@ -3,7 +3,7 @@
 //! Every replica hashes the committed records, so all replicas have the same tree. Only the leader creates checkpoints,
 //! and it publishes a checkpoint to clients once a majority of the replicas stores it. A new leader first asks a
 //! majority of the replicas for their newest checkpoint. The leader therefore knows every checkpoint that a client may
-//! have seen, and its own checkpoints follow those in both offset and timestamp.
+//! have seen. Its own checkpoints come after those in both offset and timestamp.
 //!
 //! ```text
 //! leader     hashes ── makes a checkpoint, keeps it ──┐                     ┌── tells clients
@@ -11,8 +11,8 @@
 //!                                                          root is theirs
 //! ```
 //!
-//! A replica stores a checkpoint only after it has synced and hashed the records that the checkpoint covers. If the
-//! records before the start of its log have been deleted, it copies their nodes from another replica.
+//! A replica stores a checkpoint only after it has synced and hashed the records that the checkpoint covers. It cannot
+//! hash records that were deleted before the start of its log, so it copies their tree nodes from another replica.
 
 use std::time::Duration;
 
@@ -101,8 +101,8 @@ impl Tree {
         (has_records && !is_kept).then_some(stated)
     }
 
-    /// Returns how long the hashing task waits before it checks unsynced records again. A follower can wait longer,
-    /// because it is woken when a checkpoint needs them.
+    /// Returns how long the hashing task waits before it checks unsynced records again. On a follower the task can wait
+    /// longer, because it is woken when a checkpoint needs those records.
     pub(super) fn unsynced_wait(&self, shell: &PartitionShell) -> Duration {
         match role_and_epoch(shell).0 {
             Role::Follower => self.proofs.interval.max(SYNC_WAIT),
@@ -124,7 +124,8 @@ impl Tree {
         }
     }
 
-    /// Returns whether the tree has stopped with a fault that another replica's nodes can repair.
+    /// Returns whether the tree has stopped with a fault that can be repaired by copying tree nodes from another
+    /// replica.
     fn lacks_nodes(&self) -> bool {
         matches!(
             self.grown.borrow().fault,
@@ -344,9 +345,9 @@ impl Partition {
         Ok((kept.stated(), nodes))
     }
 
-    /// Copies the nodes that the tree [lacks](Self::lacks_nodes) from another replica, and returns whether the tree has
-    /// resumed. `read` fetches the nodes starting at a given number, together with that replica's newest checkpoint. If
-    /// the future is dropped, nothing has changed.
+    /// Copies the tree nodes that this replica [lacks](Self::lacks_nodes) from another replica, and returns whether the
+    /// tree has resumed. The callback `read` fetches the nodes starting at a given number, together with the other
+    /// replica's newest checkpoint. If the future is dropped, nothing has changed.
     ///
     /// # Errors
     /// Fails if the nodes do not match the signed checkpoint, or cannot be written.
@@ -397,8 +398,8 @@ impl Partition {
             if is_partition_closing(shell) {
                 return Ok(false);
             }
-            // If this replica is the leader and its epoch started below the tree's end, it will append new records at
-            // offsets that the tree already covers.
+            // Stop the tree if this replica is the leader and its epoch started below the end of the copied tree. Such
+            // a leader will append new records at offsets that the tree already covers.
             let began = files.manifest.get().epoch_began();
             if role_and_epoch(shell).0 == Role::Leader && began < end {
                 let fault = TreeFault::Ahead { tree: end, log: began };

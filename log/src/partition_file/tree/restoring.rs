@@ -1,8 +1,8 @@
 //! Restores a partition's Merkle tree from saved nodes, for a log whose records do not start at offset 0.
 //!
 //! The restored log belongs to a different cluster than the saved log, so it gets a new checkpoint. That checkpoint
-//! covers the same tree, has the current time, and names the saved checkpoint as its predecessor. Later records are
-//! hashed when the log is served.
+//! covers the same tree, has the current time, and names the saved checkpoint as its predecessor. Records after that
+//! checkpoint are hashed once a server opens the log.
 
 use std::path::PathBuf;
 

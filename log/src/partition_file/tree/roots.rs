@@ -40,7 +40,7 @@ pub(in crate::partition_file) async fn leaf_of(
     Some((leaf(hash, offsets.end.since(offsets.start)), offsets))
 }
 
-/// Returns the bytes of a batch that are hashed: the batch as readers get it, without padding. A batch that cannot be
+/// Returns the bytes to hash for a batch: the batch as readers receive it, without padding. A batch that cannot be
 /// decrypted is hashed as stored, so its hash matches no tree.
 pub(super) fn bytes_to_hash<'a>(batch: &Batch<'a>, key: Option<&SecretKey>) -> Cow<'a, [u8]> {
     let end = |batch: &Batch<'_>| HEADER_BYTES + batch.header().body_len as usize;
@@ -100,7 +100,7 @@ impl Partition {
                     tracing::warn!(segment = %closed.base, %error, "cannot write the segment's root file; will retry");
                     return;
                 }
-                // Do not retry. The tree itself reports this error in response to any proof request.
+                // Do not retry writing the root file. Any proof request will report the same error.
                 Err(RootWriteError::Tree(error)) => {
                     tracing::error!(segment = %closed.base, %error, "cannot compute the Merkle root of a segment");
                 }
@@ -145,7 +145,7 @@ impl Partition {
         Ok((!is_right).then_some(CorruptRange { segment, positions, offsets }))
     }
 
-    /// Rewrites a segment's root file if the stored root is incorrect although every batch matches the tree.
+    /// Rewrites a segment's root file. Used when every batch matches the tree, but the stored root is incorrect.
     pub(in crate::partition_file) async fn rewrite_incorrect_root(
         &self,
         files: &PartitionFiles,

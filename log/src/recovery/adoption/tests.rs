@@ -117,7 +117,7 @@ fn a_mark_without_records_is_written_again_until_another_follows_it() {
         blocks(idle, segment.position),
         "nothing shows that the idle mark itself was synced"
     );
-    // The next incarnation rewrote the idle mark before it wrote its opening mark.
+    // The next incarnation rewrote the idle mark, and then wrote its own opening mark.
     let opening = segment.position;
     segment.incarnation = Incarnation::new(2);
     segment.group(&[], MarkFlags::OPENING);
@@ -141,8 +141,8 @@ fn what_the_checkpoint_says_was_synced_is_not_written_again() {
     let closed = ScanInput { start: segment.position, start_offset: segment.offset, ..start };
     let nothing = ((segment.offset.get(), segment.position), vec![]);
     assert_eq!(found(&segment, closed), nothing);
-    // Without its index, the segment is scanned from its start, and the synced part is given as an offset instead of a
-    // byte position.
+    // If the segment's index is missing, the scan begins at the start of the segment. The end of the synced part is
+    // then given as an offset instead of a byte position.
     let promised = ScanInput { promised: segment.offset, ..subject(&segment) };
     assert_eq!(found(&segment, promised), nothing);
 }
@@ -168,8 +168,8 @@ fn promised_damage_is_not_written_again() {
 
 #[test]
 fn a_hole_that_ends_behind_the_promise_is_not_written_again() {
-    // Only a mark after the hole shows that the groups before the hole were synced. The first mark after the hole does
-    // not declare all earlier data synced.
+    // The only evidence that the groups before the hole were synced is in the marks after the hole. Those marks declare
+    // only part of the earlier data synced.
     let mut segment = segment(7, 7);
     segment.synced = segment.groups[6].1;
     for group in 7..9 {

@@ -324,7 +324,7 @@ fn arbitrary_damage_never_loses_a_synced_record_silently() {
                 _ => segment.file[start..end].fill(value),
             }
         }
-        // The recovery checkpoint supplies the synced offset, which equals the one in the last mark.
+        // Pass the synced offset as a recovery checkpoint would. It equals the synced offset in the last commit mark.
         let promised = ScanInput { promised: segment.synced, ..subject(&segment) };
         let found = scan(&segment.file, promised);
         let mut next = BASE.get();

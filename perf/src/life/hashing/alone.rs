@@ -2,7 +2,8 @@
 //! as fast as it can, alternately with and without proofs.
 //!
 //! There is no server and no load generator, so on a machine with two CPUs the hashing thread has its own CPU. Half of
-//! the runs use the tail size of a server with few partitions, and half use that of a server with many.
+//! the runs use the tail size of a server with few partitions. The other half use the tail size of a server with many
+//! partitions.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
@@ -167,8 +168,8 @@ impl Acks {
     }
 }
 
-/// Appends to a new partition for a warm-up period and then a measured period, and deletes the partition. The next
-/// partition reuses its files.
+/// Appends to a new partition, first for a warm-up period and then for a measured period. Then deletes the
+/// partition, so that the next partition can reuse its files.
 async fn run(config: PartitionConfig, [settle, slice]: [Duration; 2]) -> anyhow::Result<Sample> {
     let acks = Rc::new(Acks::default());
     let sink: Rc<dyn Completions> = acks.clone();

@@ -1,8 +1,8 @@
 //! A model of one partition's replicas under random faults. [`Failover`] and [`Epochs`] choose the leaders.
 //!
 //! Two nodes both act as the coordinator, and either may have a stale view. Requests and proposals are delayed,
-//! duplicated or lost. Nodes crash, lose power, or are suspected dead while they lead, and the desired replicas change.
-//! Records on one node become corrupt.
+//! duplicated or lost. Nodes crash or lose power, and leaders are suspected to be dead. The desired replicas change,
+//! and records on one node become corrupt.
 
 use pyralog_log::manifest::EpochStart;
 use pyralog_log::partition::History;
@@ -309,7 +309,7 @@ impl FailoverModel {
         assert!(low >= removed, "node {node} leads epoch {epoch} from {low}, not {removed}");
     }
 
-    /// Asserts that a new leader has every committed record, except those that a whole write quorum has lost.
+    /// Asserts that a new leader has every committed record, except records that a whole write quorum has lost.
     fn check_committed_records(&mut self, leader: NodeId, epoch: Epoch) {
         let log = &self.replicas[&leader].log;
         let common = log.iter().zip(&self.finals).take_while(|(own, known)| own == known).count();
@@ -426,7 +426,7 @@ impl FailoverModel {
         reign.sets().iter().filter(|set| set.is_met(has_removed)).cloned().collect()
     }
 
-    /// Makes a leader remove its committed records, or acknowledge their removal.
+    /// Makes a leader remove its committed records. Acknowledges the removal once a write quorum has applied it.
     fn truncate(&mut self, node: NodeId) {
         let replica = self.replicas.get_mut(&node).unwrap();
         let Some(reign) = &replica.reign else { return };

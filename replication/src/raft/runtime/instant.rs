@@ -15,8 +15,8 @@ const AT_ONCE: Duration = Duration::from_micros(100);
 pub struct CoreInstant(i128);
 
 impl CoreInstant {
-    /// Rounds this deadline up to the next timer tick. openraft wakes 33 times per second for each Raft group, and
-    /// rounding makes all groups wake together.
+    /// Rounds this deadline up to the next timer tick. openraft wakes 33 times per second for each Raft group, and the
+    /// rounding makes all groups wake at the same time.
     pub(super) fn round_up_to_tick(self) -> Monotonic {
         let exact = Monotonic::from_nanos(u64::try_from(self.0.max(0)).unwrap_or(u64::MAX));
         // A deadline that is due immediately is not a periodic tick, so it is not rounded.

@@ -102,10 +102,10 @@ pub(super) struct GroupState {
 impl GroupState {
     /// Applies any change except `Change::Remove`.
     ///
-    /// A Raft group can be rewritten with [`Self::changes`] so that its older records can be discarded. Replay may
-    /// therefore start at any point before the rewrite, and may see a change twice. For that reason, an entry that is
-    /// already present changes nothing. An entry that does not directly follow the existing ones replaces those at or
-    /// after its index. If its predecessors are missing, they arrive later, as part of the rewrite.
+    /// The state of a Raft group can be rewritten with [`Self::changes`], so that its older records can be discarded.
+    /// Replay may therefore start at any point before the rewrite, and may see a change twice. For that reason, an
+    /// entry that is already present changes nothing. Any other entry replaces the existing entries at or after its
+    /// index. If the entry's predecessors are missing, they arrive later, as part of the rewrite.
     pub(super) fn apply(&mut self, change: Change) {
         match change {
             Change::Vote(vote) => self.vote = Some(vote),
@@ -128,8 +128,8 @@ impl GroupState {
         }
     }
 
-    /// Returns changes that rebuild this state from scratch, and that have no effect when applied to this state. There
-    /// is always at least one change, so that even an empty Raft group appears in the log.
+    /// Returns the changes that rebuild this state from scratch. Applying them to this state has no effect. There is
+    /// always at least one change, so that even an empty Raft group appears in the log.
     pub(super) fn changes(&self) -> impl Iterator<Item = Change> {
         let purged = self.purged.map(Change::Purge);
         let vote = self.vote.map(Change::Vote);

@@ -70,7 +70,7 @@ pub(super) struct Log {
     queue: RefCell<Queue>,
     /// Wakes the writer task.
     work: Event,
-    /// The writer task holds a pass of this gate until the log is closed.
+    /// A gate that the writer task keeps entered until the log is closed.
     open: Gate,
     /// The error that stopped all writes, if any.
     failed: Cell<Option<AppendError>>,
@@ -85,7 +85,7 @@ struct Queue {
     waiting: Vec<IOFlushed<Types>>,
 }
 
-/// Receives the result of the append in flight. There is at most one at a time.
+/// Receives the result of the append in flight. At most one append is in flight at a time.
 #[derive(Default)]
 struct LastAppend(Cell<Option<OnceSender<Result<Appended, AppendError>>>>);
 
@@ -123,7 +123,7 @@ impl Queue {
         }
     }
 
-    /// Removes and returns all batches and the callbacks that wait for them.
+    /// Removes and returns all batches, together with the callbacks that wait for them.
     fn take(&mut self) -> (Vec<Vec<u8>>, Vec<IOFlushed<Types>>) {
         self.finish();
         (std::mem::take(&mut self.full), std::mem::take(&mut self.waiting))
@@ -296,7 +296,7 @@ impl Log {
     }
 
     /// Appends a batch. If the disk is full, waits for space instead of failing, unless the log is closing. openraft
-    /// stops a Raft group after any error, which is worse than a temporarily slow node.
+    /// stops a Raft group after any error, and a stopped group is worse than a temporarily slow node.
     async fn append_when_possible(&self, batch: &[u8]) -> Result<Appended, AppendError> {
         let mut is_told = false;
         loop {

@@ -49,8 +49,8 @@ impl RaftStore {
             VoteOf::<Types>::new(leaders.map(|it| it.term).max().unwrap_or_default() + 1, node);
         self.log.change(group, Change::Vote(vote))?;
         self.log.flushed().await?;
-        // A snapshot beyond the end of the log replaces the whole log at the next start, just like a snapshot from a
-        // leader.
+        // At the next start, a snapshot that is newer than the log's last entry replaces the whole log, just like a
+        // snapshot from a leader.
         let last_log_id = Some(LogIdOf::<Types>::new(vote.leader_id, next_index(last)));
         let membership = Membership::new_with_defaults(vec![BTreeSet::from([node])], []);
         let last_membership = StoredMembershipOf::<Types>::new(last_log_id, membership);

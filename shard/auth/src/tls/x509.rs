@@ -34,7 +34,7 @@ impl Subject {
             [name] => name.as_str().ok().map(str::to_owned),
             _ => None,
         };
-        // A malformed extension lists no names. rustls decides whether the certificate is usable.
+        // Treat a malformed extension as listing no names. rustls decides whether the certificate is usable.
         let names = certificate.subject_alternative_name().ok().flatten();
         let names = names.iter().flat_map(|names| &names.value.general_names).filter_map(host);
         let expires = certificate.validity().not_after.timestamp().try_into().unwrap_or(0);

@@ -6,8 +6,9 @@ use pyralog_formats::ids::LogId;
 
 use crate::PartitionKey;
 
-/// The work limit of rebalancing. It may examine unmovable partitions this many times, plus once per partition. When
-/// members have different subscriptions, a less even assignment is better than delaying other clients.
+/// The work limit of rebalancing: the assignor may examine this many partitions, plus the total number of partitions,
+/// while it looks for partitions to move. When members have different subscriptions, a less even assignment is better
+/// than delaying other clients.
 const BALANCE_PROBES_MAX: usize = 10_000;
 
 /// A partition assignment strategy.

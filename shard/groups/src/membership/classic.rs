@@ -117,7 +117,7 @@ impl Groups {
     /// Adds a member to the next generation. The response is in [`Self::take_responses`] once all members have joined.
     ///
     /// # Errors
-    /// Fails if the request is invalid, or the member does not fit into the group.
+    /// Fails if the request is invalid, or if the group cannot accept the member.
     pub fn join(
         &mut self,
         request: JoinRequest,
@@ -148,8 +148,8 @@ impl Groups {
         }
         group.members.insert(id.clone(), member);
         match before {
-            // A restarted static member keeps its partitions without a rebalance. It is never named as the leader,
-            // because the partitions are already assigned.
+            // A restarted static member keeps its partitions without a rebalance. The response never names it as the
+            // leader, so that it does not compute another assignment.
             Some((former, _)) if is_same && former != id && group.state == State::Stable => {
                 responses.push((ticket, Ok(Generation { leader: former, ..group.view(&id) })));
             }
@@ -168,8 +168,8 @@ impl Groups {
         Ok(ticket)
     }
 
-    /// Requests a member's assignment. The leader passes the `assignments` of all members, by member id. The response
-    /// is in [`Self::take_responses`] once the leader has done so.
+    /// Requests a member's assignment. The leader passes the `assignments` of all members, by member id. Once the
+    /// leader has sent them, the response is available from [`Self::take_responses`].
     ///
     /// # Errors
     /// Fails if the member is not in the current generation, or a rebalance has started.
@@ -321,8 +321,8 @@ impl ClassicGroup {
         self.members.values().all(|member| member.supports_protocol(&protocol.name))
     }
 
-    /// Removes and returns a member's previous entry. The entry is stored under the member's current id or, for a
-    /// static member that has restarted, under the id that the member had before the restart.
+    /// Removes and returns a member's previous entry. The entry is normally stored under the member's current id. For a
+    /// static member that has restarted, it is stored under the id from before the restart.
     fn replace(
         &mut self,
         id: &str,
@@ -351,7 +351,7 @@ impl ClassicGroup {
         Some(())
     }
 
-    /// Asks every member to rejoin, and starts the next generation once all have.
+    /// Asks every member to rejoin, and starts the next generation once all members have rejoined.
     fn start_rebalance(&mut self, now: Duration, responses: &mut Responses) {
         if !matches!(self.state, State::Joining(_)) {
             for member in self.members.values_mut() {

@@ -18,7 +18,7 @@ pub struct GroupDescription {
     pub state: &'static str,
     /// The group's epoch, or the generation of a classic group.
     pub epoch: i32,
-    /// The purpose of a classic group, and otherwise the name of the kind.
+    /// For a classic group, the protocol type that its members gave. For any other group, the name of its `GroupKind`.
     pub protocol_type: String,
     /// The name of the assignment protocol or of the assignor.
     pub protocol: String,
@@ -28,7 +28,7 @@ pub struct GroupDescription {
     pub members: Vec<MemberDescription>,
 }
 
-/// A member of a group. The server knows subscriptions and partitions only for groups that it assigns.
+/// A member of a group. The server knows the subscriptions and partitions only in groups with server-side assignment.
 #[derive(Debug, Default)]
 pub struct MemberDescription {
     /// The member id.

@@ -71,7 +71,8 @@ pub struct Assignment {
     pub epoch: i32,
     /// The time until the next heartbeat is due.
     pub interval: Duration,
-    /// The assigned partitions in order, if they have changed or the heartbeat was complete.
+    /// The assigned partitions, in order. Set only if they have changed, if the member is joining, or if the heartbeat
+    /// had a rebalance timeout, topics and owned partitions.
     pub partitions: Option<Vec<PartitionKey>>,
 }
 
@@ -88,7 +89,7 @@ pub(super) struct Member {
     pub(super) client: ClientInfo,
     pub(super) instance: Option<String>,
     pub(super) rack: Option<String>,
-    /// The epoch of the group whose target assignment the member follows.
+    /// The group epoch of the target assignment that the member follows.
     pub(super) epoch: i32,
     former_epoch: i32,
     pub(super) topics: Vec<String>,
@@ -308,7 +309,7 @@ impl ServerAssignedGroup {
             let text = "only a member with a group.instance.id may leave temporarily".to_owned();
             return Err((CoordinatorError::InvalidRequest, text));
         }
-        // The previous epoch is accepted, because the last response may have been lost.
+        // Also accept the previous epoch, because the last response may have been lost.
         let has = |partition| member.assigned.contains_key(partition);
         let is_previous =
             epoch == member.former_epoch && owned.is_some_and(|it| it.iter().all(has));
@@ -460,7 +461,8 @@ impl ServerAssignedGroup {
         partitions: &[PartitionKey],
     ) -> Result<(), CoordinatorError> {
         let member = self.members.get(id).ok_or(CoordinatorError::UnknownMember)?;
-        // The member may not know its new epoch yet. It may still commit for partitions that it has owned continuously.
+        // The member may not know its new epoch yet. With an older epoch, it may still commit offsets for partitions
+        // that it has owned ever since that epoch.
         let has_owned =
             |partition| member.assigned.get(partition).is_some_and(|since| since <= epoch);
         if *epoch == member.epoch || (*epoch < member.epoch && partitions.iter().all(has_owned)) {

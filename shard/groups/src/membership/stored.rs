@@ -122,7 +122,7 @@ impl Groups {
                 self.server_assigned_group(&name).filter(|it| it.kind == GroupKind::Consumer);
             let value = classic.map(|it| encode(CLASSIC, &it.stored()));
             let value = value.or_else(|| server_assigned.map(|it| encode(CONSUMER, &it.stored())));
-            // A group that is too large for one record is not stored, and rebalances after a failover.
+            // If a group is too large for one record, it is not stored. It then rebalances after a failover.
             let value = value.filter(|value| value.len() <= VALUE_BYTES_MAX);
             let key = [&KEY, name.as_bytes()].concat();
             let record =

@@ -19,7 +19,8 @@ impl Shares {
         starts: Vec<(PartitionKey, Option<u64>)>,
         members: &RefCell<Groups>,
     ) -> Result<(), Rejection> {
-        // A member that joins after the check must wait for this lock to load the queues.
+        // Take the lock before checking for members. A member that joins after the check then cannot load the queues
+        // until the reset is done.
         let _turn = self.lock_for_group(group).await?;
         if members.borrow().has_members(group) {
             let text = format!("{group} has members: stop them first");

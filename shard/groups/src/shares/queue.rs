@@ -126,8 +126,8 @@ impl Queue {
 
     /// Locks available records below `high`, oldest first. Returns each offset with the number of its attempt.
     ///
-    /// A record that has failed before is delivered alone on its last attempt. If it were delivered with others, a
-    /// record that crashes its consumer would use up their attempts too.
+    /// If a record has failed before and this is its last attempt, it is delivered alone. Otherwise a record that
+    /// crashes its consumer would also use up the attempts of the records delivered with it.
     pub(super) fn acquire(
         &mut self,
         lock: &Lock,
@@ -188,7 +188,7 @@ impl Queue {
                     types[place % types.len()],
                 ));
             }
-            // Each record may appear twice: once renewed and once settled.
+            // Each record may be listed twice: once to renew its lock, and once to finish or release it.
             if listed.len() > 2 * SHARE_WINDOW_MAX {
                 return Err(CoordinatorError::InvalidRequest);
             }

@@ -23,8 +23,8 @@ const ATTEMPTS: &str = "share.delivery.count.limit";
 const WINDOW: &str = "share.partition.max.record.locks";
 const ISOLATION: &str = "share.isolation.level";
 
-/// The name, default value and Kafka `config_type` code of each setting. The defaults are Kafka's, except that members
-/// always read only committed records.
+/// The name, default value and Kafka `config_type` code of each setting. The defaults are Kafka's, except that the
+/// isolation level is always `read_committed`.
 pub const DEFAULTS: [(&str, &str, i8); 5] = [
     (RESET, "latest", 2),
     (LOCK, "30000", 3),

@@ -1,11 +1,11 @@
 //! Rejects requests that arrive late on a connection that their producer has abandoned.
 //!
-//! Before transaction version 2 (KIP-890), all transactions of a producer have the same epoch. If the network delays an
-//! `EndTxn` or `TxnOffsetCommit` past its timeout, the request would therefore act on the producer's next transaction.
-//! A client closes its connection on a timeout, so a stale request can be recognized by the connection on which it
+//! Before transaction version 2 (KIP-890), all transactions of a producer have the same epoch. An `EndTxn` or
+//! `TxnOffsetCommit` that the network delays past its timeout could therefore act on the producer's next transaction. A
+//! client closes its connection on a timeout, so a stale request can be recognized by the connection on which it
 //! arrives. These two requests are executed only if their connection was opened during the current transaction, or is
-//! the connection that the producer used last. Otherwise they get a retriable error. A live client retries, whereas a
-//! stale request is never retried.
+//! the connection that the producer used last. On any other connection, they get a retriable error. A live client
+//! retries, whereas a stale request is never retried.
 
 use bytes::Bytes;
 
@@ -41,7 +41,7 @@ pub(super) struct ProducerConnections {
     transactions: Option<Connection>,
     /// The connection that carries `TxnOffsetCommit`, which most clients send on a separate connection.
     offsets: Option<Connection>,
-    /// Whether this is the first transaction of the producer's epoch, in which case no `TxnOffsetCommit` of an earlier
+    /// Whether this is the first transaction of the producer's epoch. If so, no `TxnOffsetCommit` of an earlier
     /// transaction can be in flight.
     is_first_transaction: bool,
     /// Whether the producer has announced a `TxnOffsetCommit` that has not arrived yet.
@@ -86,12 +86,13 @@ impl ProducerConnections {
         began_ms: i64,
     ) -> bool {
         let previous = self.transactions.replace(connection.clone());
-        // Without this exception, a client that does not retry could never commit after a failover.
+        // After a failover, no previous connection is known. Accept the request anyway if the client does not retry,
+        // because such a client could otherwise never commit.
         let is_known = previous.map_or(!can_retry, |it| it == *connection);
         let is_admitted =
             is_known || self.is_first_transaction || !connection.is_older_than(began_ms);
         if is_admitted && std::mem::take(&mut self.awaits_offsets) {
-            self.offsets = None; // The producer has given up on that request.
+            self.offsets = None; // The producer abandoned its `TxnOffsetCommit`.
         }
         self.is_first_transaction &= !is_admitted;
         is_admitted

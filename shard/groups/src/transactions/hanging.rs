@@ -61,7 +61,8 @@ impl Transactions {
         if found.is_some_and(|found| found.partitions.contains(&TransactionPartition(partition))) {
             return Err(CoordinatorError::ConcurrentTransaction);
         }
-        // A deposed coordinator would mistake a current transaction for a hanging one.
+        // Confirm that this is still the coordinator. A deposed coordinator would mistake a current transaction for a
+        // hanging one.
         self.journal.confirm().await?;
         Ok((guard, session))
     }

@@ -1,13 +1,15 @@
-//! Finds end offsets for several logs such that every transaction is either wholly below them or not at all.
+//! Finds a snapshot of several logs: a set of end offsets that splits no transaction. Each transaction lies either
+//! entirely below these offsets or entirely above them.
 //!
-//! A high watermark never passes the first record of an open transaction, so only committed transactions can be split.
-//! That happens in two ways: some partitions have the commit marker and others do not have it yet, or some of the
-//! records follow the first record of a transaction that is still open. The high watermarks are therefore a snapshot if
-//! no commit marker was in flight while they were read, and no partition has a commit marker after its high watermark.
+//! A high watermark never passes the first record of an open transaction, so the high watermarks can split only a
+//! committed transaction. This can happen in two ways. First, some partitions may have the commit marker while others
+//! do not have it yet. Second, some of the transaction's records may follow the first record of a transaction that is
+//! still open. The high watermarks are therefore a snapshot if no commit marker was in flight while they were read, and
+//! no partition has a commit marker after its high watermark.
 //!
-//! If transactions overlap continuously, no such offsets exist. After a failed attempt, the coordinator therefore
-//! briefly holds back new transactions on the logs, so that the open ones drain. The hold only helps an attempt to
-//! succeed, and correctness does not depend on it.
+//! If transactions overlap continuously, no snapshot exists. After a failed attempt, the coordinator therefore briefly
+//! delays new transactions on the logs, so that the open ones can finish. This delay (the *hold*) only helps an attempt
+//! to succeed. Correctness does not depend on it.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -24,7 +26,8 @@ use super::{Stage, Transaction, Transactions};
 use crate::limits::SNAPSHOT_HOLD_MAX;
 use crate::{PartitionKey, ask};
 
-/// The interval between the attempts of a snapshot, and between the checks of a transaction that is held back.
+/// The interval between two attempts of a snapshot. A transaction that a snapshot delays checks at the same interval
+/// whether it may continue.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The number of partitions that a snapshot reads concurrently.
@@ -71,14 +74,15 @@ impl Transactions {
             self.all.borrow().values().for_each(|transaction| watch.note(transaction));
             let found = self.read_stable_offsets(partitions).await?;
             if self.is_over() {
-                return Err(not_ready()); // The commits of the successor have not disturbed the watch.
+                return Err(not_ready()); // `watch` does not see the new coordinator's commits.
             }
             let hiding = partitions.iter().zip(&found).filter(|(_, it)| it.hides_commit);
             let hiding: BTreeSet<_> = hiding.map(|(partition, _)| *partition).collect();
             if hiding.is_empty() && !watch.is_disturbed.get() {
                 return Ok(found.iter().map(|it| it.high).collect());
             }
-            // Holding back other transactions would not end a long one.
+            // Fail early if a long-running transaction is the cause, because delaying other transactions would not end
+            // it.
             if let Some(id) = self.long_transaction_in(&hiding) {
                 return Err(busy(&format!(
                     "the open transaction `{id}` hides part of a committed transaction"
@@ -92,7 +96,7 @@ impl Transactions {
         }
     }
 
-    /// Tells the snapshots that the markers of a transaction are about to be written.
+    /// Notifies the snapshots in progress that the markers of a transaction are about to be written.
     pub(super) fn disturb_snapshots(&self, transaction: &Transaction) {
         self.snapshots
             .borrow()
@@ -101,7 +105,8 @@ impl Transactions {
             .for_each(|it| it.note(transaction));
     }
 
-    /// Waits, for a limited time, while snapshots hold back a transaction that wants to add `partitions`.
+    /// Delays a transaction that wants to add `partitions` while a snapshot of their logs is holding back new
+    /// transactions. The delay is limited.
     pub(super) async fn wait_for_snapshots(&self, id: &str, partitions: &[PartitionKey]) {
         let is_held = || {
             let (snapshots, all) = (self.snapshots.borrow(), self.all.borrow());
@@ -109,7 +114,8 @@ impl Transactions {
                 .iter()
                 .filter_map(Weak::upgrade)
                 .filter(|it| it.holds_new_transactions.get());
-            // A transaction that any snapshot waits for must be able to finish.
+            // Never delay a transaction that a snapshot is waiting for, because that transaction must be able to
+            // finish.
             let is_awaited =
                 all.get(id).is_some_and(|own| holding.clone().any(|it| it.concerns(own)));
             !is_awaited && holding.any(|it| partitions.iter().any(|(log, _)| it.logs.contains(log)))
@@ -131,7 +137,8 @@ impl Transactions {
         stream::iter(partitions).map(read).buffered(READS_AT_ONCE).try_collect().await
     }
 
-    /// Returns the id of a transaction in one of the partitions that has been open for longer than a hold lasts.
+    /// Returns the id of a transaction that writes to one of the partitions and has been open for longer than
+    /// `SNAPSHOT_HOLD_MAX`.
     fn long_transaction_in(&self, partitions: &BTreeSet<PartitionKey>) -> Option<String> {
         let (all, since_ms) = (self.all.borrow(), self.host.now_ms() - hold_ms());
         let mut long =

@@ -162,7 +162,8 @@ impl Transaction {
     /// Returns whether a producer with this id and epoch may continue to use the transactional id.
     pub(super) fn is_of(&self, ProducerEpoch { id, epoch }: ProducerEpoch) -> bool {
         let is_former = self.is_expired && epoch.checked_add(1) == Some(self.epoch);
-        // Only the producer that had the last epoch of an id gets its successor. Earlier ones were fenced.
+        // Only the producer that had the last epoch of a producer id gets the successor id. Producers with earlier
+        // epochs were fenced.
         let is_last = epoch >= i16::MAX - 2;
         let is_replaced =
             || self.is_expired && self.epoch == 0 && self.producer_id == successor(id) && is_last;

@@ -169,8 +169,8 @@ fn add_float(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Parses the optional count of a random sampling command. Also returns whether the flag `option` was given, which
-/// requests the values too.
+/// Parses the optional count of a random sampling command. Also returns whether the flag `option` was given. That flag
+/// adds the values to the reply.
 pub(super) fn sample_size(
     words: Words<'_>,
     option: &str,

@@ -177,7 +177,7 @@ fn copy(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
             b"db" => {
                 return exceed(
                     "Copying to another database is not supported: each database is a separate \
-                     space",
+                     key-value space",
                 );
             }
             _ => return Err(SYNTAX),
@@ -319,7 +319,7 @@ fn scan(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Handles `KEYS` in a transaction or script. Outside of those, the connection scans incrementally instead.
+/// Handles `KEYS` in a transaction or script. For a standalone `KEYS`, the connection scans incrementally instead.
 fn all_keys(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     pattern(words[1])?;
     let (mut keys, _) = call.table.scan(0, crate::limits::KEYS_MAX);

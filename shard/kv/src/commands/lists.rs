@@ -190,8 +190,8 @@ fn move_element(
         .and_then(|list| if from == Left { list.iter().next() } else { list.iter().next_back() });
     let value = value.map(<[u8]>::to_vec);
     match (&value, ms) {
-        // Moving an element to the same end of the same list changes nothing. Otherwise, push before popping: a list
-        // that became empty in between would be deleted and lose its expiry.
+        // Moving an element to the same end of the same list changes nothing. In all other cases, push before popping.
+        // If the pop came first, the list could become empty, be deleted, and lose its expiry.
         (Some(_), _) if words[1] == words[2] && from == to => {}
         (Some(value), _) => {
             add(call, words[2], &[value], to)?;

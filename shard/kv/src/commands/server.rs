@@ -193,8 +193,8 @@ fn version(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Handles `COMMIT commands [key version]…`. Executes all the commands, unless the version of one of the keys has
-/// changed.
+/// Handles `COMMIT commands [key version]…`. Executes all the commands, provided that each listed key still has the
+/// given version.
 fn commit(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     for [key, version] in words[2..].as_chunks().0 {
         if call.version(key).cast_signed() != integer(version)? {

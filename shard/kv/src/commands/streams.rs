@@ -455,8 +455,8 @@ fn read(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     }
     if let (0, Some(ms)) = (found.1, wait_ms) {
         call.wait(keys, Some(Streams::NAME), ms);
-        // Retries of the blocked command use the resolved ids, because `$` means the stream's last id at the time when
-        // the command started to block.
+        // Retry the blocked command with the resolved ids, because `$` means the id that was last in the stream when
+        // the command first blocked.
         let fixed = words[..words.len() - ids.len()]
             .iter()
             .copied()

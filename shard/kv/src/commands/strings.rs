@@ -228,8 +228,8 @@ fn append(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Converts inclusive indexes to a range. An end index before the start of the string is clamped to 0, which differs
-/// from the behavior for lists.
+/// Converts inclusive indexes to a range. Unlike for lists, an end index before the start of the string is clamped
+/// to 0.
 fn substring_range(first: i64, last: i64, len: usize) -> Range<usize> {
     let is_before = last < 0 && magnitude(last) > len && (first >= 0 || first <= last);
     span(first, if is_before { 0 } else { last }, len)

@@ -1,4 +1,5 @@
-//! Makes transactions and scripts all-or-nothing with respect to the limits of this server.
+//! Rolls back a transaction or script if it exceeds one of this server's limits, so that a limit never leaves partial
+//! changes.
 
 use super::CommandContext;
 use crate::channels::Deferred;

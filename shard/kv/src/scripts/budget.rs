@@ -56,8 +56,8 @@ impl ScriptBudget {
         self.exceeded.borrow().clone().map_or(Ok(()), Err)
     }
 
-    /// Marks the memory limit as exceeded if `error` is an allocation failure. `error` is an error that a script caught
-    /// or ended with. The check is needed because Lua reports an allocation failure as an ordinary error.
+    /// Marks the memory limit as exceeded if `error` is an allocation failure. Call this for every error that a script
+    /// catches or ends with, because Lua reports an allocation failure as an ordinary error.
     pub(super) fn inspect(&self, error: &mlua::Value) {
         let is_memory = match error {
             mlua::Value::String(text) => *text.as_bytes() == *b"not enough memory",

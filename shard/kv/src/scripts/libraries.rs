@@ -107,7 +107,7 @@ pub(super) fn all(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table> {
 fn decode(lua: &Lua, text: &LuaString, budget: &ScriptBudget) -> Result<Value> {
     let (text, mut allowance) = (text.as_bytes(), ConversionBudget::new(budget));
     allowance.spend(1, text.len())?;
-    // Counts the values before the parser allocates them.
+    // Charge the values to the budget before the parser allocates them.
     let (mut is_quoted, mut is_escaped) = (false, false);
     for byte in &text {
         match byte {

@@ -1,7 +1,7 @@
 //! Checks that a Lua pattern match terminates quickly. Lua's matcher backtracks and cannot be interrupted, so the
 //! search is first simulated here with a step limit.
 
-/// The maximum number of steps in a search. They take about 0.2 s.
+/// The maximum number of steps in a search. That many steps take about 0.2 s.
 const STEPS_MAX: u64 = 50_000_000;
 
 /// The number of steps between two checks of the script's deadline.

@@ -15,8 +15,8 @@ const PAGE_BYTES: usize = 8 << 10;
 const HEAD_BYTES: usize = 20;
 /// The maximum combined size of the key and the value in a cell.
 pub(super) const CONTENT_BYTES_MAX: usize = 1024 - HEAD_BYTES;
-/// A marker in the key length field which means that the cell refers to an object. The cell's value is then the
-/// object's number, and the object holds the key.
+/// A special key length that marks a cell as referring to an object. The cell's value is then the object's number, and
+/// the object holds the key.
 const IS_OBJECT: usize = 0xFFF;
 /// The latest expiry time that a cell can store, which is in the year 10889.
 const EXPIRY_MAX: u64 = (1 << 48) - 1;
@@ -233,7 +233,7 @@ impl Cells {
         place
     }
 
-    /// Removes a cell. If another cell was moved into the gap, returns that cell's previous address.
+    /// Removes a cell. If this moves another cell into the gap, returns the moved cell's previous address.
     pub(super) fn remove(&mut self, place: CellAddress) -> Option<CellAddress> {
         let index = place.parts().0;
         let last = CellAddress::new(index, self.classes[index].len - 1);

@@ -14,8 +14,8 @@ const SAMPLES: usize = 10;
 /// after a billion accesses.
 const USES_PER_TICK: u32 = 64;
 const TICK_MASK: u32 = (1 << 24) - 1;
-/// The half-life of a key's access count. The count is halved whenever the table has had this many accesses per key
-/// that it holds.
+/// The half-life of a key's access count, in table accesses per stored key. The count is halved each time the table has
+/// had this many accesses times its number of keys.
 const HALF_LIFE_USES: usize = 8;
 
 #[derive(Default)]
@@ -47,7 +47,8 @@ impl Table {
     fn uses(&self, head: CellHeader) -> u8 {
         let half_life = self.store.cells.len() * HALF_LIFE_USES / USES_PER_TICK as usize + 1;
         // Halve the count once for each half-life boundary that the table's clock has crossed since the key's last
-        // access. Dividing the age alone would never decay the count of a key that is used at least once per half-life.
+        // access. Dividing the key's age by the half-life would not work: a key that is used at least once per
+        // half-life would never decay.
         let now = (self.room.uses / USES_PER_TICK) as usize;
         let halvings = (self.age(head) as usize + half_life - 1 - now % half_life) / half_life;
         head.uses.unbounded_shr(u32::try_from(halvings).unwrap_or(u32::MAX))
@@ -97,8 +98,8 @@ impl Table {
     fn free_orphan_elements(&mut self) -> bool {
         let Some(mut object) = self.room.orphans.pop() else { return false };
         self.room.bytes -= object.bytes();
-        // The collection was orphaned before any open transaction began, so its tombstones must not be staged as part
-        // of that transaction.
+        // The collection was orphaned before the open transaction, if any, began. Its tombstones must therefore not be
+        // staged as part of that transaction.
         let staged = self.journal.staged.take();
         let mut log = self.journal.elements(&[], object.id);
         if (0..STEP_KEYS_MAX).all(|_| object.value.shed(&mut |name, _| log.set(name, None))) {
@@ -131,8 +132,8 @@ impl Table {
         }
     }
 
-    /// Frees enough memory to store `wanted` more bytes. Returns `false` if that is impossible. If the table is far
-    /// over budget because the budget was lowered, each call frees only an amount proportional to `wanted`.
+    /// Frees enough memory to store `wanted` more bytes. Returns `false` if that is impossible. After the budget was
+    /// lowered, the table may be far over budget. Each call then frees only an amount proportional to `wanted`.
     pub(crate) fn make_room(&mut self, wanted: usize) -> bool {
         let enough =
             self.budget.saturating_sub(wanted).max(self.bytes().saturating_sub(2 * wanted + 4096));
@@ -144,8 +145,8 @@ impl Table {
         self.evict != Eviction::Refuse || self.bytes() + wanted <= self.budget
     }
 
-    /// Evicts one key. Returns `false` if no key may be evicted. Nothing is evicted during loading, because the
-    /// eviction's tombstone could supersede a newer record of the key that has not been replayed yet.
+    /// Evicts one key. Returns `false` if no key may be evicted. Nothing is evicted during loading, because the key may
+    /// have a newer record that has not been replayed yet, and the eviction's tombstone would supersede that record.
     fn evict_one(&mut self) -> bool {
         let len = self.store.cells.len();
         if len == 0 || self.evict == Eviction::Refuse || self.is_loading() {

@@ -5,7 +5,7 @@ use indexmap::IndexMap;
 use super::journal::ElementJournal;
 use super::value::{Collection, ElementCallback, StoredElements, allocated};
 
-/// A hash keeps its fields in insertion order as long as it has at most this many. Applications rely on this order.
+/// The maximum number of fields for which a hash keeps its insertion order. Applications rely on this order.
 pub(crate) const ORDERED_MAX: usize = 128;
 
 /// The fields of a hash or set. A field never moves to a higher index, so a scan from last to first misses no field.

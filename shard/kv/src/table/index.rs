@@ -81,8 +81,8 @@ impl Index {
         }
     }
 
-    /// Rebuilds a hash table with a little spare capacity. Without the rebuild, a half-full table would double in size
-    /// as keys are added and removed.
+    /// Rebuilds a hash table with a little spare capacity. Without the rebuild, repeated insertions and removals would
+    /// make a table double in size even though it is only half full.
     fn rebuild(&mut self, index: usize) {
         let old = &mut self.tables[index];
         let mut new = HashTable::with_capacity(old.len() + old.len() / 16 + 1);

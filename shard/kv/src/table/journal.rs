@@ -32,8 +32,8 @@ pub(super) const TYPE: &str = "type";
 /// The capacity reserved for a new batch, so that a small batch needs no reallocation.
 const SMALL_BATCH_BYTES: usize = 4 << 10;
 
-/// A batch of changed keys is closed once it reaches this size. Even if the last key takes it over this size, the batch
-/// fits into one append to the small log of an in-memory space.
+/// The size at which a batch of changed key names is closed. The last key may take the batch over this size. Even then,
+/// the batch fits into one append to the small log of an in-memory key-value space.
 const KEYS_BATCH_BYTES: usize = 128 << 10;
 
 type Headers<'h> = &'h [(&'static str, Option<&'h [u8]>)];
@@ -42,7 +42,7 @@ type Headers<'h> = &'h [(&'static str, Option<&'h [u8]>)];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum JournalMode {
     Nothing,
-    /// Only the names of changed keys, for clients that watch an in-memory space.
+    /// Only the names of changed keys, for clients that watch an in-memory key-value space.
     Keys,
     Everything,
 }
@@ -61,10 +61,10 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Returns the marker that ends a transaction in the log of a space.
+    /// Returns the marker that ends a transaction in the log of a key-value space.
     #[must_use]
     pub fn marker(session: SessionId, outcome: Outcome, now: Timestamp) -> Self {
-        // No coordinator is involved. The highest coordinator epoch is never fenced.
+        // No coordinator is involved, so use the highest coordinator epoch, which is never fenced.
         let batch = marker(session, 0, outcome, (u32::MAX, now));
         Self { batch, version: 0, has_flush: false, is_marker: true }
     }
@@ -88,7 +88,7 @@ pub(crate) struct Journal {
     pub(crate) may_use_markers: bool,
     /// The producer session of the next transactional batch.
     session: Session,
-    /// Whether the current command has filled a transactional batch.
+    /// Whether the current command has filled a transactional batch, and therefore needs a commit marker.
     needs_marker: bool,
 }
 
@@ -224,7 +224,7 @@ impl Journal {
         self.full.is_empty() && self.builder.is_empty()
     }
 
-    /// Returns whether closed batches are queued, so that the next append cannot write all waiting changes.
+    /// Returns whether closed batches are queued. If so, the next append cannot write all waiting changes.
     pub(crate) fn has_backlog(&self) -> bool {
         !self.full.is_empty()
     }

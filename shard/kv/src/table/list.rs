@@ -1,5 +1,5 @@
-//! A Redis list. Its elements have increasing numeric labels with gaps between them, so an insertion or removal at any
-//! position writes only one record.
+//! A Redis list. Each element has a numeric label, and the labels increase along the list with gaps between them. An
+//! insertion or removal at any position therefore writes only one record.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,8 +11,8 @@ use super::value::{Collection, ElementCallback, StoredElements, allocated};
 /// each end, before a relabeling is needed.
 const GAP: u64 = 1 << 16;
 const FIRST_LABEL: u64 = 1 << 63;
-/// The range of labels that must be free above the last element. It is larger than the distance by which one relabeling
-/// can raise the labels.
+/// The number of labels that must be free above the last element. It is larger than the amount by which one relabeling
+/// can raise a label.
 const ROOM_ABOVE: u64 = 1 << 48;
 
 #[derive(Clone, Default)]
@@ -62,7 +62,7 @@ impl List {
         }
     }
 
-    /// Makes room for a label at index `at` by raising the labels of as many following elements as necessary. If the
+    /// Makes room for a label at index `at`, by raising the labels of as many following elements as necessary. If the
     /// list has reached either end of the label range, relabels the whole list instead, starting from the middle of the
     /// range.
     fn relabel_for_insert(&mut self, log: &mut ElementJournal<'_>, at: usize) {
@@ -77,9 +77,9 @@ impl List {
             }
             None => (0, (0..self.len() as u64).map(|number| FIRST_LABEL + number * GAP).collect()),
         };
-        // Apply the decreasing labels from first to last, and then the increasing labels from last to first. In this
-        // order no element overtakes another, so the list is valid after each record, wherever a crash truncates the
-        // log.
+        // First relabel the elements whose label decreases, from first to last. Then relabel those whose label
+        // increases, from last to first. In this order no element overtakes another, so the list is valid after each
+        // record, wherever a crash truncates the log.
         let (down, up): (Vec<_>, Vec<_>) =
             (from..).zip(labels).partition(|(at, new)| *new < self.elements[*at].0);
         for (at, new) in down.into_iter().chain(up.into_iter().rev()) {

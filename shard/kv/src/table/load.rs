@@ -18,7 +18,7 @@ use super::journal::{EXPIRES, TYPE};
 use super::store::{NewValue, Object};
 use super::value::{Collection as _, StoredElements, Value};
 
-/// The error for a log that contains data which this release would never write for a key-value space.
+/// The error for a log that contains data that this release would never write for a key-value space.
 #[derive(Debug)]
 pub struct UnrecognizedRecordError(Option<Offset>);
 
@@ -75,7 +75,8 @@ impl Table {
         }
         match newest {
             Some(record) => self.replay(record)?,
-            // Compaction removed the key's tombstone after an older record was replayed.
+            // The key has no record. If an older record was already replayed, compaction has since removed it and its
+            // tombstone, so remove the key.
             None => drop(self.store.find(key).map(|place| self.store.remove(place))),
         }
         if let Some(loading) = &mut self.loading {
@@ -156,7 +157,8 @@ impl Table {
                 .ok_or(UnrecognizedRecordError(None))?;
             self.store.change_object(number, |object| object.value = whole);
         } else if value.is_gone() {
-            // A crash occurred between the batches of a command that removed all elements of this collection.
+            // The collection has no elements, so remove its key. This happens if a command removed all elements, and a
+            // crash occurred between the command's batches.
             self.remove(&key.clone());
         }
         Ok(true)

@@ -22,8 +22,8 @@ use super::journal::ElementJournal;
 use super::value::{Collection, ElementCallback, StoredElements, allocated};
 use crate::limits::VALUE_BYTES_MAX;
 
-/// The approximate memory cost in bytes, assuming half-full B-trees. The three constants are for a stream entry, for a
-/// pending entry, and for a consumer group or consumer.
+/// The approximate memory cost of a stream entry in bytes, assuming half-full B-trees. `PENDING_COST` is the cost of a
+/// pending entry, and `MEMBER_COST` the cost of a consumer group or consumer.
 const ENTRY_COST: usize = 64;
 const PENDING_COST: usize = 128;
 const MEMBER_COST: usize = 1024;
@@ -247,8 +247,9 @@ impl Stream {
         true
     }
 
-    /// Updates a consumer that made a request at `now`, taking into account whether it received entries. Returns
-    /// whether the consumer is new. If an existing consumer received nothing, no log record is written.
+    /// Updates a consumer that made a request at `now`. The time of its last delivery changes only if it received
+    /// entries. Returns whether the consumer is new. If an existing consumer received nothing, no log record is
+    /// written.
     pub(crate) fn touch_consumer(
         &mut self,
         log: &mut ElementJournal<'_>,

@@ -1,9 +1,9 @@
 //! The undo log, which lets a table roll back a transaction or script that exceeds a limit.
 //!
 //! Commands change the table in place. Before the first change to a key, the undo log saves the key's cell header and
-//! either its string or its collection id. For each change to an element it saves the inverse operation, so the cost
-//! depends on the amount changed and not on the size of the collection. Collections that lose their key are kept until
-//! the transaction ends. Records are [staged](Staged), and reach the journal only on commit.
+//! either its string or its collection id. For each change to an element, the undo log saves the inverse operation. The
+//! cost therefore depends on the amount changed, not on the size of the collection. Collections that lose their key are
+//! kept until the transaction ends. Records are [staged](Staged), and reach the journal only on commit.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +17,8 @@ use super::value::Value;
 /// Approximate memory that a staged record or an inverse needs in addition to its payload.
 pub(super) const CHANGE_OVERHEAD_BYTES: usize = 128;
 
-/// For string values of at least this size, only the latest value of each key stays staged. This matters because
-/// setting one bit rewrites the whole string.
+/// If a key is set to several strings of at least this size, only the latest stays staged. This matters because setting
+/// one bit rewrites the whole string.
 const COALESCED_BYTES_MIN: usize = 1 << 10;
 
 type Inverse = Box<dyn FnOnce(&mut dyn Any, &mut ElementJournal<'_>)>;
@@ -46,9 +46,10 @@ enum SavedValue {
 pub(super) struct Staged {
     /// The staged records in order. A record is `None` if a later record has superseded it.
     records: Vec<Option<StagedRecord>>,
-    /// The index in `records` of each large string.
+    /// For each key with a large string, the index of its record in `records`.
     large: BTreeMap<Box<[u8]>, usize>,
-    /// Ids of the changed collections that existed before the transaction. Only they need inverses.
+    /// The ids of the changed collections that existed before the transaction. Only these collections need inverse
+    /// operations.
     pub(super) existing: BTreeSet<u64>,
     inverses: Vec<(u64, Inverse)>,
     pub(super) bytes: usize,
@@ -200,7 +201,8 @@ impl Table {
             self.store.put(None, &key, new, head);
         }
         // Reset the version to its value before the transaction. The error reply may depend on any change up to that
-        // version. It must not wait for a rolled-back version, because no record will ever have that version.
+        // version, so the reply waits for that version. It must not wait for a rolled-back version, because no record
+        // will ever have such a version.
         (self.journal.version, self.seen) = (undo.version, undo.version);
         self.last_removal = undo.last_removal;
         self.fates.iter_mut().for_each(Vec::clear);

@@ -24,7 +24,7 @@ pub(crate) trait Collection: Default {
     /// Returns the approximate memory usage in bytes.
     fn bytes(&self) -> usize;
 
-    /// Returns whether the collection's key must be deleted because the collection is empty.
+    /// Returns whether the collection is empty and its key must therefore be deleted.
     fn is_gone(&self) -> bool;
 
     /// Permanently removes one element and passes it to `each`. Returns `false` if no element was left.

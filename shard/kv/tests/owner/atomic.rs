@@ -27,8 +27,8 @@ fn assert_rolled_back(reply: &Reply, reason: &str) {
     assert!(text.contains(reason) && text.ends_with("nothing was changed"), "{reason}: {text}");
 }
 
-/// Returns the contents, plus the state that a restart does not preserve: versions, field order and the seen times of
-/// consumers.
+/// Returns the contents of the partition, plus the state that a restart does not preserve: versions, field order and
+/// the `seen-time` of consumers.
 fn snapshot(partition: &mut Partition) -> Vec<Reply> {
     let mut replies = contents(partition);
     for query in ["version K", "hgetall K", "smembers K", "zscan K 0", "xinfo stream K full"] {

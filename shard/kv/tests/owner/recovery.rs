@@ -76,7 +76,7 @@ pub(super) fn contents(partition: &mut Partition) -> Vec<Reply> {
 fn records(log: &[Vec<u8>], mut each: impl FnMut(usize, &RecordView<'_>)) {
     let (mut decoder, mut number) = (Decoder::new(), 0);
     let batches: Vec<_> = log.iter().map(|batch| Batch::parse(batch).unwrap()).collect();
-    // A transaction without a marker can occur only at the end of the log.
+    // A transaction without a marker can occur only at the end of the log, so drop the trailing transactional batches.
     let committed = batches.iter().rposition(|it| it.header().flags != Flags::TRANSACTIONAL);
     let batches = &batches[..committed.map_or(0, |last| last + 1)];
     for batch in batches.iter().filter(|it| it.header().outcome().is_none()) {

@@ -3,8 +3,8 @@
 //!
 //! Buffers belong to a core and are reference-counted with `Rc`, so they cannot be sent to another thread. A frozen
 //! buffer is immutable, however, so any thread may read its *bytes* while the memory is kept alive. The slices of a
-//! loan therefore stay on their core, and only [`Bytes`] that point into them are sent. Dropping a loan's last `Bytes`
-//! queues the loan's number for the core and wakes the core, which then drops the slices. Memory that is still lent
+//! loan therefore stay on their core, and only [`Bytes`] that point into them are sent. When a loan's last `Bytes` is
+//! dropped, the loan's number is queued for the core. The core wakes and drops the slices. Memory that is still lent
 //! when a core shuts down is leaked.
 
 use super::Slice;

@@ -1,11 +1,11 @@
 //! An allocator that backs direct I/O buffers with huge pages.
 //!
 //! The kernel passes each run of contiguous physical pages to a device as one segment, and splits a transfer that has
-//! too many segments. A virtual disk allows 254 segments, which is less than 1 MiB with 4 KiB pages. With huge pages, a
-//! transfer of 8 MiB has four segments and is not split. A core's memory is registered with `io_uring` in advance.
-//! Registered memory benefits only if *all* of it is in huge pages, so it must start at a huge page boundary. glommio
-//! takes the memory from the global allocator and registers it immediately, so only the allocator can request huge
-//! pages before the registration.
+//! too many segments. A virtual disk allows 254 segments, which hold less than 1 MiB with 4 KiB pages. With huge pages,
+//! a transfer of 8 MiB has four segments and is not split. A core's memory is registered with `io_uring` in advance.
+//! Registered memory benefits from huge pages only if *all* of it is in huge pages, so it must start at a huge page
+//! boundary. glommio takes the memory from the global allocator and registers it immediately. Only the allocator can
+//! therefore request huge pages before the registration.
 //!
 //! See `docs/reference/performance.md` for the measured effect.
 
@@ -17,12 +17,12 @@ use crate::limits::ALIGNMENT_BYTES;
 /// The size of a huge page in bytes, on hosts with 4 KiB pages.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-/// A wrapper around the system allocator. If an allocation is aligned for direct I/O and fills at least one huge page,
-/// it is aligned to a huge page, and huge pages are requested from the kernel. If they are unavailable or disabled, the
-/// allocation uses normal pages.
+/// A wrapper around the system allocator. It handles allocations that are aligned for direct I/O and fill at least one
+/// huge page: it aligns them to a huge page, and requests huge pages from the kernel. If huge pages are unavailable or
+/// disabled, such an allocation uses normal pages.
 ///
-/// Programs that run cores should install it: `#[global_allocator] static MEMORY: IoPages = IoPages;`. Everything works
-/// without it, but disk I/O may be slower.
+/// Programs that run cores should install this allocator: `#[global_allocator] static MEMORY: IoPages = IoPages;`.
+/// Everything works without it, but disk I/O may be slower.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IoPages;
 
@@ -38,9 +38,9 @@ fn widened(layout: Layout) -> Option<Layout> {
     reason = "glommio registers memory right after allocating it, so only an allocator can intervene; \
          docs/internals/unsafe.md"
 )]
-// SAFETY: Every call forwards to the system allocator, either with the caller's layout or, if `widened` changes it,
-// with the same size and a larger alignment, which also satisfies the request. `widened` is a pure function of the
-// layout, so memory is freed with the layout that it was allocated with. No method panics.
+// SAFETY: Every call forwards to the system allocator. It passes either the caller's layout or the result of `widened`.
+// That result has the same size and a larger alignment, so it also satisfies the request. `widened` is a pure function
+// of the layout, so memory is freed with the layout that it was allocated with. No method panics.
 unsafe impl GlobalAlloc for IoPages {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some(wide) = widened(layout) else {

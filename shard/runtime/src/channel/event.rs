@@ -1,4 +1,4 @@
-//! An event whose notification wakes every listener that was created before it.
+//! An event. A notification wakes every listener that was created before the notification.
 
 use super::Waiters;
 use std::cell::{Cell, RefCell};

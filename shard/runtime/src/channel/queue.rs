@@ -169,7 +169,8 @@ impl<T> Drop for Waiting<'_, T> {
     fn drop(&mut self) {
         let mut state = self.state.borrow_mut();
         let woken = state.waiting.leave(self.key);
-        // This sender may not have used the room that it was woken for, so wake the next one.
+        // This sender was woken because the queue had room, but may not have used that room. If room is left, wake the
+        // next sender.
         let next = (woken && state.queue.len() < state.capacity)
             .then(|| state.waiting.take_one())
             .flatten();

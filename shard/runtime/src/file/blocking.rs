@@ -68,10 +68,10 @@ pub fn list_dir(path: &Path) -> io::Result<Vec<Entry>> {
     host::list(path)
 }
 
-/// Durably creates a directory and its missing ancestors, accessible only to their owner. Also makes the directory
-/// entry of the nearest existing ancestor durable. If the directory already exists, does nothing. In that case its
-/// entry may not be durable, because its creator may have exited before syncing it. A caller that needs a durable entry
-/// must then sync the parent directory.
+/// Durably creates a directory and its missing ancestors, so that only their owner can access them. Also makes the
+/// directory entry of the nearest existing ancestor durable. If the directory already exists, does nothing. In that
+/// case its entry may not be durable, because its creator may have exited before syncing it. A caller that needs a
+/// durable entry must then sync the parent directory.
 ///
 /// If this process lacks read permission for a parent directory, it cannot sync that directory. The file system then
 /// decides when the new entry becomes durable.
@@ -85,7 +85,8 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
         missing.push(path); // Let `create_dir` report the error.
     }
     if let Some(top) = missing.last() {
-        // Another core may have just created the parent and not synced it yet.
+        // Sync the entry of the nearest existing ancestor, because another core may have just created it and not synced
+        // it yet.
         sync_name(&parent(top))?;
     }
     // Create top-down, and make each directory durable before creating the next. If the process crashes midway, a later
@@ -103,9 +104,9 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// If all local users have access to an existing directory, restricts the directory, and thus its contents, to its
-/// owner. If only the owner's group has access, that is assumed to be deliberate. Returns a message for the operator if
-/// the contents were or remain exposed.
+/// Restricts an existing directory, and thus its contents, to its owner if all local users have access to it. Access by
+/// the owner's group alone is assumed to be deliberate and is left unchanged. Returns a message for the operator if the
+/// contents were or remain exposed.
 #[must_use]
 pub fn make_private(path: &Path) -> Option<String> {
     mode_of_others(path).ok().filter(|mode| mode & 0o007 != 0)?;
@@ -163,8 +164,8 @@ pub fn read_start(path: &Path, max: usize) -> io::Result<Vec<u8>> {
 /// leave that file behind.
 ///
 /// # Errors
-/// On error the file keeps its old content, unless only the directory sync failed. In that case a power failure may
-/// leave either version.
+/// On error, the file normally keeps its old content. The exception is when only the directory sync failed. A power
+/// failure may then leave either version.
 pub fn write_atomic(path: &Path, staged: impl AsRef<OsStr>, bytes: &[u8]) -> io::Result<()> {
     let staged = path.with_file_name(staged.as_ref());
     let replaced = stage(&staged, bytes).and_then(|()| host::rename(&staged, path));
@@ -243,7 +244,8 @@ pub fn lock(path: &Path, content_max: usize) -> io::Result<Locking> {
     if file.try_lock()? {
         return Ok(Locking::Taken(FileLock::new(file, path)));
     }
-    // The file is locked even if its content is unreadable. The result then just lacks the details of the holder.
+    // The file is locked by its holder even if its content is unreadable. The result then just lacks the holder's
+    // details.
     let content = file.read_start(content_max).unwrap_or_default();
     Ok(Locking::Held { content })
 }

@@ -1,10 +1,10 @@
 //! A per-core cache of descriptors for direct I/O files, so that more files can be in use than the process may keep
 //! open.
 //!
-//! `RLIMIT_NOFILE` is often 1024, a direct file needs two descriptors, and a server has thousands of partitions,
-//! of which only a few are written at a time. A file that opts in
-//! ([`DirectFile::permit_descriptor_release`](super::DirectFile::permit_descriptor_release)) therefore keeps its descriptors only until other files
-//! need them, and is reopened on its next use.
+//! `RLIMIT_NOFILE` is often 1024, and a direct I/O file needs two descriptors. A server has thousands of partitions,
+//! but only a few are written at a time. A file can therefore opt in to this cache
+//! ([`DirectFile::permit_descriptor_release`](super::DirectFile::permit_descriptor_release)). It then keeps its
+//! descriptors only until other files need them, and is reopened on its next use.
 //!
 //! The cache closes a file only if all its writes are on stable storage and none has failed. The kernel reports a
 //! writeback error only through open descriptors, so closing the file earlier could lose such an error.
@@ -23,7 +23,7 @@ use std::time::Duration;
 /// The number of descriptors per direct file. One of them is for synchronous writes.
 const DESCRIPTORS_PER_FILE: u64 = 2;
 
-/// The minimum number of direct files that a core may keep open, however low the process's limit is. It equals the
+/// The minimum number of direct I/O files that a core may keep open, however low the process's limit is. It equals the
 /// number of files that a core opens concurrently.
 const OPEN_FILES_MIN: usize = 8;
 
@@ -38,7 +38,8 @@ pub(crate) fn open_files_per_core(limit: Option<u64>, shards: usize) -> usize {
 #[derive(Debug)]
 pub(crate) struct Descriptors {
     open: Cell<usize>,
-    /// Once this many files are open, opening another file first closes an idle file, if any idle file permits that.
+    /// Once this many files are open, an idle file is closed before another file is opened, provided that some idle
+    /// file permits being closed.
     open_max: usize,
     /// The open files that may be closed while idle, roughly in least-recently-used order.
     candidates: RefCell<VecDeque<Weak<DirectFileState>>>,
@@ -107,7 +108,8 @@ pub(super) async fn open(
     }
 }
 
-/// The maximum time that a call waits for a free descriptor. Other calls hold a descriptor for the duration of a write.
+/// The maximum time that a call waits for a free descriptor. The wait is normally short, because other calls hold a
+/// descriptor only for the duration of a write.
 const DESCRIPTOR_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The retry state of a call that failed to get a file descriptor. This happens when the process has more open files
@@ -139,8 +141,8 @@ pub(super) fn add(slot: &Rc<DirectFileState>) {
     let descriptors = &world::current().descriptors;
     let mut candidates = descriptors.candidates.borrow_mut();
     if candidates.len() > 2 * descriptors.open.get() {
-        // Most entries refer to files that were dropped. If the core never reaches its limit of open files, nothing
-        // else removes these entries.
+        // At this length, most entries refer to files that were dropped. Remove them here, because nothing else does so
+        // unless the core reaches its limit of open files.
         candidates.retain(|slot| slot.strong_count() > 0);
     }
     candidates.push_back(Rc::downgrade(slot));

@@ -1,8 +1,8 @@
 //! A file for direct I/O.
 //!
 //! The backend performs single transfers. This module retries short transfers, so all backends share the same retry
-//! loops. A write or read that the device completes in full takes one transfer, and this module neither copies nor
-//! allocates for it.
+//! loops. If the device completes a write or read in full, there is only one transfer, and this module does not copy or
+//! allocate.
 //!
 //! A file may release its descriptors while it is idle; see [`descriptors`].
 
@@ -25,8 +25,8 @@ const ALIGNMENT: u64 = ALIGNMENT_BYTES as u64;
 /// signal or a growing file can shorten one transfer, but not this many in a row.
 const TRIES_MAX: u32 = 8;
 
-/// The operation name that an [`IoError`] has if a file released its descriptors and then could not be reopened. The
-/// operation that the caller requested was not started.
+/// The operation name in an [`IoError`] when a file has released its descriptors and cannot be reopened. The operation
+/// that the caller requested was not started.
 pub const REOPEN: &str = "reopen";
 
 /// The durability of the written bytes when a write completes.
@@ -59,14 +59,14 @@ pub(super) struct DirectFileState {
     may_rest: Cell<bool>,
     /// Whether the file was used since the core last searched for a file to close.
     is_used: Cell<bool>,
-    /// Number of writes and syncs that are in flight, were dropped midway, or failed with an unknown result. After a
-    /// dropped or failed one, the file never releases its descriptors again.
+    /// Number of writes and syncs that are in flight, were dropped midway, or failed with an unknown result. Once a
+    /// write or sync has been dropped or has failed, the file never releases its descriptors again.
     unsettled: Cell<u32>,
-    /// Number of writes without a sync that have started.
+    /// Number of unsynced writes that have started.
     plain_writes: Cell<u64>,
-    /// Number of writes without a sync that have finished.
+    /// Number of unsynced writes that have finished.
     plain_writes_ended: Cell<u64>,
-    /// Whether all writes without a sync are on stable storage.
+    /// Whether all writes that were made without a sync are now on stable storage.
     is_synced: Cell<bool>,
 }
 
@@ -160,7 +160,8 @@ impl DirectFile {
             unsettled: Cell::new(0),
             plain_writes: Cell::new(0),
             plain_writes_ended: Cell::new(0),
-            // Writes of earlier processes are resolved before the file may release its descriptors.
+            // A newly opened file counts as synced: any writes by earlier processes are resolved before the file is
+            // permitted to release its descriptors.
             is_synced: Cell::new(true),
         };
         Ok(Self { slot: Rc::new(slot) })
@@ -375,7 +376,8 @@ impl DirectFile {
         slot.record_operation_start();
         opened.body.sync_data().await.map_err(|error| self.failed("sync", error))?;
         slot.record_operation_end();
-        // The sync covers only the writes that had finished when it started.
+        // The sync covers only the writes that had finished when it started. If any other write was made without a
+        // sync, the file is still not fully synced.
         if slot.plain_writes.get() == covered {
             slot.is_synced.set(true);
         }

@@ -24,9 +24,9 @@ pub struct Entry {
     pub is_dir: bool,
 }
 
-/// Runs `call` with `path` on the blocking pool and adds the operation and path to its error. Retries `call` if the
-/// process has too many open files. The retry is safe even for an append, because that error occurs when the file is
-/// opened, before anything is written.
+/// Runs `call` with `path` on the blocking pool and adds the operation and path to its error. Retries `call` if it
+/// fails because the process has too many open files. The retry is safe even for an append, because that error occurs
+/// when the file is opened, before anything is written.
 async fn on_path<R: Send + 'static>(
     operation: &'static str,
     path: impl AsRef<Path>,

@@ -6,9 +6,9 @@
 //! and ext4, XFS, Btrfs and tmpfs apply this to a length set by `ftruncate`. Writing a byte at the end instead would
 //! allocate a block.
 //!
-//! Both calls block, and `fdatasync` waits for the device. Call these functions on the blocking pool
-//! ([`spawn_blocking`](crate::spawn_blocking)) or on a thread that is not a core. One handoff to the pool then covers
-//! both calls and any other work of the same step.
+//! `ftruncate` and `fdatasync` both block, and `fdatasync` waits for the device. Call this module's functions on the
+//! blocking pool ([`spawn_blocking`](crate::spawn_blocking)) or on a thread that is not a core. One handoff to the pool
+//! then covers both calls and any other work of the same step.
 
 use crate::error::{IoError, IoErrorKind};
 use crate::file::host::{self, Access, HostFile};

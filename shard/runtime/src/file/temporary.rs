@@ -1,5 +1,5 @@
-//! Names of temporary files, which remain only if the process ends while using them. A process that opens a directory
-//! recognizes the leftovers of an earlier process by these names.
+//! Names of temporary files. Such a file is left behind only if the process ends while using it. A process that opens a
+//! directory recognizes the leftovers of an earlier process by these names.
 
 use std::ffi::{OsStr, OsString};
 

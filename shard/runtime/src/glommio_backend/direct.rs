@@ -22,7 +22,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 thread_local! {
-    /// Devices on which this thread's executor has opened a probe file as its first direct file.
+    /// The devices that this thread's executor has probed. The first direct file that it opened on each of them was a
+    /// probe file.
     static PROBED: RefCell<BTreeSet<u64>> = const { RefCell::new(BTreeSet::new()) };
 }
 
@@ -38,7 +39,8 @@ pub(crate) struct DirectFile {
 
 impl DirectFile {
     /// Opens an existing file. With `create`, creates the file instead and fails if it exists. The path must not
-    /// contain a zero byte, or glommio panics. A newly created file that cannot be opened is removed.
+    /// contain a zero byte, or glommio panics. If the file was created but cannot be opened for direct I/O, it is
+    /// removed.
     pub(crate) async fn open(path: &Path, create: bool) -> Result<Self, IoError> {
         let operation = if create { "create" } else { "open" };
         probe_device(path, create).await?;
@@ -181,7 +183,7 @@ fn flag_bits(flags: OFlags) -> i32 {
     i32::try_from(flags.bits()).expect("open flags fit in an int, the type that open(2) accepts")
 }
 
-/// Ensures that the first direct file that this executor opens on a device contains data.
+/// Ensures that, on each device, the first direct file that this executor opens contains data.
 ///
 /// To detect whether polled I/O works on a device, glommio reads from the first file that it opens there. A read of an
 /// empty file, a hole or a preallocated block never reaches the device, so polled I/O appears to work even if it is

@@ -34,7 +34,7 @@ use std::time::Duration;
 /// The task queues of one executor, one per class. The foreground class uses glommio's default queue.
 ///
 /// All queues have equal shares. Background tasks get lower priority by pausing after every run; see `task::yield_now`.
-/// If a task never yields to the reactor, the separate queues limit the delay that it causes for other tasks.
+/// Separate queues limit how long a task that never yields to the reactor can delay other tasks.
 pub(crate) struct Core {
     replication: TaskQueueHandle,
     background: TaskQueueHandle,
@@ -101,10 +101,10 @@ impl Future for Timer {
     }
 }
 
-/// Yields to the reactor by waiting for an expired timer, because only the reactor wakes timers. The reactor runs only
-/// when no task is runnable or the preemption timer has fired. glommio's yield functions requeue the task, which stays
-/// runnable and keeps the reactor from running. A new zero-length timer would be ready at its first poll, so this
-/// registers a long timer and then resets it to zero.
+/// Yields to the reactor by waiting for an expired timer, because only the reactor wakes timers. glommio's yield
+/// functions do not work for this: they leave the task runnable, and the reactor runs only when no task is runnable or
+/// the preemption timer has fired. A new zero-length timer would be ready at its first poll, so this function registers
+/// a long timer and then resets it to zero.
 pub(crate) async fn yield_to_reactor() {
     let mut timer = glommio::timer::Timer::new(Duration::from_hours(1));
     let mut registered = false;
@@ -218,10 +218,10 @@ fn no_executor(payload: Box<dyn Any + Send>) -> io::Error {
 
 /// Waits until the executor of `thread` has started, and wakes it repeatedly until then.
 ///
-/// If a thread gets no CPU time for a whole preemption interval between setting the preemption timer and running its
-/// first task, glommio concludes that nothing is runnable and sleeps (see `pulse`). The pulse thread cannot help,
-/// because it needs a task's waker and no task has run yet. This function therefore sends a signal, which interrupts
-/// any sleep.
+/// glommio sets the preemption timer before it runs its first task. If the thread gets no CPU time for a whole
+/// preemption interval in between, glommio concludes that nothing is runnable and sleeps (see `pulse`). The pulse
+/// thread cannot help, because it needs a task's waker and no task has run yet. This function therefore sends a
+/// signal, which interrupts any sleep.
 pub(crate) fn wait_until_started<T>(thread: &JoinHandle<T>, has_begun: impl Fn() -> bool) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -290,7 +290,7 @@ async fn run_glommio_core<F: Future<Output = ()> + 'static>(
     // for a timer.
     Timer::after(Duration::from_micros(100)).await;
     let panicked = world::run_core(&world, main()).await;
-    // The next reactor iterations close the descriptors that were dropped instead of closed.
+    // Yield to the reactor, whose next iterations close the descriptors that were dropped without being closed.
     yield_to_reactor().await;
     yield_to_reactor().await;
     panicked

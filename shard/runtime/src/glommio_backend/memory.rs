@@ -40,7 +40,7 @@ impl Memory {
 
     /// Converts the first `len` bytes into an immutable buffer.
     pub(crate) fn freeze(mut self, len: usize) -> Frozen {
-        // Trimming is irreversible, so the length is tracked separately until this point.
+        // Trimming the buffer is irreversible, so the length was tracked separately while the buffer was being filled.
         self.piece.trim_to_size(len);
         Frozen { piece: Rc::new(self.piece) }
     }

@@ -1,5 +1,5 @@
-//! The pulse thread, a plain thread that wakes an executor after 20 ms in which none of its tasks ran. It wakes a
-//! long-idle executor ten times per second.
+//! The pulse thread, a plain thread that wakes an executor if none of the executor's tasks has run for 20 ms. If the
+//! executor stays idle, the thread wakes it ten times per second.
 //!
 //! If the preemption timer fires before any task has run, glommio 0.9 concludes that nothing is runnable and sleeps
 //! despite runnable tasks (glommio/glommio#53). A timer on the same executor does not help, because the timer's own

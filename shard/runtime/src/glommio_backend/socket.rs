@@ -26,8 +26,8 @@ type Accepting = LocalBoxFuture<'static, Result<TcpStream, io::Error>>;
 /// A listening socket.
 pub(crate) struct Listener {
     listener: Rc<TcpListener>,
-    /// The pending accept. It is stored here instead of in the caller's future, because the kernel may already have
-    /// accepted a connection when that future is dropped, and glommio would lose the connection.
+    /// The pending accept. It is stored here because the caller's future may be dropped after the kernel has accepted a
+    /// connection. If that future owned the accept, glommio would lose the connection.
     accepting: RefCell<Option<Accepting>>,
 }
 

@@ -43,7 +43,7 @@ const RECEIVE_BYTES: usize = 64 << 10;
 /// is enough for the rest of one TLS record plus another record.
 const ROOM_BYTES_MIN: usize = 2 * RECORD_BYTES_MAX;
 
-/// Bytes that a write encrypts before it flushes them to the socket.
+/// Number of bytes that a write encrypts before it flushes them to the socket.
 const SEND_BYTES: usize = 128 << 10;
 
 /// Maximum number of bytes that a peer may send during the handshake. A node sends a few hundred bytes. A client may
@@ -244,7 +244,7 @@ impl Socket {
     }
 }
 
-/// Shuts down a direction. No write may be in progress. Shutting down writing sends `close_notify`.
+/// Shuts down a direction. No write may be in progress. Shutting down the write direction sends `close_notify`.
 pub(super) fn shutdown(socket: &Rc<Socket>, how: Shutdown) -> io::Result<()> {
     if how != Shutdown::Write {
         socket.reading.borrow_mut().is_over = true;
@@ -262,8 +262,8 @@ pub(super) fn shutdown(socket: &Rc<Socket>, how: Shutdown) -> io::Result<()> {
     })
 }
 
-/// Shuts down `stream` once `flush` has sent the last records, from a separate task if the socket has no room for them.
-/// Shutting down both directions does not wait.
+/// Shuts down `stream` once `flush` has sent the last TLS records. If the socket has no room for them, a separate task
+/// waits for room. With `Shutdown::Both`, the stream is shut down without waiting.
 fn shutdown_after_flush(
     stream: &backend::Stream,
     how: Shutdown,

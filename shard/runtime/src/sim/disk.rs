@@ -24,7 +24,7 @@
 //! | `content` | the content of one file and its versions |
 //! | `names` | the directory tree and its durable state |
 //! | `extents` | the allocated pages of a file |
-//! | `fate` | the choice of changes that survive a power failure |
+//! | `power_failure` | the choice of changes that survive a power failure |
 //! | `fault_injection` | random fault injection |
 //! | `transfer` | writes, reads and syncs |
 //! | `calls` | operations on paths |
@@ -95,8 +95,8 @@ pub(crate) struct WriteId(u64);
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct SyncId(u64);
 
-/// A file on the simulated disk. It exists while a directory entry, handle or operation refers to it, or while a power
-/// failure may restore its directory entry.
+/// A file on the simulated disk. It exists as long as a directory entry, handle or operation refers to it, or a power
+/// failure could restore its directory entry.
 struct File {
     content: Content,
     extents: Extents,
@@ -134,7 +134,7 @@ pub(crate) struct Disk {
     handles: BTreeMap<Handle, Open>,
     /// The handle that holds the lock of each locked file.
     locks: BTreeMap<Inode, Handle>,
-    /// Writes in flight. A write that could not start reports its error on completion, as in the kernel.
+    /// Writes in flight. As in the kernel, a write that could not start reports its error only on completion.
     writes: BTreeMap<WriteId, Result<Write, Errno>>,
     flushes: BTreeMap<SyncId, Result<Flush, Errno>>,
     dice: FaultInjector,
@@ -286,7 +286,8 @@ impl Disk {
     }
 
     /// Allows `calls` more mutating calls, and then makes every call fail without effect until [`Disk::crash`] is
-    /// called. This simulates a crash in the middle of a sequence of calls that the caller makes without yielding.
+    /// called. This simulates a crash in the middle of a sequence of calls, even if the caller never yields between
+    /// them.
     pub(crate) fn crash_after(&mut self, calls: u64) {
         (self.calls_left, self.aim) = (Some(calls), None);
     }

@@ -1,7 +1,7 @@
 //! Operations on paths and whole files, executed by the simulated disk of the current node.
 //!
-//! This is the counterpart of [`file::host`](crate::file), which calls these functions first. Every function returns
-//! `None` outside a simulation.
+//! This is the simulated counterpart of [`file::host`](crate::file), which tries these functions before it makes a real
+//! system call. Every function returns `None` outside a simulation.
 
 use std::io;
 use std::path::{Path, PathBuf};

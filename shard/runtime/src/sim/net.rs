@@ -12,7 +12,7 @@
 //!
 //! - [`Network::close`] resets the connection if the stream has unread bytes. If it has none, data that was already
 //!   written is still delivered.
-//! - A segment for an unknown or closed connection triggers a reset.
+//! - A TCP segment for an unknown or closed connection triggers a reset.
 //! - An error is reported once. After that, a read returns the end of the stream and a write fails with a broken pipe.
 //! - Bytes that arrived before a reset can be read before the error is reported.
 
@@ -246,8 +246,8 @@ impl Network {
     /// Listens on the host's address, on loopback, or on all addresses. Port 0 selects the first free port from 30000.
     ///
     /// # Errors
-    /// Returns `EADDRNOTAVAIL` for an address of another host, or `EADDRINUSE` if the address is in use and not all of
-    /// its listeners set `reuse_port`.
+    /// Returns `EADDRNOTAVAIL` for an address of another host. Returns `EADDRINUSE` if the address is in use, unless
+    /// all of its listeners set `reuse_port`.
     pub(crate) fn bind(
         &mut self,
         node: NodeId,
@@ -473,9 +473,9 @@ impl Network {
         Ok(connection.end(stream.side).address)
     }
 
-    /// Sets the buffer sizes of a stream in bytes. The default is 256 KiB each. Before the peer reads, a side can send
-    /// as much as its send buffer and the peer's receive buffer hold together. Does nothing if the stream no longer
-    /// exists.
+    /// Sets the send and receive buffer sizes of a stream in bytes. The default is 256 KiB each. Until the peer reads,
+    /// a side can send at most the size of its send buffer plus the size of the peer's receive buffer. Does nothing if
+    /// the stream no longer exists.
     pub(crate) fn set_buffers(
         &mut self,
         stream: StreamId,

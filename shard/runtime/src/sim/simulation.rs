@@ -101,7 +101,7 @@ impl Simulation {
         self.universe.polls.get()
     }
 
-    /// Returns the task panics so far, as `(node, name of a durable task, message)`.
+    /// Returns the task panics so far, as `(node, task name, message)`. Only durable tasks have a name.
     #[must_use]
     pub fn panics(&self) -> Vec<(NodeId, Option<&'static str>, String)> {
         self.universe.panics.borrow().clone()
@@ -171,7 +171,7 @@ impl Simulation {
                 // Depending on the seed, the limit on open files is between 1 and 32. With 1, files are constantly
                 // closed and reopened.
                 descriptors: Descriptors::new(1 << (seed % 6)),
-                // The seed decides, so that both cases are tested.
+                // The seed decides whether the core has a spare CPU, so that both cases are tested.
                 has_spare_cpu: seed.is_multiple_of(2),
                 run_started: Cell::new(Monotonic::ZERO),
                 class: Cell::new(Class::Foreground),
@@ -234,7 +234,7 @@ impl Simulation {
 
     // Node faults.
 
-    /// Crashes a node. If its process is not running, only its disk is affected, which can still lose power.
+    /// Crashes a node. If the node's process is not running, only its disk is affected: the disk can still lose power.
     pub fn crash(&self, node: NodeId, crash: Crash) {
         self.universe.crash(node.0, crash);
     }
@@ -260,9 +260,9 @@ impl Simulation {
         state.disk.borrow_mut().crash_after_calls_to(Rc::new(aim), calls);
     }
 
-    /// Schedules a crash of the node right after it has sent `messages` more messages, where each write to a connection
-    /// is one message. This tests that everything the node has reported to its peers still holds, whatever data it
-    /// loses in the crash.
+    /// Schedules a crash of the node right after it has sent `messages` more messages. Each write to a connection
+    /// counts as one message. This tests that no data loss in the crash invalidates anything that the node has reported
+    /// to its peers.
     pub fn crash_after_messages(&self, node: NodeId, messages: u64, crash: Crash) {
         let state = self.node(node);
         state.death.set(crash);

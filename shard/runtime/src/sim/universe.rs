@@ -79,7 +79,8 @@ pub(super) struct Node {
     pub(super) wall_drift_ppm: Cell<i64>,
     /// The contexts of the running cores.
     pub(super) cores: RefCell<Vec<Rc<CoreContext>>>,
-    /// The incarnation number, incremented by every boot and shutdown. Work of an older incarnation has no effect.
+    /// The incarnation number, incremented by every boot and shutdown. Work that belongs to an older incarnation has no
+    /// effect.
     pub(super) life: Cell<u64>,
     pub(super) booted_at: Cell<u64>,
     pub(super) paused_until: Cell<u64>,
@@ -114,7 +115,7 @@ pub(super) struct SimulationState {
     hash: Cell<TraceHash>,
     /// All trace events, if recording is enabled.
     pub(super) trace: RefCell<Option<Vec<TraceEvent>>>,
-    /// Task panics, as `(node, name of a durable task, message)`.
+    /// Task panics, as `(node, task name, message)`. Only durable tasks have a name.
     pub(super) panics: RefCell<Vec<(NodeId, Option<&'static str>, String)>>,
     /// Nodes whose process has aborted itself.
     aborted: RefCell<Vec<usize>>,
@@ -181,8 +182,8 @@ pub(crate) fn entropy() -> Option<u64> {
     try_current().map(|universe| universe.entropy.borrow_mut().next_u64())
 }
 
-/// Reports a task panic to the simulation. Returns `true` inside a simulation, which crashes the simulated node in
-/// cases where a real process would abort.
+/// Reports a task panic to the simulation, and returns whether this thread is inside one. Where a real process would
+/// abort, the simulation crashes the node instead.
 pub(crate) fn report_task_panic(durable: Option<&'static str>, message: &str) -> bool {
     let Some(universe) = try_current() else { return false };
     universe.panicked(durable, message);
@@ -288,7 +289,8 @@ impl SimulationState {
 
     // Tasks.
 
-    /// Queues a task of `world` and returns its number. Drops the task if the node's incarnation has ended.
+    /// Queues a task on the core `world` and returns the task's number. Drops the task if the node's incarnation has
+    /// ended.
     pub(super) fn spawn(
         &self,
         world: Rc<CoreContext>,

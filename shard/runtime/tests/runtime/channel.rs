@@ -104,7 +104,7 @@ fn cancelled_sender_passes_its_turn_on() {
         yield_now().await;
         let second = spawn(async move { second.send(2).await });
         yield_now().await;
-        // This wakes the first sender, which is dropped before it runs.
+        // Receiving frees a slot and wakes the first sender, which is then dropped before it runs.
         assert_eq!(receiver.try_recv(), Some(0));
         drop(first);
         second.await.unwrap().unwrap();

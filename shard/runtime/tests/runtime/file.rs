@@ -131,7 +131,8 @@ fn reads_of_any_alignment_are_those_of_the_bytes_short_only_at_the_end() {
 
 #[test]
 fn stale_bytes_of_a_reused_buffer_are_never_read() {
-    // glommio's unaligned read returns the full requested length whenever the *block* could be read.
+    // glommio's unaligned read returns the full requested length whenever the containing *block* can be read, even past
+    // the end of the file.
     run_in(|dir| async move {
         let file = DirectFile::create_new(dir.join("a"), 0).await.unwrap();
         file.write(0, &buffer(&pattern(8192, 5)), Sync::No).await.unwrap();
@@ -165,9 +166,9 @@ fn length_follows_the_file_and_not_its_name() {
 
 #[test]
 fn a_file_that_goes_while_it_is_opened_ends_nobody() {
-    // After opening a path, glommio looks up its file system and panics if the path is gone. This test renames or
-    // removes the file at each poll of the open in turn, so one iteration hits that window. Opening must either succeed
-    // or return `NotFound`.
+    // After opening a path, glommio looks up the path's file system and panics if the path is gone. Each iteration of
+    // this test renames or removes the file at a different poll of the open, so one iteration hits that window. Opening
+    // must either succeed or return `NotFound`.
     run_in(|dir| async move {
         let (path, away) = (dir.join("a"), dir.join("b"));
         for is_renamed in [false, true] {

@@ -9,8 +9,8 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Runs `main` on a single-core node and injects the short reads and writes of `faults`, except for one in every
-/// `spared`. Returns the number of short transfers.
+/// Runs `main` on a single-core node, and injects the short reads and writes of `faults`. One in every `spared` of
+/// these faults is skipped. Returns the number of short transfers.
 fn struck<F>(seed: u64, faults: DiskFaults, spared: u64, main: fn() -> F) -> u64
 where
     F: Future<Output = ()> + 'static,
@@ -102,8 +102,8 @@ fn write_that_is_cut_again_and_shorter_is_carried_to_its_end() {
 fn read_that_stops_short_is_tried_again() {
     let faults = DiskFaults { short_read: 1_000_000, ..DiskFaults::default() };
     for seed in 0..20 {
-        // A single-block read cannot be short. Only three of the five reads at each position, and the final read, span
-        // several blocks.
+        // A single-block read cannot be short. Seven reads span several blocks: three of the five reads at each of the
+        // two positions, and the final read.
         assert_eq!(struck(seed, faults, 3, write_and_read), 7 * 2, "each of the others twice");
     }
 }
@@ -146,6 +146,7 @@ fn device_that_writes_ever_less_is_an_error() {
 
 #[test]
 fn device_that_writes_no_further_is_an_error_and_no_endless_loop() {
-    // The retry rewrites the second block from its start and stops at the same point as before.
+    // The file size limit cuts the write short inside the second block. The retry rewrites that block from its start
+    // and stops at the same point.
     run(1, |world, node| world.set_file_size_limit(node, Some(4096 + 512)), write_in_vain);
 }

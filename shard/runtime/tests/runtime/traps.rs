@@ -8,7 +8,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Number of attempts of a timing test, because the host may be busy with other work during some of them.
+/// Number of attempts of a timing test. There are several, because the host may be busy with other work during some of
+/// them.
 const TRIES: usize = 10;
 
 #[test]

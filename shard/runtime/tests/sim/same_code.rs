@@ -92,7 +92,7 @@ async fn tasks() -> Vec<String> {
             sender.send(number).await.unwrap();
         }
     })
-    .detach(); // the receiver notices when the task ends
+    .detach(); // The receiver detects the end of this task, because the channel closes.
     while let Some(number) = receiver.recv().await {
         seen.push(format!("{number}"));
     }

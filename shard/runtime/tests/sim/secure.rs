@@ -196,7 +196,7 @@ fn a_stream_that_is_cut_does_not_look_like_one_that_ended() {
         server.read_exact(&mut [0; 7]).await.unwrap();
         assert_eq!(server.read(&mut [0]).await.unwrap_err().kind(), IoErrorKind::UnexpectedEnd);
 
-        // Shutting down reading locally is not reported as a truncated stream.
+        // After this end shuts down its own read direction, a read must not report a truncated stream.
         let (client, server) = secured(ip).await;
         let (mut reader, writer) = server.split();
         let reading = spawn(async move { reader.read(&mut [0; 1]).await.unwrap() });
@@ -327,7 +327,8 @@ fn a_bad_network_changes_nothing_and_breaks_nothing_but_the_connection() {
         });
         complete += usize::from(done.get());
     }
-    // Some positions are past the last byte, and some bytes have no effect.
+    // A few runs complete despite the corruption: some positions are past the last byte, and corrupting some bytes has
+    // no effect.
     assert!((1..100).contains(&complete), "{complete} of 400 were not disturbed");
 }
 

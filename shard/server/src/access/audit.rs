@@ -1,10 +1,9 @@
 //! The audit log: a signed log of JSON records that show who did what from which address. Only the server writes to it.
 //!
-//! A change is acknowledged once its audit record is in the log. It is also acknowledged if that takes longer than
-//! [`AUDIT_WAIT`], because a full disk must not stop an admin from freeing space. Logins and denials do not wait for
-//! their records. Any client can cause these two kinds of event, so identical events are counted and written once a
-//! minute, and a core writes at most [`AUDIT_NOTES_MAX`] distinct events per minute. Records that cannot be written go
-//! to the server's diagnostic log.
+//! A change is acknowledged once its audit record is in the log, or after [`AUDIT_WAIT`] at the latest, because a full
+//! disk must not stop an admin from freeing space. Logins and denials do not wait for their records. Any client can
+//! cause logins and denials, so identical events are counted and written once a minute, and a core writes at most
+//! [`AUDIT_NOTES_MAX`] distinct events per minute. Records that cannot be written go to the server's diagnostic log.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -33,7 +32,7 @@ use crate::shard::{Phase, Shard};
 pub(crate) struct Audit {
     waiting: RefCell<Vec<(Timestamp, String)>>,
     is_writing: Cell<bool>,
-    /// The number of records that have left `waiting`.
+    /// The number of audit records that have been removed from the `waiting` queue.
     written: Cell<usize>,
     wrote: Event,
     /// The logins and denials since `noted_since`, each with its number of repetitions.
@@ -48,8 +47,9 @@ pub(crate) struct Audit {
 pub(crate) struct AuditedChange(Value);
 
 impl AuditedChange {
-    /// Returns the audit record for an administrative request. Returns `None` for a request that changes only records
-    /// or counter values. Also returns `None` if the server has no accounts, unless the request is an account change.
+    /// Returns the audit record for an administrative request. Returns `None` for a request that changes only a log's
+    /// records or counter values. On a server without accounts, also returns `None` for every request other than an
+    /// account change.
     pub(super) fn of(shard: &Shard, visitor: &Principal, request: &Request) -> Option<Box<Self>> {
         let catalog = shard.catalog.borrow();
         let what = match request {
@@ -109,7 +109,7 @@ pub(super) fn logged_in(shard: &Rc<Shard>, visitor: &Principal) {
 
 pub(super) fn login_failed(shard: &Rc<Shard>, visitor: &Principal, name: &str) {
     let mut record = event(shard, visitor, "login_failed");
-    // An unknown name is not recorded, because it may be a password typed into the wrong field.
+    // An unknown account name is not recorded, because it may be a password typed into the wrong field.
     record["account"] = shard.catalog.borrow().accounts().get(name).map(|_| name).into();
     write_deduplicated(shard, &record, 1);
 }
@@ -200,7 +200,7 @@ async fn write_all(shard: Rc<Shard>) {
             && shard.phase() < Phase::Quiet
         {
             tracing::debug!(%error, "cannot append to the audit log; will retry");
-            time::timeout(AUDIT_RETRY, shard.phase_changed()).await.ok(); // Retry after the backoff or a phase change.
+            time::timeout(AUDIT_RETRY, shard.phase_changed()).await.ok(); // Retry after the backoff, or when the core's lifecycle phase changes.
             continue;
         }
         for (_, record) in audit.waiting.borrow_mut().drain(..count) {
@@ -227,8 +227,8 @@ fn first_batch(records: &[(Timestamp, String)]) -> (usize, Vec<u8>) {
 async fn append(shard: &Rc<Shard>, batch: Vec<u8>) -> Result<(), ErrorReply> {
     let find = || shard.catalog.borrow().by_name(AUDIT_LOG).map(|entry| entry.id);
     if find().is_none() {
-        // The default configuration is a placeholder, which the server replaces with the audit log's own. An error is
-        // ignored: either another core created the log first, or the caller retries.
+        // The default configuration is a placeholder: the server replaces it with the configuration of the audit log.
+        // An error is ignored: either another core created the log first, or the caller retries.
         let create = CreateLog { name: AUDIT_LOG.to_owned(), config: LogConfig::default() };
         submit_request(shard, create.into(), Vec::new()).await.await.ok();
     }

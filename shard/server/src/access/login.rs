@@ -2,7 +2,7 @@
 //!
 //! After a wrong password, logins with the same name from the same address are delayed for [`LOGIN_PAUSE`] on all
 //! connections to this core. A login with the correct password is delayed too, because a fast response would reveal
-//! that the guess is correct. An unknown name follows the same code path and takes the same time.
+//! that the guess is correct. A login with an unknown name follows the same code path and takes the same time.
 //!
 //! Verifying a SCRAM login costs the server a few hashes. Verifying a plain password costs milliseconds, so plain
 //! passwords are verified on the blocking pool, one at a time. The core caches a keyed hash of each correct password,
@@ -31,10 +31,10 @@ use crate::shard::Shard;
 /// A core's login state: throttling and the cache of verified passwords.
 #[derive(Debug, Default)]
 pub(super) struct Logins {
-    /// The time until which each throttling slot is blocked. Each pair of address and name maps to one of
-    /// [`LOGIN_SLOTS`] shared slots, so that clients cannot exhaust memory.
+    /// The time until which each throttling slot is blocked. Each pair of client address and account name maps to one
+    /// of [`LOGIN_SLOTS`] shared slots. The number of slots is fixed so that clients cannot exhaust memory.
     paused: RefCell<BTreeMap<u16, Monotonic>>,
-    /// The fingerprint of the salt and the correct password, by account.
+    /// For each account, the keyed hash of its salt and its correct password.
     right: RefCell<BTreeMap<String, Fingerprint>>,
     hashing: Turns,
     key: OnceCell<Secret>,
@@ -127,7 +127,7 @@ impl<'a> LoginAttempt<'a> {
         }
         let path = data.join(MACHINE_FILE);
         let read = spawn_blocking(move || file::blocking::read_start(&path, 1024)).await;
-        // If the file does not exist, the name is treated like any other unknown name.
+        // If the file does not exist, the recovery account's name is treated like any other unknown account name.
         let login = MachineLogin::decode(&read.ok()?.ok()?)?;
         (self.shard.wall() < login.expires).then_some(login)
     }

@@ -1,7 +1,8 @@
 //! The principal of a connection: the authenticated account and its current rights.
 //!
-//! A principal stores its authenticated name and looks up its rights again after every catalog change. A grant, a
-//! revocation, a password change or an expiry therefore takes effect with the next request, even on open connections.
+//! A principal stores its authenticated account name, and looks up its rights again after every catalog change. A
+//! grant, a revocation, a password change or an expiry therefore takes effect with the next request, even on open
+//! connections.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -24,7 +25,8 @@ pub(crate) struct Principal {
     /// The state of a SCRAM exchange between its first and second step, and the password verifier that the exchange
     /// uses.
     pub(super) exchange: RefCell<Option<Box<(ServerExchange, Verifier)>>>,
-    /// Whether the connection throttles itself, so that the `Service` only counts bytes.
+    /// Whether the connection throttles its own requests. If so, the `Service` only counts the bytes and does not
+    /// throttle.
     pub(super) is_paced: Cell<bool>,
     proof: RefCell<Option<Credential>>,
     /// The cached rights, with the catalog version at which they were looked up.
@@ -39,7 +41,7 @@ pub(super) enum Credential {
     Password(String, Random),
     /// A client certificate for this account name.
     Certificate(String),
-    /// Write access to the data directory, valid until this time.
+    /// Proof of write access to the data directory (`pyralog user recover`), valid until this time.
     Machine(Timestamp),
 }
 

@@ -2,12 +2,12 @@
 //!
 //! Each rate is tracked as a *paid-until* time: every byte or request moves that time forward by its cost at the
 //! allowed rate. While the paid-until time is more than [`QUOTA_BURST`] in the future, the server does not read from
-//! the user's connections. If it is far in the future, the user's requests are rejected with a retry delay. Other users
-//! are not affected.
+//! the user's connections. If that time is far in the future, the user's requests are rejected with a retry delay.
+//! Other users are not affected.
 //!
 //! Every core has a meter for each user with a quota, and reports the measured usage to the other cores once a second.
-//! A limit therefore applies to the whole node with a delay of one second, and a request needs no message between
-//! cores.
+//! A limit therefore applies to the whole node, with a delay of one second, and checking a request needs no message
+//! between cores.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ pub(crate) struct Usage {
 pub(crate) enum Cost {
     /// Only the request rate.
     Request,
-    /// The request rate and the byte rate.
+    /// Both the request rate limit and the byte rate limit apply.
     Records,
 }
 
@@ -66,7 +66,7 @@ pub(crate) enum Cost {
 pub(super) struct ConnectionPermit(Rc<Meter>);
 
 impl Meters {
-    /// Returns the meter of an account's user, if the user has a quota.
+    /// Returns the quota meter of the user that an account belongs to, if that user has a quota.
     pub(super) fn of(&self, accounts: &Accounts, account: &str) -> Option<Rc<Meter>> {
         let user = accounts.get(user_of(account)).filter(|it| it.quota != Quota::default())?;
         let meter = Rc::clone(self.0.borrow_mut().entry(user.name.clone()).or_default());

@@ -1,8 +1,7 @@
 //! The permission that each request requires. A new kind of request does not compile until it is listed here.
 //!
 //! A denial does not reveal whether an object exists. A name is authorized before it is looked up. If an account has no
-//! permission on a log, a request with that log's id gets the same error as a request with an id that was never
-//! allocated.
+//! permission on a log, using that log's id gives the same error as using an id that was never allocated.
 
 use pyralog_groups::{COORDINATOR_SESSIONS, producer_id};
 use pyralog_log::batch::{Decoder, Items};
@@ -58,7 +57,8 @@ pub(super) fn check(
             Err(ErrorReply::new(ErrorCode::Denied, text))
         }
         _ if rights.are_unlimited() => Ok(()),
-        // The Kafka listener is exempt, because it derives the producer session from the account.
+        // Reserved producer sessions require admin rights. The Kafka listener is exempt, because it derives the
+        // producer session from the account.
         Request::Append(_) | Request::AppendIf(_)
             if visitor.protocol != "kafka"
                 && Items::new(payload)
@@ -202,11 +202,11 @@ impl PermissionChecker<'_> {
                 CatalogSection::Counters => rights.require(Read, Scope::Counter, "*"),
                 CatalogSection::Accounts => on_server(Admin),
             },
-            // Rewrapping requires admin rights, because it selects the master key, and destroying that key makes the
-            // log unreadable.
+            // Rewrapping a log's key requires admin rights, because it selects the master key, and destroying that
+            // master key makes the log unreadable.
             Request::RewrapKey(rewrap) => on_log(Admin)(&rewrap.name),
-            // These requests affect the whole server: the coordinator serves every consumer group and transaction, and
-            // the join token allows a node to join the cluster.
+            // These requests affect the whole server. The coordinator serves every consumer group and transaction, and
+            // the join token lets any node join the cluster.
             Request::AskCoordinator(_) | Request::RenewToken(_) => on_server(Admin),
 
             Request::Consensus(_)
@@ -250,8 +250,9 @@ impl PermissionChecker<'_> {
         let mut decoder = Decoder::new();
         for batch in Items::new(payload).batches() {
             let batch = batch.map_err(invalid)?;
-            // Batches with flags or with a coordinator's producer session require admin rights. An open transaction
-            // would block all readers of the log, and using a coordinator's session would fence that coordinator.
+            // Batches with flags or with a coordinator's producer session require admin rights. A flagged batch could
+            // leave a transaction open, which would block all readers of the log. Using a coordinator's session would
+            // fence that coordinator.
             let header = batch.header();
             if header.flags != pyralog_log::batch::Flags::default()
                 || header.session.is_some_and(|it| COORDINATOR_SESSIONS.contains(&it.id))

@@ -56,7 +56,8 @@ impl CatalogReplay {
         for record in rows.iter() {
             let value = record.value.unwrap_or_default();
             let command = decode(value).map_err(|error| error.to_string())?;
-            // A command that is rejected here was also rejected when it was first applied. See `Catalog::apply`.
+            // Ignore the error: a command that is rejected during replay was also rejected when it was first applied.
+            // See `Catalog::apply`.
             self.catalog.apply(&command).ok();
         }
         Ok(())
@@ -72,8 +73,8 @@ impl CatalogLog {
     /// Opens the command log and replays it.
     ///
     /// # Errors
-    /// Returns a one-sentence message if the log cannot be read to its end. Serving with a partial catalog would
-    /// allocate ids twice.
+    /// Returns a one-sentence message if the log cannot be read to its end. The server must not run with a partial
+    /// catalog, because it would allocate ids twice.
     pub(crate) async fn open(shard: &Rc<Shard>) -> Result<(Self, CatalogReplay), String> {
         let DataConfig::Dir(data) = &shard.config.data else {
             return Ok((Self::in_memory(), CatalogReplay::default()));
@@ -94,7 +95,8 @@ impl CatalogLog {
     }
 
     /// Appends a command, and resolves when it is on stable storage. On a full disk, the command may use the disk space
-    /// reserve, because freeing space requires commands. Commands that create partitions may not use the reserve.
+    /// reserve, because operators need catalog commands to free space. Commands that create partitions must not use the
+    /// reserve.
     pub(crate) async fn persist(&self, shard: &Shard, command: &Command) -> Result<(), ErrorReply> {
         let persisted = self.append(shard, command).await;
         let is_full = |error: &ErrorReply| error.number == ErrorCode::NoSpace.number();
@@ -157,8 +159,8 @@ fn reject_corruption(report: &RecoveryReport) -> Result<(), String> {
 
 /// Fails if there is a directory for a log id that the catalog has not allocated. A log gets its directory only after
 /// its creation command is on stable storage. Such a directory therefore means that the catalog is an older copy or has
-/// lost its last commands, a loss that can look like a torn write. If the server started, the next new log would get
-/// the same id, and with it the records of the old log.
+/// lost its last commands. That loss can look like a torn write. If the server started anyway, the next new log would
+/// get the same id and inherit the old log's records.
 async fn refuse_later_logs(data: &Path, catalog: &Catalog) -> Result<(), String> {
     let ids = logs_with_folders(data).await?.into_iter();
     let Some(log) = ids.filter(|id| !catalog.has_allocated_id(*id)).min() else { return Ok(()) };

@@ -1,8 +1,8 @@
 //! Replicates signed checkpoints from the core that leads a partition. Clients see a checkpoint only after a majority
 //! of replicas has stored it.
 //!
-//! So a new leader that queries a majority of replicas finds every checkpoint that a client may have seen. See
-//! [`Partition::lead_checkpoints`].
+//! A new leader that queries a majority of replicas therefore finds every signed checkpoint that a client may have
+//! seen. See [`Partition::lead_checkpoints`].
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -30,7 +30,7 @@ use crate::shard::Shard;
 
 /// The backoff between failed calls.
 const BACKOFF: Backoff = Backoff { min: Duration::from_millis(10), max: Duration::from_secs(5) };
-/// Failures are logged once the backoff reaches this value, because a few failures are normal during an election.
+/// Failures are logged only once the backoff reaches this value, because a few failures are normal during an election.
 const CHECKPOINT_BACKOFF_LOGGED: Duration = Duration::from_secs(1);
 
 /// The replicas that responded, each with its newest signed checkpoint.
@@ -83,7 +83,7 @@ impl CheckpointReplicator {
         self.shard.directory().me
     }
 
-    /// Makes the partition's signed checkpoints continue from the newest one that a client may have seen.
+    /// Makes the partition's signed checkpoints continue from the newest checkpoint that a client may have seen.
     async fn resume_checkpoints(&self, partition: &Partition) {
         let own = partition.kept_checkpoint(self.epoch).await;
         // If the local checkpoint file is corrupt, this replica does not count toward the majority.

@@ -102,7 +102,8 @@ impl Cluster {
         self.changed.notify_all();
     }
 
-    /// Proposes a change to a copyset's Raft group. If it fails, a later plan proposes it again.
+    /// Proposes a change to a copyset's Raft group. If the proposal fails, a later failover plan proposes the change
+    /// again.
     async fn propose(&self, copyset: &Copyset, command: &EpochCommand) {
         match (copyset.group.propose(command.encode()).await, command) {
             (Ok(()), EpochCommand::Begin { leaders }) => {
@@ -116,7 +117,7 @@ impl Cluster {
         }
     }
 
-    /// Requests that a node seal epochs, and records its results.
+    /// Sends a node a request to seal epochs, and records the node's results.
     async fn seal(&self, copyset: &Copyset, node: NodeId, partitions: &[(PartitionKey, Epoch)]) {
         let mut rest = partitions;
         while !rest.is_empty() {

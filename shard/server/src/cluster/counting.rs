@@ -32,8 +32,8 @@ const ADOPTED_AT_ONCE: usize = 8192;
 /// The interval at which the leader checks the members' id high-water marks.
 const ID_MARK_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// The margin by which a member's committed id high-water mark is set ahead of its actual mark, in milliseconds. The
-/// committed mark thus stays valid even if the periodic checks fail for this long. The cost is that a node that
-/// inherits the id slots of a node that has just died may start with ids this far ahead of its clock.
+/// committed mark thus stays valid even if the periodic checks fail for this long. The cost arises when a node dies:
+/// the node that inherits its id slots may start with ids this far ahead of the clock.
 const IDS_AHEAD_MS: u64 = 10 * 60_000;
 
 impl Cluster {
@@ -85,9 +85,9 @@ impl Cluster {
         time::timeout(self.shard.config.cluster.silence, resigning).await.ok();
     }
 
-    /// Periodically commits the members' id high-water marks. A node that is lost permanently often loses its disk, and
-    /// with it its own mark. The next owner of its id slots needs the committed mark so that it never issues ids below
-    /// it, even if the two nodes' clocks differ.
+    /// Periodically commits the members' id high-water marks. A node that is lost permanently often loses its
+    /// disk, which holds its local mark. The next owner of its id slots then needs the committed mark, and never issues
+    /// ids below that mark, even if the two nodes' clocks differ.
     pub(super) async fn commit_id_marks(self: Rc<Self>) {
         loop {
             let changed = self.global.changed();
@@ -152,7 +152,7 @@ impl Cluster {
     /// Fails if the change was not committed. The error indicates whether it may still take effect.
     pub(crate) async fn change_counters(&self, change: &Command) -> Result<(), ErrorReply> {
         let agreed = self.commit_change(&[ChangePart::Counters(change.encode())]).await;
-        // `Busy` means that another node is the leader, and the request must go there.
+        // `Busy` means that another node is the leader, so the request must go to that node.
         agreed
             .map(drop)
             .map_err(|error| if error.is(ErrorCode::Busy) { superseded() } else { error })

@@ -38,7 +38,7 @@ pub(crate) struct Directory {
     /// The objects that this core's partitions have in the object store.
     objects: RefCell<HashMap<PartitionKey, Rc<AgreedObjects>>>,
     view: RefCell<HealthView>,
-    /// The round-robin index of the replica to contact for a partition whose leader this node does not know.
+    /// The round-robin index that selects which replica to contact when this node does not know a partition's leader.
     turn: Cell<usize>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) enum ServingNode {
     Here,
     /// Another node.
     Node(NodeId),
-    /// No node at the moment, because a leader is being chosen.
+    /// No node at the moment, because a partition leader is being chosen.
     Nobody,
     /// Unknown, because this node is cut off from the quorum or is on standby.
     Unknown,
@@ -247,8 +247,8 @@ impl Directory {
         number(member.map_or(0, |member| member.slot), core)
     }
 
-    /// Returns the next replica for a client to try, which the client may be able to reach. By following these
-    /// redirects from replica to replica, the client finds one that knows the leader.
+    /// Returns the next replica that a client should try, because the client may be able to reach it. By following
+    /// these redirects from replica to replica, the client finds one that knows the leader.
     fn next_replica(&self, key: PartitionKey) -> NodeId {
         let members = self.members();
         let replicas = members.partition(key).map_or(&[][..], |place| &place.order);
@@ -279,8 +279,8 @@ impl Shard {
     }
 
     /// Returns whether this node currently serves clients for a partition of this core. A new leader starts serving
-    /// only after it has committed all records that earlier leaders committed. If it served earlier, the high watermark
-    /// could move backwards.
+    /// only after it has committed all records that earlier leaders committed. If it started before that, the high
+    /// watermark could move backwards.
     pub(crate) fn serves(&self, owned: &OwnedPartition) -> bool {
         let is_ready = |directory: &Directory| {
             !directory.is_replicated(owned.log())

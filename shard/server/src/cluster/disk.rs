@@ -1,8 +1,8 @@
 //! Detects whether this node's disk is stalled, slow, full or failing.
 //!
 //! As a probe, a task overwrites and syncs the small file of [disk clocks](super::rollback) twice per `cluster.silence`
-//! period. The node's regular writes are unsuitable as a probe: an idle node has none, so its first write to a stalled
-//! disk would have to wait until the stall is detected.
+//! period. The node's regular writes are unsuitable as a probe, because an idle node makes none. If its disk stalled,
+//! its next write would have to wait until the stall was detected.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -24,7 +24,8 @@ const STALL_SILENCES: u32 = 3;
 /// The disk counts as slow or failing if [`BAD_PROBES`] of this many recent probes were slow or failed.
 const RECENT_PROBES: usize = 5;
 const BAD_PROBES: usize = 3;
-/// The number of consecutive good probes that clears a problem, so that leadership does not return to a flapping disk.
+/// The number of consecutive good probes needed to clear a disk problem. Requiring several keeps leadership from
+/// returning to a node with a flapping disk.
 const RECOVERY_PROBES: usize = 10;
 
 /// The reason why a node is unfit to lead.
@@ -129,7 +130,8 @@ impl Cluster {
                 }
             };
             self.disk.borrow_mut().finish(error);
-            // The probe has stored the evidence, so the next start fails at once.
+            // The data directory is an old copy. The probe has stored the disk clock value that proves it, so the next
+            // start fails immediately.
             if is_outdated {
                 tracing::error!("{}", rollback::OUTDATED);
                 self.must_stop.set(true);

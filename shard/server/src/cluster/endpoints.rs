@@ -1,9 +1,9 @@
 //! Each core's copy of the Kafka and Redis client addresses of all nodes, and of their liveness.
 //!
 //! Core 0 requests the addresses of each peer once per incarnation of that peer. Raft does not replicate the addresses,
-//! because they matter only while the process runs. This also lets a node publish them without a quorum. A node of an
-//! earlier release rejects the request, so no addresses are known for it, and clients reach its partitions through
-//! another node. Racks are stored in [`Members`](pyralog_replication::members::Members).
+//! because they matter only while the process runs. A node can therefore publish them without a quorum. A node of an
+//! earlier release rejects the request, so its addresses are unknown, and clients reach its partitions through another
+//! node. Racks are stored in [`Members`](pyralog_replication::members::Members).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -85,9 +85,9 @@ pub(crate) fn of_this_node(
     NodeEndpoints { kafka, redis: published(bound.redis, &ports.for_redis) }
 }
 
-/// Returns whether a client connected to a wildcard listener at an address other than the one that the node publishes
-/// by default. Such a client is on another network and may have no route to the published addresses, so the metadata
-/// sent to it lists only this node.
+/// Returns whether a client reached a wildcard listener at an address other than the one that the node publishes by
+/// default. Such a client is on another network and may have no route to the published addresses. The metadata sent to
+/// it therefore lists only this node.
 pub(crate) fn is_on_other_network(
     shard: &Shard,
     published: &[ShardAddress],
@@ -100,8 +100,8 @@ pub(crate) fn is_on_other_network(
         && host.is_some_and(|it| it != reached)
 }
 
-/// Returns the host at which the clients of other nodes can reach one of this node's listeners, or `None` if they
-/// cannot reach it.
+/// Returns the host at which clients that are connected to other nodes can reach one of this node's listeners, or
+/// `None` if they cannot reach it.
 fn reachable_host(listener: IpAddr, advertised: Option<&str>, node_host: &str) -> Option<String> {
     let is_local_cluster =
         node_host == "localhost" || node_host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());

@@ -7,7 +7,8 @@ use rkyv::{Archive, Deserialize, Serialize, rancor};
 use crate::catalog::changes::part::{self, ChangePart};
 use crate::catalog::{Applied, Catalog};
 
-/// The complete replicated state of the global Raft group. A running node keeps these parts on its cores instead.
+/// The complete replicated state of the global Raft group, as one value. A running node keeps the individual parts on
+/// its cores instead.
 #[derive(Debug, Default)]
 pub(crate) struct GlobalState {
     pub(crate) catalog: Catalog,

@@ -3,7 +3,7 @@
 //! A node on standby hands over its leadership without using its disk. It stops sending Raft messages, so the other
 //! nodes elect new leaders as they would after a crash. Its lease in the global Raft group expires before a new leader
 //! is elected. It also gives up the epochs that it leads, and reports this to the coordinators in its heartbeats. It
-//! still votes and stores records as far as it can, and a healthy node routes the requests of its clients.
+//! still votes and stores records as far as it can. Its clients' requests are routed by a healthy node.
 //!
 //! A node is on standby only while a majority of voters is healthy. As a result, no leadership moves when all disks are
 //! slow, and a node leaves standby when it is needed for the quorum.
@@ -24,11 +24,11 @@ use crate::service::busy;
 use crate::shard::Shard;
 use crate::shard::message::ShardRequest;
 
-/// The number of `cluster.silence` periods for which this node may be unreachable, or the global Raft group may have no
-/// leader, before that counts as a problem. It is longer than a reconnection or an election takes.
+/// The number of `cluster.silence` periods that must pass before it counts as a problem that this node is unreachable
+/// or that the global Raft group has no leader. This is longer than a reconnection or an election takes.
 const GRACE_SILENCES: u32 = 3;
-/// A node with a slow disk hands over its leadership only if the other nodes' disks are this many times faster. If they
-/// are not, they are probably slow for the same reason, and are about to report it too.
+/// A node with a slow disk hands over its leadership only if the other nodes' disks are this many times faster. Disks
+/// that are not that much faster are probably slow for the same reason, and their nodes are about to report it too.
 const SLOWER_TIMES: u32 = 4;
 
 const UNCONFIRMED: &str = "the node is starting and has not reached the other members yet";
@@ -110,7 +110,8 @@ impl Cluster {
         let mut witnesses = self.witnesses.borrow_mut();
         witnesses
             .extend(others.iter().filter(|it| matches!(self.health(**it), Health::Alive { .. })));
-        // A copyset may have a quorum although the global group has none.
+        // Once all other nodes have been tried, one confirmation is enough, because a copyset may have a quorum even if
+        // the global Raft group has none.
         let has_tried_all = others.iter().all(|it| self.health(*it) != Health::Unknown);
         let has_heard_enough =
             !witnesses.is_empty() && (witnesses.len() >= voters.len() / 2 || has_tried_all);
@@ -125,7 +126,7 @@ impl Cluster {
         self.clocks.borrow().is_outdated(self.host.node) && !self.other_nodes().is_empty()
     }
 
-    /// Returns the nodes that this node has links to. Just after this node joins, they are not among its
+    /// Returns the nodes that this node has links to. Just after this node has joined, these nodes are not among its
     /// [peers](Self::peers) yet.
     fn other_nodes(&self) -> Vec<NodeId> {
         self.addresses().iter().map(|it| it.node).filter(|node| *node != self.host.node).collect()
@@ -328,7 +329,7 @@ impl Shard {
         Err(busy(UNCONFIRMED))
     }
 
-    /// Installs a new health view, by which this core routes requests from now on.
+    /// Installs a new health view, which this core uses to route requests from now on.
     pub(crate) fn apply_health_view(self: &Rc<Self>, view: HealthView) {
         let directory = self.directory();
         let before = directory.replace_view(view);

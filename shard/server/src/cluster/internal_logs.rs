@@ -81,7 +81,7 @@ impl Cluster {
         Ok(commands)
     }
 
-    /// Returns an internal log that was given more replicas, but of which only `node` has a complete copy so far.
+    /// Returns an internal log that was given more replicas, if `node` still has its only complete copy.
     pub(super) fn uncopied_internal_log(&self, node: NodeId) -> Option<String> {
         let directory = self.shard.directory();
         let is_first = directory.members().first() == Some(node);

@@ -17,8 +17,9 @@ impl Cluster {
 
     /// Returns whether a majority of the global Raft group's voters is known to respond to this node.
     ///
-    /// This is stricter than [`HealthView::has_quorum`](super::HealthView::has_quorum), which holds until a majority is
-    /// known to be unreachable. A backup must not wait for a leader that may never be elected.
+    /// This check is stricter than [`HealthView::has_quorum`](super::HealthView::has_quorum), which holds until a
+    /// majority is known to be unreachable. The stricter check keeps a backup from waiting for a leader that may never
+    /// be elected.
     pub(crate) fn has_live_quorum(&self) -> bool {
         is_majority(&self.global.status().voters, |node| self.responds(node))
     }

@@ -35,8 +35,8 @@ use crate::request::replicas;
 use crate::shard::Shard;
 use crate::shard::message::ShardRequest;
 
-/// The interval at which a report is sent again until the coordinator acts on it. The coordinator may have changed in
-/// the meantime.
+/// The interval at which an epoch report is resent until the coordinator acts on it. Resending is needed because the
+/// coordinator may have changed in the meantime.
 const REPORT_AGAIN: Duration = Duration::from_millis(500);
 
 /// An epoch that this core leads.
@@ -239,10 +239,10 @@ async fn watch(
             EpochState::Beginning => {}
             EpochState::Serving => {
                 shard.wake_leader_waiters(key);
-                spawn(tiering::introduce_objects(Rc::clone(&shard), key)).detach(); // Ends when the replicas know the objects, or with the epoch.
+                spawn(tiering::introduce_objects(Rc::clone(&shard), key)).detach(); // The task ends when the replicas have the list of the partition's objects, or when the epoch ends.
             }
             // This node was chosen as leader despite being on standby, because no other replica had all records. Other
-            // replicas now have them too.
+            // replicas now have all records, so give up the leadership.
             EpochState::Established
                 if shard.directory().has_handed_over(key, shard.directory().me) =>
             {
@@ -250,8 +250,8 @@ async fn watch(
             }
             EpochState::Established => {
                 shard.wake_leader_waiters(key);
-                // Delay the report until a signed checkpoint is published, because the previous replicas may be the
-                // only nodes that have the newest checkpoint.
+                // Delay the report until a signed checkpoint is published, because the partition's previous replicas
+                // may be the only nodes that have the newest checkpoint.
                 match select(pin!(partition.until_checkpoint_published()), changed).await {
                     Either::Left(((), changed)) => {
                         shard.report(key, epoch, true);
@@ -267,7 +267,7 @@ async fn watch(
     }
 }
 
-/// The epoch reports of this node's leaders that their Raft groups have not yet committed.
+/// The epoch reports from this node's partition leaders that the Raft groups have not committed yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingEpochReports {
     waiting: RefCell<BTreeMap<PartitionKey, (Epoch, bool)>>,

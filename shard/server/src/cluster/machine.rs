@@ -46,8 +46,8 @@ impl GlobalStateMachine {
         }
     }
 
-    /// Returns whether the cluster has not been bootstrapped yet, according to this node's state. The first node
-    /// bootstraps the cluster with its own state.
+    /// Returns whether the cluster has not been bootstrapped yet, according to this node's state. The cluster's first
+    /// node bootstraps it from that node's standalone state.
     pub(super) fn is_new(&self) -> bool {
         self.shard.directory().members().is_empty()
     }
@@ -65,7 +65,7 @@ impl GlobalStateMachine {
 }
 
 impl StateMachine for GlobalStateMachine {
-    /// The same result as that of a catalog change on a standalone server.
+    /// The result of a command, which is the same as for a catalog change on a standalone server.
     type Outcome = Result<Option<Applied>, ErrorReply>;
 
     /// # Panics
@@ -85,7 +85,7 @@ impl StateMachine for GlobalStateMachine {
             }
             if self.shard.phase() == Phase::Booting {
                 // During startup, apply the change only on this core. The other cores receive the whole state once all
-                // known commands are applied, and only then open their partitions.
+                // known commands are applied, and they open their partitions only after that.
                 let recorded = record(&self.shard, &parts).map_err(|error| refusal(&error));
                 return recorded.map(|mut recorded| recorded.applied.pop());
             }
@@ -99,7 +99,7 @@ impl StateMachine for GlobalStateMachine {
 
     /// Returns whether an applied command must survive a restart even if no other member responds. A node authorizes
     /// requests against its own catalog, so it must never forget that an account or a log was removed. Counter
-    /// reservations are exempt: they are frequent, and they are read only by the leader, which has all committed
+    /// reservations are exempt, because they are frequent and only the leader reads them. The leader has all committed
     /// entries.
     fn must_outlast_restart(&self, command: &[u8]) -> bool {
         !part::decode(command).is_ok_and(|parts| matches!(parts[..], [ChangePart::Counters(_)]))
@@ -196,7 +196,7 @@ impl StateMachine for CopysetStateMachine {
     fn restore(&self, state: &[u8]) -> LocalBoxFuture<'_, Result<(), String>> {
         let restored = Epochs::restore(state).map_err(|error| error.to_string());
         let restored = restored.map(|epochs| {
-            // Send the objects first, because a leader needs them when its epoch starts.
+            // Send the object lists first, because a partition leader needs its list when its epoch starts.
             epochs.stored().for_each(|(key, agreed)| self.shard.send_objects_to_owner(key, agreed));
             let led = epochs.iter().map(|(key, it)| (key, Some(it.clone()))).collect();
             self.epochs.replace(epochs);

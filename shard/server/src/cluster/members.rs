@@ -119,8 +119,8 @@ impl Cluster {
         false
     }
 
-    /// Stops this node after the other members have removed it. The node can never start again, because it must not
-    /// issue ids from id slots that another node inherits.
+    /// Stops this node after the other members have removed it. The node can never start again, because another node
+    /// inherits its id slots, and it must not issue ids from them.
     async fn leave(&self) {
         if self.first.borrow().was_removed {
             return;
@@ -357,8 +357,8 @@ impl Cluster {
         }
         let is_other = status.voters != voters || status.is_changing;
         let alive = voters.iter().filter(is_alive).count();
-        // Add voters as soon as a majority of the new set is alive, without waiting for all of them. A Raft group
-        // starts with a single voter, which has the only copy of the partition leader assignments.
+        // Add voters as soon as a majority of the new set is alive, without waiting for all of them. This is urgent
+        // because a Raft group starts with a single voter, which has the only copy of the partition leader assignments.
         let is_safer = voters.len() > status.voters.len() && 2 * alive > voters.len();
         if is_other && (alive == voters.len() || is_safer) {
             let changed = group.set_voters(voters.clone()).await;
@@ -388,9 +388,9 @@ impl Cluster {
         }
     }
 
-    /// Commits an operator's change like [`Cluster::commit_change`], but first confirms that there is a quorum, and
-    /// fails without an effect if there is none. Without this check, a leader that has no quorum would append the
-    /// change, report a timeout, and possibly commit the change hours later.
+    /// Commits an operator's change like [`Cluster::commit_change`], but first confirms that there is a quorum. If
+    /// there is none, fails without an effect. Without this check, a leader that has no quorum would append the change,
+    /// report a timeout, and possibly commit the change hours later.
     pub(super) async fn commit_admin_change(
         &self,
         parts: &[ChangePart],
@@ -452,8 +452,9 @@ impl Cluster {
             let answers = self.shard.query_leaders(slice::from_ref(entry), describe.into()).await;
             let follows = |answer: &Result<Response, LinkError>| match answer {
                 Ok(answer) => matches!(answer, Response::DescribeLog(it) if it.config == config),
-                // Stop waiting for an unreachable leader once a failover should have happened. No other replica has
-                // taken over, so the partition is unavailable, and its leader applies the change when it returns.
+                // Stop waiting for an unreachable leader once enough time for a failover has passed. If no other
+                // replica has taken over by then, the partition is unavailable, and its leader applies the change when
+                // it returns.
                 Err(LinkError::Unreachable(_)) => time::now() > failed_over,
                 Err(_) => false,
             };

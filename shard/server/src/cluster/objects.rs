@@ -20,9 +20,9 @@ pub(crate) fn key_of(owned: &OwnedPartition) -> PartitionKey {
     PartitionKey { log: owned.log(), partition: owned.number() }
 }
 
-/// Returns whether the replicas of a tiered log can share the same objects. A compacted log cannot: replicas compact at
-/// different times, so one replica's object could bring back records that another has removed. A log with proofs cannot
-/// either, because its Merkle tree needs every record on each replica.
+/// Returns whether the replicas of a tiered log can share the same objects. Replicas of a compacted log cannot: they
+/// compact at different times, so one replica's object could bring back records that another has removed. Replicas of a
+/// log with proofs cannot either, because each needs every record for its Merkle tree.
 pub(super) fn can_be_shared(config: &LogConfig) -> bool {
     !config.compaction.is_on && config.integrity == Integrity::None
 }
@@ -33,7 +33,8 @@ pub(super) fn cannot_be_shared() -> ErrorReply {
 }
 
 impl Cluster {
-    /// Commits the objects that a partition's leader on this node has uploaded or dropped.
+    /// Commits a change to a partition's object list, after the partition's leader on this node has uploaded or dropped
+    /// objects.
     pub(crate) async fn commit_objects(&self, partition: PartitionKey, wanted: ObjectListProposal) {
         let group = self.shard.directory().members().partition(partition).map(|place| place.group);
         let copyset = group.and_then(|group| self.copysets.borrow().get(&group).cloned());

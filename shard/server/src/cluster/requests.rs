@@ -372,8 +372,8 @@ impl Cluster {
     /// Returns an upper bound on the timestamps in the ids that the first node issued while it was standalone and owned
     /// all id slots. The bound is in milliseconds since 1970.
     ///
-    /// This node's own state is enough to compute the bound, because each member issues only ids that are later than
-    /// the bound that it received when it joined.
+    /// This node's own state is enough to compute the bound. Each member receives a bound when it joins, and issues
+    /// only ids with later timestamps.
     async fn ids_until(&self) -> Result<u64, ErrorReply> {
         let snapshots = self.shard.call_all_shards(ShardRequest::Snapshot, |answer| match answer {
             ShardResponse::Snapshot(snapshot) => Some(snapshot.ids),
@@ -410,7 +410,7 @@ impl Cluster {
 
     async fn change_member(&self, change: ChangeMember) -> Result<ClusterDescription, ErrorReply> {
         let node = NodeId::new(change.node);
-        // A client repeats the request if the response is lost.
+        // Removing an already removed node succeeds, because a client repeats the request if the response is lost.
         let is_removed = self.shard.directory().members().removed().contains(&node);
         if is_removed && change.change == MemberChange::Remove {
             return Ok(self.describe());

@@ -1,8 +1,8 @@
 //! Gives restored logs their former number of replicas once the restored server has grown into a cluster.
 //!
 //! A restore writes each log's replica count to a file in the data directory. The counts need no consensus, because
-//! this node has the only copy of those logs until it applies the counts. It applies them with the same request that an
-//! operator would send.
+//! this node has the only copy of those logs until it applies the counts. To apply a count, the node sends the same
+//! request that an operator would send.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -25,8 +25,8 @@ pub(crate) const FILE: &str = "restored-replicas";
 /// The maximum length of a line of the file, in bytes.
 const LINE_BYTES_MAX: usize = 64;
 
-/// A log whose target is at least this many replicas gets no additional replica until the cluster has this many nodes.
-/// With only two replicas, writes would stop when either one fails.
+/// If a log's target is at least this many replicas, the log stays at one replica until the cluster has this many
+/// nodes. With only two replicas, writes would stop when either one fails.
 const FIRST_STEP: u32 = 3;
 
 /// The target number of replicas of a restored log.
@@ -121,7 +121,8 @@ impl Cluster {
             return Some(count);
         }
         let name = self.shard.catalog.borrow().get(count.log)?.name.clone();
-        // The log may already have `replicas` from an earlier request whose response was lost.
+        // Leave the log alone if an operator has changed its replica count. A count of `replicas` is not such a change:
+        // it may come from an earlier request whose response was lost.
         if ![count.applied, replicas].contains(&current_replication(&self.shard, count.log).0) {
             return None;
         }

@@ -6,10 +6,11 @@
 //! with its own. A data directory is outdated if any member has seen a higher value of the node's clock than the
 //! directory contains.
 //!
-//! After a start, a node neither votes nor seals epochs, and does not advance its clock, until other members have confirmed the value.
-//! No protocol can detect the rollback while all members that saw the later state are down.
+//! After a start, a node does not vote, seal epochs or advance its disk clock until other members have confirmed the
+//! clock's value. No protocol can detect the rollback while all members that saw the later state are down.
 //!
-//! The file has two slots that are overwritten in turn, so that a torn write leaves the previous state.
+//! The disk clock file has two slots that are overwritten alternately, so that a torn write leaves the previous state
+//! intact.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,22 +29,23 @@ pub(crate) const OUTDATED: &str = "this data directory is an old copy: other mem
 
 const MAGIC: [u8; 8] = *b"PYRACLOK";
 const VERSION: u32 = 1;
-/// One disk block, so that a write to one slot cannot tear the other.
+/// The size of a slot in the disk clock file. It is one disk block, so that a write to one slot cannot tear the other.
 const SLOT_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 16;
-/// Entries that fit a slot: several times the members that a cluster can have.
+/// The maximum number of entries in a slot of the disk clock file. It is several times the maximum number of cluster
+/// members.
 const ENTRIES_MAX: usize = 250;
 
 /// The disk clock of this node and, for each node's clock, the highest value that any member has seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DiskClocks {
-    /// The value on stable storage, or `None` if the file is corrupt.
+    /// This node's disk clock as stored on stable storage, or `None` if the file is corrupt.
     own: Option<u64>,
     seen: BTreeMap<NodeId, u64>,
 }
 
 impl DiskClocks {
-    /// Reads the file. A missing one counts as clock 0.
+    /// Reads the disk clock file. If the file is missing, this node's clock is 0.
     pub(super) async fn load(path: &Path) -> Result<Self, IoError> {
         match file::read_small(path, 2 * SLOT_BYTES).await {
             Err(error) if error.kind() == IoErrorKind::NotFound => {
@@ -55,7 +57,7 @@ impl DiskClocks {
 
     fn from_slots(bytes: &[u8]) -> Self {
         let slots: Vec<_> = bytes.chunks(SLOT_BYTES).flat_map(Self::decode).collect();
-        // An invalid slot may have held the next value.
+        // If a slot is invalid, add one to the clock, because that slot may have held the next value.
         let lost = u64::from(slots.len() < 2);
         let newest = slots.into_iter().max_by_key(|it| it.own).unwrap_or_default();
         Self { own: newest.own.map(|own| own + lost), ..newest }
@@ -83,8 +85,8 @@ impl DiskClocks {
         self.own.is_some_and(|own| own < self.seen(me))
     }
 
-    /// Returns the state to store next. If `advances` is true, this node's clock in that state is higher than any value
-    /// of it that was seen so far.
+    /// Returns the state to store next. If `advances` is true, this node's clock is raised above every value seen for
+    /// it so far.
     pub(super) fn next(&self, me: NodeId, advances: bool) -> Self {
         let higher = self.own.unwrap_or(0).max(self.seen(me)) + 1;
         Self { own: if advances { Some(higher) } else { self.own }, seen: self.seen.clone() }
@@ -97,7 +99,7 @@ impl DiskClocks {
         self.observe(me, stored.own.unwrap_or(0));
     }
 
-    /// Writes and syncs the slot of this clock value.
+    /// Writes this state to the file slot that its clock value selects, and syncs it.
     pub(super) async fn store(&self, path: &Path) -> Result<(), IoError> {
         let position = self.own.unwrap_or(0) % 2 * SLOT_BYTES as u64;
         match file::write_over(path, position, self.encode()).await {

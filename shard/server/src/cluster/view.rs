@@ -53,8 +53,7 @@ impl HealthView {
             return false;
         };
         let healthy = partition.order.iter().filter(|node| self.healthy.contains(node)).count();
-        // To start the next epoch, the healthy replicas must also include at least one replica of every possible write
-        // quorum.
+        // To start the next epoch, every possible write quorum must also contain at least one healthy replica.
         let writes = place.writes as usize;
         healthy >= writes && healthy + writes > partition.order.len()
     }

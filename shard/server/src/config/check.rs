@@ -63,7 +63,9 @@ impl ServerConfig {
             return Err(ConfigError {
                 key: "http.listen",
                 value: http.to_string(),
-                problem: format!("the shards listen on the ports {port} to {last}; choose another"),
+                problem: format!(
+                    "the shards listen on the ports {port} to {last}; choose another port"
+                ),
             });
         }
         Ok(())
@@ -104,8 +106,8 @@ impl ServerConfig {
             value: self.ids.slots.to_string(),
             problem: error.to_string(),
         })?;
-        // Reject a value that was given in seconds instead of milliseconds. It would be earlier than all ids and
-        // silently have no effect.
+        // Reject a value that was given in seconds instead of milliseconds. Such a timestamp would be earlier than all
+        // ids, and so would silently have no effect.
         let (least, most) = (scarab::EPOCH_UNIX_MS, scarab::EXHAUSTED_UNIX_MS);
         match self.ids.not_before_unix_ms {
             0 => Ok(()),

@@ -23,8 +23,8 @@ pub struct KafkaConfig {
 }
 
 impl KafkaConfig {
-    /// Returns a human-readable description of the addresses that a server with `shards` shards advertises to Kafka
-    /// clients.
+    /// Returns a human-readable description of the addresses that are advertised to Kafka clients, for a server with
+    /// `shards` shards.
     #[must_use]
     pub fn describe_advertised(&self, shards: usize) -> String {
         let above = |port: u16| match (usize::from(port), shards) {

@@ -44,7 +44,8 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, refusing: &Rc<Ce
     let most = shard.config.limits.connections_max
         + match port {
             ListenerKind::Clients | ListenerKind::Kafka | ListenerKind::Redis => 0,
-            // Nodes have an extra allowance, so that clients can never prevent them from connecting to each other.
+            // Connections from other nodes have an extra allowance, so that clients can never prevent nodes from
+            // connecting to each other.
             ListenerKind::Nodes => NODE_CONNECTIONS_MAX,
         };
     if matches!(port, ListenerKind::Kafka | ListenerKind::Redis) {
@@ -70,7 +71,7 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, refusing: &Rc<Ce
     shard.metrics.add(Counter::ConnectionsRefused, 1);
     shard.metrics.failed(None, ErrorCode::TooManyConnections.number());
     if refusing.get() >= REFUSING_AT_ONCE {
-        return; // Too many rejections are in progress, so close without an error.
+        return; // Too many rejections are in progress, so close the connection without sending an error.
     }
     refusing.set(refusing.get() + 1);
     let (shard, refusing) = (Rc::clone(shard), Rc::clone(refusing));
@@ -88,8 +89,8 @@ fn admit(shard: &Rc<Shard>, stream: Stream, port: ListenerKind, refusing: &Rc<Ce
 }
 
 /// Returns whether the Kafka or Redis port rejects clients because it is exposed to the network and no accounts exist
-/// yet. There is no need to check for a certificate, because a server that exposes such a port does not start without
-/// one.
+/// yet. This function does not check for a TLS certificate, because a server that exposes such a port does not start
+/// without one.
 fn is_closed(shard: &Shard, port: ListenerKind) -> bool {
     let address = match port {
         ListenerKind::Kafka => shard.config.kafka.as_ref().map(|kafka| kafka.listen),
@@ -139,8 +140,8 @@ async fn serve(shard: Rc<Shard>, stream: Stream, port: ListenerKind) {
     shard.notify_capacity_released();
 }
 
-/// Performs a TLS handshake, always on the inter-node port and on other ports only if the client starts one. Returns
-/// `None` if the handshake fails.
+/// Performs a TLS handshake. The inter-node port always requires one, and other ports perform one only if the client
+/// starts it. Returns `None` if the handshake fails.
 async fn secure(shard: &Shard, connection: &Connection, stream: Stream) -> Option<Stream> {
     let links = shard.links.as_ref().filter(|_links| connection.port() == ListenerKind::Nodes);
     let Some(links) = links else {

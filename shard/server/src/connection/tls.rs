@@ -28,7 +28,7 @@ pub(crate) async fn accept(shard: &Shard, stream: Stream, port: ListenerKind) ->
         }
     };
     let time_max = shard.config.limits.handshake_timeout;
-    // Kafka and Redis clients may connect long before their first request.
+    // Kafka and Redis clients get a longer timeout, because they may connect long before their first request.
     let patience = if port == ListenerKind::Clients { time_max } else { IDLE_MAX };
     let accepting = time::timeout(patience, stream.accept_tls(certificate.rustls(), time_max));
     let stream = match select(Box::pin(accepting), pin!(shard.reached(Phase::Quiet))).await {

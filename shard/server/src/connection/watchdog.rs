@@ -32,10 +32,10 @@ fn check_connections(shard: &Shard, period: Duration) {
     if shard.ahead.expire(now) {
         shard.notify_capacity_released();
     }
-    // This covers the threads whose cancellation message did not fit in its lane.
+    // Cancel the requests that threads have dropped, in case a cancellation message did not fit in its lane.
     threads::cancel_abandoned_requests(shard);
-    // This borrow is safe. Closing a connection may wake other connections, but the list changes only later, when their
-    // tasks run.
+    // Holding this borrow is safe. Closing a connection may wake other connections, but the list changes only later,
+    // when their tasks run.
     for connection in shard.connections.borrow().iter() {
         connection.shrink_if_silent(now, RECEIVE_SILENCE.max(period));
         if connection.end() == CloseState::Open

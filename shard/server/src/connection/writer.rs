@@ -32,7 +32,8 @@ pub(crate) async fn run(shard: Rc<Shard>, connection: Rc<Connection>, mut socket
         }
     }
     connection.set_sending(None);
-    // An error means that the peer has already closed. The reader continues briefly: see `reader::linger`.
+    // An error means that the peer has already closed the connection. The reader continues briefly: see
+    // `reader::linger`.
     socket.shutdown(Shutdown::Write).ok();
     connection.close_immediately();
     shard.notify_capacity_released();

@@ -21,7 +21,7 @@ pub enum DataDirError {
         /// The name of one of the files.
         entry: String,
     },
-    /// A new data directory was to be created, but the path already is one.
+    /// The path for a new data directory is already a data directory.
     Taken {
         /// The directory.
         path: PathBuf,
@@ -216,7 +216,10 @@ impl fmt::Display for DataDirError {
                 "cannot write {path}: {source}; give this user write access or choose another data directory"
             ),
             Self::Full { .. } => {
-                format!("no space left for {path}: free some or choose another data directory")
+                format!(
+                    "no space left for {path}: free some disk space or choose another data \
+                     directory"
+                )
             }
             Self::Io { source, .. } => format!("{path}: {source}"),
         };

@@ -6,9 +6,9 @@
 //! <data>/cluster/key          what the node proves to the others that it is itself
 //! ```
 //!
-//! A node with logs can become the first node of a new cluster, but only an empty directory can join an existing one.
-//! Once a node belongs to a cluster, its `node.toml` has a different format version. This stops an earlier release from
-//! serving the replicas as if they were the only copies.
+//! A node with logs can become the first node of a new cluster, but only an empty directory can join an existing
+//! cluster. Once a node belongs to a cluster, its `node.toml` has a different format version. Earlier releases reject
+//! that version, so they cannot serve the replicas as if they were the only copies.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ pub(crate) struct BootstrapInfo {
     /// Whether this node founded the cluster. The other nodes sign with its key.
     #[serde(default)]
     pub(crate) is_founder: bool,
-    /// The node's small index within the cluster.
+    /// The node's index within the cluster, a small number.
     #[serde(default)]
     slot: u16,
     /// An upper bound on the timestamps in the ids that other nodes had issued when this node joined. Some of those ids

@@ -153,13 +153,14 @@ fn a_directory_that_cannot_be_written_is_refused() {
 
 const DATA: &str = "/srv/pyralog/data";
 
-/// Opens [`DATA`] for the node's start number `start`. If the directory is new, `start` also becomes its id.
+/// Opens [`DATA`] as the node does on its start number `start`. If the directory is new, it gets `start` as its id.
 fn open_as(start: u64) -> Result<Identity, DataDirError> {
     let fresh = Identity { node_id: start, cluster_id: start, created_us: 0 };
     DataDir::open(Path::new(DATA), ExpectedOwner::default(), fresh).map(|held| held.identity())
 }
 
-/// Simulates a start that crashes after `calls` disk changes, or right after it completes.
+/// Simulates a start that crashes after `calls` disk changes. If the start makes fewer changes, it crashes right after
+/// it completes.
 fn die_opening(world: &Simulation, node: NodeId, calls: u64, crash: Crash) -> Option<Identity> {
     world.crash_after_calls(node, calls, crash);
     world.on_node(node, || {

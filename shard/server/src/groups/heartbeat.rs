@@ -1,8 +1,9 @@
 //! The heartbeats of native and HTTP group members.
 //!
 //! The order of the steps makes a partition handover safe: offsets are committed first, and only then does the group
-//! learn that the member has released its partitions. A member processes nothing while it waits for the response, so it
-//! releases all partitions and gets back those that it may keep. This needs one request, where Kafka clients need three.
+//! learn that the member has released its partitions. A member processes nothing while it waits for the response. It
+//! can therefore release all its partitions, and it gets back those that it may keep. This takes one request, whereas
+//! Kafka clients need three.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,8 +37,8 @@ struct MemberRequest<'a> {
 }
 
 impl ActiveCoordinator {
-    /// Handles a heartbeat whose fields are already validated. On success, its offsets are durably committed. After a
-    /// retriable error they may be committed, and the same heartbeat can be sent again.
+    /// Handles a heartbeat whose fields are already validated. On success, the heartbeat's offsets are durably
+    /// committed. After a retriable error they may or may not be committed, and the same heartbeat can be sent again.
     pub(super) async fn heartbeat(
         &self,
         mut request: GroupHeartbeat,
@@ -57,8 +58,9 @@ impl ActiveCoordinator {
             MemberRequest { coordinator: self, request, partitions: log.config.partitions };
         let answer = member.answer().await;
         if answer.as_ref().is_err_and(|refused| refused.is(ErrorCode::MemberFenced)) {
-            // A member with a stale epoch is still in the group. It leaves now, so that the others need not wait for
-            // its partitions. This also confirms that the coordinator that rejected it is current.
+            // A member with a stale epoch is still in the group. Remove it now, so that the other members need not wait
+            // for its partitions. The removal also confirms that the coordinator that rejected the member is still the
+            // current coordinator.
             member.update_group(LEAVE_EPOCH).await?.ok();
         }
         answer
@@ -114,7 +116,7 @@ impl MemberRequest<'_> {
         term.append(shard, records).await.map_err(|_error| ErrorReply::new(ErrorCode::Busy, text))
     }
 
-    /// Applies a complete heartbeat, so that the result includes the assignment.
+    /// Applies a heartbeat with all fields set, so that the result includes the member's assignment.
     async fn update_group(&self, epoch: i32) -> Result<Result<Assignment, Rejection>, ErrorReply> {
         let GroupHeartbeat { name, intent, positions, client, .. } = &self.request;
         let held = positions.iter().filter(|_| *intent == MemberIntent::Hold);

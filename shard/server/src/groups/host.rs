@@ -20,17 +20,19 @@ use crate::shard::Shard;
 pub(crate) struct LocalHost {
     shard: Rc<Shard>,
     visitor: Option<Rc<Principal>>,
-    /// For a coordinator, the term outside which it must not use the offsets log.
+    /// If this host belongs to a coordinator, that coordinator's term. The host may use the offsets log only during
+    /// this term.
     term: Option<Term>,
 }
 
 impl LocalHost {
-    /// Returns a host with the rights of a client, or of the server itself.
+    /// Returns a `LocalHost` with the rights of the client `visitor`, or with the server's own rights if there is no
+    /// client.
     pub(crate) fn for_client(shard: &Rc<Shard>, visitor: Option<Rc<Principal>>) -> Rc<dyn Host> {
         Rc::new(Self { shard: Rc::clone(shard), visitor, term: None })
     }
 
-    /// Returns a host whose requests to the offsets log fail once `term` has ended.
+    /// Returns a `LocalHost` whose requests to the offsets log fail once `term` has ended.
     pub(super) fn for_term(shard: &Rc<Shard>, term: Term) -> Rc<dyn Host> {
         Rc::new(Self { shard: Rc::clone(shard), visitor: None, term: Some(term) })
     }

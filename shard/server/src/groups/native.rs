@@ -63,10 +63,11 @@ impl ActiveCoordinator {
         })
     }
 
-    /// Returns end offsets of the logs that do not split a transaction.
+    /// Returns end offsets for the logs, chosen so that they do not split any transaction.
     pub(super) async fn snapshot(&self, names: Vec<String>) -> Result<OffsetSnapshot, ErrorReply> {
         self.check_upgraded()?;
-        // A transaction can add a partition that is created during the snapshot, which the second lookup detects.
+        // A partition may be created and added to a transaction during the snapshot. The second lookup below detects
+        // such new partitions.
         let routes = self.host().logs(names.clone()).await?;
         let id_of = |name: &String| {
             let unknown =
@@ -148,7 +149,8 @@ fn explain(error: CoordinatorError, id: &str) -> ErrorReply {
         CoordinatorError::InvalidTransactionState => (ErrorCode::InvalidRequest, "the transaction is already committed".to_owned()),
         CoordinatorError::InvalidTransactionTimeout => (ErrorCode::InvalidRequest, format!("the transaction timeout must be from 1 to {} ms", TRANSACTION_MAX.as_millis())),
         CoordinatorError::InvalidRequest => (ErrorCode::InvalidRequest, format!("a transaction can have at most {TRANSACTION_PARTITIONS_MAX} partitions and {TRANSACTION_OFFSETS_MAX} offsets")),
-        // `Busy` would promise that the step had no effect, but the outcome of a commit may already be stored.
+        // Do not return `Busy`, which promises that the request had no effect. The outcome of a commit may already be
+        // stored.
         _ => (ErrorCode::DeadlineExceeded, "the transaction coordinator cannot complete the request now: send it again".to_owned()),
     };
     ErrorReply::new(code, text)

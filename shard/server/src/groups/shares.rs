@@ -13,8 +13,8 @@ use crate::metrics::Counter;
 use crate::protocols::kafka::server_broker;
 use crate::shard::{Phase, Shard};
 
-/// The maximum delay before the expiry of a record lock is persisted, if no member sends a request for the record's
-/// partition in the meantime.
+/// The maximum delay before the expiry of a record lock is persisted. It applies if no member sends a request for the
+/// record's partition in the meantime.
 const LOCK_EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ActiveCoordinator {
@@ -30,13 +30,13 @@ impl ActiveCoordinator {
             broker.handle_share_request(&shares, frame.into(), &coordinator.groups, now()).await;
         shard.metrics.add(Counter::ShareRecordsGivenUp, shares.take_dropped());
         if !coordinator.has_watched_shares.replace(true) {
-            spawn(watch(Rc::clone(shard))).detach(); // Ends when no queue is left or the core is quiesced.
+            spawn(watch(Rc::clone(shard))).detach(); // The task ends when no share group queue is left or the core is quiesced.
         }
         answer.map_err(malformed)
     }
 }
 
-/// Releases expired record locks. Runs for as long as there are queues.
+/// Releases expired record locks. Runs for as long as any share group queue is loaded.
 async fn watch(shard: Rc<Shard>) {
     let coordinator = &shard.coordinator;
     loop {

@@ -36,7 +36,7 @@ impl Term {
         }
     }
 
-    /// Confirms with a quorum that no other node had become the coordinator when this method was called.
+    /// Confirms with a quorum that, at the time of this call, no other node had become the coordinator.
     pub(super) async fn confirm(self, shard: &Shard) -> Result<(), ErrorReply> {
         let leading = self.partition(shard)?.led_epoch().as_ref().map(LeaderEpoch::leading);
         match leading {

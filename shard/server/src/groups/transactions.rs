@@ -30,7 +30,8 @@ const TRANSACTION_EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 const LEVEL_OF_TRANSACTIONS: u32 = 2;
 
 impl ActiveCoordinator {
-    /// Runs `work` on the transaction coordinator, which is created if there is none or it has been replaced.
+    /// Runs `work` on the transaction coordinator. First creates the coordinator if there is none, or if the existing
+    /// one has been replaced.
     pub(super) async fn with_transactions<T>(
         &self,
         work: impl AsyncFnOnce(&Transactions) -> T,
@@ -45,7 +46,8 @@ impl ActiveCoordinator {
         if !coordinator.has_watched_transactions.replace(true) {
             spawn(watch(Rc::clone(shard))).detach(); // Ends when no transaction is left or the core is quiesced.
         }
-        // The outcome may come from the cache alone, which is stale if another coordinator has taken over.
+        // Confirm that this node is still the coordinator. The outcome may come from the cache alone, which is stale if
+        // another coordinator has taken over.
         self.check_loaded()?;
         self.term.confirm(shard).await.map(|()| outcome)
     }

@@ -9,7 +9,8 @@ pub struct ClusterSnapshot {
     pub followed: u64,
     /// The partitions that currently have no leader.
     pub without_leader: u64,
-    /// The records that followers are missing in the partitions that this core leads, summed over all followers.
+    /// The number of records that followers are missing, summed over all followers of the partitions that this core
+    /// leads.
     pub missing_records: u64,
     /// The members that this node can reach, including itself.
     pub nodes_reached: u64,

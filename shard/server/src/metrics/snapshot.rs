@@ -54,7 +54,7 @@ pub struct ShardSnapshot {
     pub cluster: Option<ClusterSnapshot>,
     /// The problems that prevent the node from doing its part in the cluster. Set only on shard 0.
     pub cluster_problems: Vec<String>,
-    /// The problems of other nodes and of the partitions that they should lead. Set only on shard 0.
+    /// The problems of other nodes, and of the partitions that those nodes should lead. Set only on shard 0.
     pub cluster_warnings: Vec<String>,
     /// Whether the core is draining for a shutdown.
     pub draining: bool,
@@ -97,8 +97,8 @@ pub struct PartitionSnapshot {
     pub tree: Option<TreeStatus>,
     /// The reason why the partition no longer accepts appends, if it has failed.
     pub failed: Option<String>,
-    /// The cause and the remedy, if the partition temporarily rejects appends because its file cannot grow or be
-    /// opened. The partition resumes automatically.
+    /// If the partition temporarily rejects appends because its file cannot grow or be opened, the cause and the
+    /// remedy. The partition resumes automatically.
     pub starved: Option<String>,
     /// The corrupt offset ranges, each with an inclusive start and an exclusive end.
     pub damaged: Vec<(u64, u64)>,

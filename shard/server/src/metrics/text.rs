@@ -277,7 +277,7 @@ fn encode_sums(encoder: &mut DescriptorEncoder, snapshot: &NodeSnapshot) -> Enco
     totals(encoder, &partitions, &counters)
 }
 
-/// Encodes the lag of the Merkle trees, and whether they hashed their bytes from memory or from files.
+/// Encodes the lag of the Merkle trees, and the bytes that they hashed from memory and from files.
 fn encode_trees(encoder: &mut DescriptorEncoder, partitions: &[&PartitionSnapshot]) -> Encoded {
     let trees = || partitions.iter().filter_map(|partition| partition.tree.as_ref());
     let lag = trees().map(|tree| tree.lag_records).sum();

@@ -145,7 +145,7 @@ async fn signing_key(shard: &Rc<Shard>) -> Result<NodeKey, String> {
     Ok(key)
 }
 
-/// Fails if the data directory has logs but the node's role stores no records, because those logs would be hidden.
+/// Fails if the data directory has logs but the node's role does not store records. Such a node would hide those logs.
 fn refuse_logs(shard: &Shard, catalog: &Catalog) -> Result<(), String> {
     let (role, logs) = (shard.config.role, catalog.len());
     if role.stores_records() || logs == 0 {
@@ -276,7 +276,7 @@ pub(crate) fn serve(shard: &Rc<Shard>, listening: AdvertisedAddresses) {
     tiering::start(shard);
 }
 
-/// Returns the address of a shard's own port, which is above the shared port.
+/// Returns a shard's own address, whose port is above the shared port.
 fn own_address(mut address: SocketAddr, index: usize) -> SocketAddr {
     let port = match address.port() {
         0 => 0,
@@ -305,6 +305,6 @@ fn listen(
 fn local(listener: &Listener) -> Result<SocketAddr, StartError> {
     listener.local_addr().map_err(|error| StartError::Shard {
         shard: 0,
-        problem: format!("cannot get the address of its listener: {error}"),
+        problem: format!("cannot get the address of the shard's listener: {error}"),
     })
 }

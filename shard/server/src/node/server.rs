@@ -80,7 +80,9 @@ impl fmt::Display for StartError {
                 formatter,
                 "cannot listen on {address}: {problem}; stop the program that listens there, or choose another address"
             ),
-            Self::Http(error) => write!(formatter, "{error}; choose another address, or none"),
+            Self::Http(error) => {
+                write!(formatter, "{error}; choose another address, or disable the HTTP listener")
+            }
             Self::Tls(error) => error.fmt(formatter),
             Self::Runtime(error) => error.fmt(formatter),
             Self::Catalog(problem) => formatter.write_str(problem),
@@ -341,8 +343,8 @@ impl Drop for Server {
 }
 
 /// Checks that the shared port and the shards' own ports are free, by binding them without `SO_REUSEPORT`. The real
-/// listeners use that option, so without this check a second server of the same user could share a port and take half
-/// of the connections. If a port is in use, waits briefly, because a killed server may still hold it.
+/// listeners use that option. Without this check, a second server run by the same user could therefore share a port and
+/// take half of the connections. If a port is in use, waits briefly, because a killed server may still hold it.
 fn require_free(listen: SocketAddr, shards: usize) -> Result<(), StartError> {
     let first = listen.port();
     if first == 0 {
@@ -362,8 +364,7 @@ fn require_free(listen: SocketAddr, shards: usize) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Returns whether the server can listen for another protocol on `address`, and on the `above` ports that follow its
-/// port.
+/// Returns whether the server can listen for the Kafka or Redis protocol on `address` and on the next `above` ports.
 fn can_listen_for(
     protocol: &str,
     address: SocketAddr,

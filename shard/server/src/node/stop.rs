@@ -28,8 +28,8 @@ pub(crate) async fn stop_node(shard: &Rc<Shard>, changes: Option<Task<()>>) {
     quiesce(shard);
     call_other_shards(shard, || ShardRequest::Quiesce).await;
     shard.changes.borrow_mut().take();
-    // A timeout means that another core is unresponsive. Stopping anyway is safe, because the commands in the command
-    // log are applied at the next start.
+    // A timeout means that another core is unresponsive. It is safe to stop anyway, because the next start applies the
+    // commands in the catalog's command log.
     if let Some(changes) = changes
         && time::timeout(CALL_WAIT, changes).await.is_err()
     {
@@ -74,8 +74,8 @@ async fn drain_others(shard: &Rc<Shard>) {
     join_all(draining).await;
 }
 
-/// Waits until a shard has written the records that were acknowledged from memory. These may be gigabytes on a slow
-/// disk, so the wait is extended by another [`STOP_WAIT`] as long as the unwritten bytes, which `left` returns, keep
+/// Waits until a shard has written the records that were acknowledged from memory. That may be gigabytes on a slow
+/// disk. `left` returns the unwritten bytes, and the wait is extended by another [`STOP_WAIT`] as long as they keep
 /// decreasing. Returns false if the shard makes no progress or does not respond.
 async fn until_drained(drained: impl Future, left: impl AsyncFn() -> Option<u64>) -> bool {
     let (mut drained, mut before) = (pin!(drained), u64::MAX);
@@ -134,7 +134,7 @@ async fn finish_connections(shard: &Shard) {
     tracing::warn!(
         shard = shard.index,
         left,
-        "connections did not read their last responses in time"
+        "some clients did not read their last responses in time"
     );
     for connection in shard.connections.borrow().iter() {
         connection.close_immediately();

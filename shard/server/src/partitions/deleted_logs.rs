@@ -3,12 +3,11 @@
 //! Once a log is deleted, it has no partition that could delete its objects, and the object store may be unavailable at
 //! that moment. Before the log is removed, shard 0 therefore creates the empty marker file `tier/<log id>.deleted` in
 //! the data directory. A task on shard 0 processes the markers: it lists the objects under the log's prefix and deletes
-//! them. It removes a marker only after the prefix has been empty for [`OBJECTS_LATE_MAX`], because an upload that was
-//! in flight during the deletion cannot be cancelled. The cleanup can be interrupted at any point, and then starts
-//! over.
+//! them. An upload that was in flight during the deletion cannot be cancelled, so the task removes a marker only after
+//! the prefix has been empty for [`OBJECTS_LATE_MAX`]. If the cleanup is interrupted at any point, it starts over.
 //!
-//! The first start with an object store creates the `tier` directory. If the server later runs without an object store,
-//! it still writes markers there, so that the next run with a store can process them.
+//! The `tier` directory is created the first time that the server starts with an object store. If the server later runs
+//! without an object store, it still writes deletion markers there, so that the next run with a store can process them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -84,7 +83,7 @@ async fn run(shard: &Shard) {
 struct ObjectCleanup<'a> {
     tier: &'a Tier,
     folder: &'a Path,
-    /// For each log id, the time since which no objects have been found.
+    /// For each log id, the time since which the cleanup has found no objects of that log.
     empty_since: BTreeMap<u64, Monotonic>,
 }
 

@@ -1,7 +1,7 @@
 //! Handling of a full disk. This module writes one log message when the disk becomes full and one when it recovers, and
 //! maintains a disk space reserve.
 //!
-//! A partition that runs out of disk space retries every second. Each core records its latest failure. It notifies
+//! A partition that runs out of disk space retries every second. Each core stores its latest failure. The core notifies
 //! shard 0 at the first failure, and again once no failure has occurred for a while. Shard 0 logs both events for the
 //! whole node. The same state appears in `/status`, the metrics and the readiness check.
 
@@ -36,7 +36,7 @@ const FAULT_CLEAR_DELAY: Duration = NO_SPACE_RETRY_AFTER.saturating_mul(3);
 /// Tracks whether partitions reject appends because their files cannot grow or cannot be opened.
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpaceMonitor {
-    /// The cause and the time of the latest such failure on this core.
+    /// The cause and the time of this core's latest failure to grow or open a file.
     starved: Cell<Option<(StorageFault, Monotonic)>>,
     began: Event,
     /// Shard 0 only: the cores whose partitions reject appends.
@@ -115,7 +115,7 @@ async fn is_over(shard: &Shard) -> bool {
 /// Returns whether partitions on any core reject appends, or the disk is nearly full. Must be called on shard 0.
 pub(crate) async fn is_exhausted(shard: &Shard) -> bool {
     // The threshold is larger than the disk space reserve. A node releases its reserve when the disk is full, and must
-    // not mistake the released space for a recovery.
+    // not conclude from the released space that the disk is no longer full.
     const FREE_BYTES_MIN: u64 = 2 * RESERVE_BYTES;
     let Some(recycle) = recycle(shard) else { return false };
     let is_starved = !shard.partitions.space.cores.borrow().is_empty();
@@ -159,8 +159,8 @@ impl Shard {
 }
 
 /// Removes the per-core recycle directories of earlier releases. Call this only after the node has opened its
-/// partitions. Opening a partition syncs its directory, so a power failure can no longer undo the move of a file out of
-/// a recycle directory.
+/// partitions. Opening a partition syncs its directory. After that sync, a power failure can no longer undo the move of
+/// a file out of a recycle directory.
 pub(crate) async fn remove_legacy_recycle_dirs(shard: &Shard) {
     let Some(kept) = recycle(shard) else { return };
     let Some(parent) = kept.parent() else { return };
@@ -184,7 +184,7 @@ pub(crate) async fn require(
     let (Some(recycle), LogStorage::Durable) = (recycle(shard), config.storage) else {
         return Ok(());
     };
-    // The catalog also writes, so it counts as one more partition.
+    // The catalog also needs disk space for its writes, so it counts as one more partition.
     let wanted = u64::from(partitions + 1) * PREALLOCATE_STEP_MIN;
     // If the free space is unknown, proceed. A partition that cannot be created reports its own error.
     let Ok(free) = reserve::space_for_new_partitions(&recycle, wanted).await else { return Ok(()) };

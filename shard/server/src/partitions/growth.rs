@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pyralog_runtime::time::Monotonic;
 
-/// The totals appended to a partition between its opening and a point in time.
+/// A sample of the totals that were appended to a partition since it was opened, with the time of the sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GrowthSample {
     pub(crate) at: Monotonic,

@@ -42,7 +42,7 @@ async fn run_retention(shard: Rc<Shard>) {
             let now = clock.now(shard.wall(), time::now());
             partition.roll_if_older(now).await;
             retain(&owned, &partition, now).await;
-            // A key-value space ends its own transactions.
+            // Skip key-value spaces, because they end their own transactions.
             if shard.catalog.borrow().space(owned.log()).is_none() {
                 transactions::abort_abandoned_transactions(&shard, &owned, &partition, now).await;
             }
@@ -73,8 +73,8 @@ async fn compact_all(shard: Rc<Shard>) {
     }
 }
 
-/// Returns the partitions that are open. A partition that failed to open reports its error in response to requests
-/// instead.
+/// Returns the partitions that are open. Partitions that failed to open are skipped, because they report their error in
+/// response to requests.
 fn opened_partitions(
     shard: &Shard,
 ) -> impl Iterator<Item = (Rc<OwnedPartition>, Partition)> + use<> {
@@ -90,8 +90,8 @@ async fn wait_for_next_round(shard: &Shard, due: Listener) {
 }
 
 /// The clock that determines the age of records. It normally follows the wall clock. If the wall clock jumps forward by
-/// more than [`CLOCK_LEAP_MAX`] while the server runs, this clock ignores the jump and advances with the monotonic
-/// clock, until the wall clock is corrected or the server restarts. Without this protection, a clock set a year ahead
+/// more than [`CLOCK_LEAP_MAX`] while the server runs, this clock ignores the jump. It then advances with the monotonic
+/// clock until the wall clock is corrected or the server restarts. Without this protection, a clock set a year ahead
 /// would irreversibly empty every log that has time-based retention.
 #[derive(Debug)]
 struct AgingClock {

@@ -1,6 +1,7 @@
 //! Removal of replicas that are no longer assigned to this node. Until the remaining replicas hold every committed
 //! record, the other nodes may still need such a replica to determine the commit point. The replica is therefore
-//! deleted only when the current epoch does not include this node. Until then, it is opened at every start.
+//! deleted only once the current epoch no longer includes this node. Until then, the node opens the replica at every
+//! start.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -36,8 +37,8 @@ impl Shard {
         found
     }
 
-    /// Of the given replicas, removes the files of those that have moved to another node and that no other replica
-    /// still needs. Call this after members or leaders have changed.
+    /// Removes the files of each given replica if it has moved to another node and no other replica still needs it.
+    /// Call this after members or leaders have changed.
     pub(crate) fn remove_moved_replicas(
         self: &Rc<Self>,
         replicas: impl IntoIterator<Item = Rc<OwnedPartition>>,

@@ -1,8 +1,7 @@
 //! Automatic reopening of failed replicas. A partition can fail to open because of a full disk or an I/O error, or its
-//! file can fail later. An unreplicated partition then needs an operator. A failed replica of a replicated partition,
-//! however, could go unnoticed until the next node failure makes the partition unavailable. A failed replica is
-//! therefore reopened when another node requests it to follow a leader or to seal an epoch. It then receives the
-//! missing records from its leader.
+//! file can fail later. An unreplicated partition then needs an operator. A failed replica, however, could go unnoticed
+//! until the next node failure makes its partition unavailable. It is therefore reopened when another node requests it
+//! to follow a leader or to seal an epoch. It then receives the missing records from its leader.
 
 use std::ptr;
 use std::rc::Rc;
@@ -58,7 +57,7 @@ impl Shard {
         self.install_partition_state(&owned, state).await.ok();
     }
 
-    /// Installs the new partition handle of a replica that has truncated its log.
+    /// Installs the new partition handle of a replica after the replica has truncated its log.
     ///
     /// # Errors
     /// Fails if the log was deleted in the meantime.
@@ -96,7 +95,8 @@ impl OwnedPartition {
         self.opening.try_take().ok_or_else(|| busy("the replica is being opened"))
     }
 
-    /// If the partition is in the failed state, records `cause` as the reason why it could not be reopened.
+    /// If the partition is open but has failed, marks it as not open, with `cause` as the reason why it could not be
+    /// reopened.
     pub(crate) fn note_failure(&self, cause: &str) {
         let mut state = self.state.borrow_mut();
         if matches!(&*state, State::Open(partition) if partition.has_failed()) {

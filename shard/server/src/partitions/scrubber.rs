@@ -95,8 +95,8 @@ pub(crate) async fn compare_and_repair(
     repair_partition(shard, owned, &[]).await;
 }
 
-/// Repairs corrupt records from another replica. Covers the ranges that the partition has recorded, and those in
-/// `found`.
+/// Repairs corrupt records from another replica. Covers the corrupt ranges that the partition already lists, and those
+/// in `found`.
 async fn repair_partition(shard: &Rc<Shard>, owned: &OwnedPartition, found: &[CorruptRange]) {
     let has_replicas = shard.directory.as_ref().is_some_and(|it| it.is_replicated(owned.log()));
     let Ok(partition) = owned.partition() else { return };

@@ -1,14 +1,15 @@
-//! Detects whether the objects in the object store belong to this data directory, or to one that it was copied from.
+//! Detects whether this data directory owns its objects in the object store, or is a copy of the directory that owns
+//! them.
 //!
 //! A copy of the data directory has the same node and cluster identity, so its manifests list the same objects. If
-//! either directory deletes an object through truncation or a sweep, the other loses it too. To detect a copy, a file
-//! in the `tier` subdirectory records that subdirectory's creation time. No tool can set a creation time, so in a copy
-//! the recorded and the actual time differ. A server with an object store refuses to start on a copy until the operator
-//! confirms that the original will not run again. A snapshot of the whole file system cannot be distinguished from its
-//! original.
+//! either directory deletes an object through truncation or an orphan sweep, the other loses it too. To detect a copy,
+//! a file in the `tier` subdirectory stores that subdirectory's creation time. No tool can set a creation time, so the
+//! stored and the actual time differ in a copy. A server with an object store refuses to start on a copy until the
+//! operator confirms that the original will not run again. A snapshot of the whole file system cannot be distinguished
+//! from its original.
 //!
-//! Recording the owner in the object store instead would not work without a continuously renewed lease. A copy that
-//! starts while the original runs would read the same owner there as the original did.
+//! Recording the owner in the object store instead would work only with a continuously renewed lease. Without a lease,
+//! a copy that starts while the original is running would read the same owner as the original did.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -58,7 +59,8 @@ pub(crate) fn claim_object_ownership(
     }
     match blocking::write_atomic(&path, HOME_FILE_NEW, &encode(made)) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-            // A full disk must not stop a node from serving its data. The next start writes the file.
+            // Ignore a full disk, because it must not stop a node from serving its data. The next start writes the
+            // ownership file.
             Ok(())
         }
         written => written.map_err(|source| failed(&path, source)),

@@ -1,7 +1,7 @@
 //! Uploads the tiered logs of a core to the object store. One task per core processes one partition at a time.
 //!
-//! Tiering has its own task because an unresponsive store stalls its caller, and must not delay retention and
-//! compaction. Its reads and uploads count against the shared background rate limit.
+//! Tiering has its own task, because an unresponsive object store stalls its caller, and such a stall must not delay
+//! retention and compaction. Tiering reads and uploads count against the shared background rate limit.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -78,7 +78,7 @@ async fn propose_objects(shard: &Shard, owned: &OwnedPartition) -> bool {
     let Some(wanted) = partition.objects_to_agree() else { return false };
     let (deadline, key) = (time::now() + AGREED_WITHIN, cluster::key_of(owned));
     let question = ShardRequest::AgreeOnObjects(key, wanted.clone());
-    // `None` means that the proposal is still in progress, or must be repeated.
+    // Ignore the result. `None` only means that the proposal is still in progress, or must be repeated.
     drop(shard.call_shard(CATALOG_SHARD, question).await);
     loop {
         let stepped = partition.stepped();

@@ -45,19 +45,20 @@ use crate::shard::{Phase, Shard};
 const RECEIVE_BYTES: usize = 16 << 10;
 /// The idle time after which a connection frees the buffers of its large requests.
 const BUFFER_RELEASE_DELAY: Duration = Duration::from_secs(1);
-/// The longest time for which a response is sent directly from log buffers, after which the rest is copied. The limit
-/// is needed because the Java client stops reading while its application is busy.
+/// The longest time for which a response is sent directly from the log's buffers. After that, the unsent remainder is
+/// copied. The limit is needed because the Java client stops reading while its application is busy.
 const LENDING_TIME: Duration = Duration::from_millis(250);
-/// The delay between requests of a client that sends faster than it is served. Without this delay, the connection's
-/// tasks would always be runnable, and other connections would be polled only every 10 ms. Yielding does not help,
-/// because the two halves of a connection wake each other.
+/// The delay inserted between the requests of a client that sends faster than it is served. Without this delay, the
+/// connection's tasks would always be runnable, and other connections would be polled only every 10 ms. Yielding does
+/// not help, because the two halves of a connection wake each other.
 const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 /// The API key with which a Produce request starts.
 const PRODUCE: [u8; 2] = [0, 0];
 /// The size of the length prefix of each request.
 const LENGTH_BYTES: usize = 4;
 
-/// Gives the Kafka broker the accounts and brokers of this core, for a client connection or for the server itself.
+/// Gives the Kafka broker access to this core's accounts and list of brokers, on behalf of a client connection or of
+/// the server itself.
 struct KafkaCore {
     shard: Rc<Shard>,
     visitor: Option<Rc<Principal>>,
@@ -158,8 +159,8 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
     let reading =
         Box::pin(receive(&shard, &visitor, &broker, KafkaRequestReader::new(read), sender));
     let late = Box::pin(until_unauthenticated(&shard, &visitor));
-    // Close the connection if the node becomes isolated. Requests in flight would otherwise wait for a quorum until the
-    // client times out.
+    // Close the connection if the node loses contact with the majority of its cluster. Requests in flight would
+    // otherwise wait for a quorum until the client times out.
     let isolated = shard.coordinator.isolated.listen().map(|()| Ok(ReceiveEndReason::Left));
     let late = select(late, isolated).map(|first| first.factor_first().0);
     let reading = select(reading, late).map(|first| first.factor_first().0);
@@ -198,8 +199,8 @@ enum ReceiveEndReason {
     Left,
 }
 
-/// Resolves with an error when the client has not logged in within the timeout, or when its login has ended. This also
-/// closes connections on which the client neither sends nor reads.
+/// Resolves with an error when the client has not logged in within the timeout, or when its login session has ended.
+/// The check runs on a timer, so it also closes connections on which the client neither sends nor reads.
 async fn until_unauthenticated(
     shard: &Shard,
     visitor: &Principal,
@@ -348,7 +349,7 @@ impl KafkaRequestReader {
                     return Ok(Some(self.split_off_request(needed)));
                 }
             }
-            // A read never goes past the end of a large request.
+            // Size the read so that it never goes past the end of a large request.
             let room = needed.max(RECEIVE_BYTES);
             self.lengthen(room);
             let patience = if self.large.is_empty() { IDLE_MAX } else { BUFFER_RELEASE_DELAY };

@@ -153,8 +153,8 @@ pub(crate) async fn serve(shard: Rc<Shard>, stream: Stream) {
         return;
     };
     crate::connection::tls::identify(&stream, &visitor);
-    // Even an idle connection must log in, and is closed when its login ends. The check runs in its own task, because a
-    // timer in the connection's task would be rearmed each time that task is polled.
+    // Even an idle connection must log in, and is closed when its login session ends. The check runs in its own task,
+    // because a timer in the connection's task would be rearmed each time that task is polled.
     let watching = Rc::clone(&shard);
     let late = spawn(async move {
         while {
@@ -233,8 +233,8 @@ async fn serve_commands(
             let is_blocked = session.is_blocked();
             let ended = async {
                 if is_blocked {
-                    // While a command is blocked, do not end on a stop or logout. Either event also cancels the
-                    // command, so wait for the command's reply instead.
+                    // While a command is blocked, ignore a stop or logout here. Either event also cancels the command,
+                    // so wait for the command's reply instead.
                     std::future::pending::<()>().await;
                 }
                 select(quiet.as_mut(), logged_out.as_mut()).await;

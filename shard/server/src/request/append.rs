@@ -2,9 +2,9 @@
 //!
 //! On the owning core, a frame of `n` bytes has the following costs. The kernel copies `n` bytes into the receive
 //! buffer, with one system call per full buffer. The log copies the payload once into the write group buffer while
-//! verifying it. The response takes about 90 bytes in a vector that all responses of the group commit share. No request
-//! or record needs its own message, task or allocation. On any other core, an append costs one more copy of the payload
-//! and two messages.
+//! verifying it. The response takes about 90 bytes in a vector that is shared by all responses of the same group
+//! commit. No request or record needs its own message, task or allocation. On any other core, an append costs one more
+//! copy of the payload and two messages.
 
 use std::rc::Rc;
 

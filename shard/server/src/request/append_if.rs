@@ -1,7 +1,8 @@
 //! Conditional appends, which succeed only if the partition ends at a given offset.
 //!
-//! They are routed like any other request, so that plain appends do not pay for them. They need no queue to keep their
-//! order, because the condition rejects an append that overtakes another. The partition checks the condition.
+//! Conditional appends are routed like any other request, so they add no cost to the path of plain appends. They need
+//! no queue to keep their order, because an append that overtakes another fails its condition. The partition checks the
+//! condition.
 
 use std::rc::Rc;
 
@@ -22,7 +23,8 @@ pub(crate) fn handle(
     request: AppendIf,
     payload: &[u8],
 ) {
-    // A weaker log can lose records that a writer has read, and then reuse their offsets for other records.
+    // A log with weaker durability can lose records that a writer has read, and then reuse their offsets for other
+    // records.
     let durability = owned.config().durability;
     if durability != Durability::Synced {
         let text = format!(
@@ -34,7 +36,8 @@ pub(crate) fn handle(
     if !owned.partition().is_ok_and(|it| it.watermarks().end < request.expected_end) {
         return submit(pending, &owned, request, payload);
     }
-    // The writer may have read newer records from a leader that has replaced this one without its knowledge.
+    // The writer expects an offset beyond this partition's end. It may have read newer records from a new leader that
+    // this node does not know about, so confirm the leadership first.
     let payload = payload.to_vec();
     let task = async move {
         match read_level::confirm(&pending, &owned).await {

@@ -1,7 +1,8 @@
 //! Appends that belong to a transaction.
 //!
 //! The request names its transactional id, so that the account's permission on that id can be checked. A producer has
-//! one such request in flight per partition, so they are routed like any other request and need no queue.
+//! only one such request in flight per partition. These requests therefore need no queue, and are routed like any other
+//! request.
 
 use pyralog_groups::producer_id::Owner;
 use pyralog_log::batch::{Flags, Items};
@@ -29,7 +30,8 @@ pub(crate) fn handle(
     {
         return pending.refuse(error);
     }
-    // If a crash lost acknowledged records, the commit marker would publish only a part of the transaction.
+    // Require `synced` durability for a durable log. If a crash lost acknowledged records, the commit marker would
+    // publish only a part of the transaction.
     let durability = (owned.config().storage != LogStorage::Memory).then_some(Durability::Synced);
     let append = Append { log, partition, durability, acks: Acks::Quorum };
     if let Err(deferred) = submit_to_partition(pending, owned, append, None, payload) {
@@ -53,7 +55,7 @@ pub(crate) fn check_log(shard: &Shard, log: LogId) -> Result<(), ErrorReply> {
 
 /// Checks that the batches are transactional records in the producer session of the request's transactional id.
 fn check_batches(request: &AppendInTransaction, payload: &[u8]) -> Result<(), ErrorReply> {
-    // A negative id is not bound to a transactional id, and could name the session of any other producer.
+    // A negative producer id is not bound to a transactional id, and could name the session of any other producer.
     if request.producer < 0 {
         return Err(ErrorReply::new(ErrorCode::InvalidRequest, "the producer id is negative"));
     }

@@ -90,8 +90,8 @@ pub(super) async fn read_encrypted(
     owned: &OwnedPartition,
     fetch: FetchEncrypted,
 ) -> Outcome {
-    // This request has no read level of its own. A replica that cannot reach a leader serves it from local data, so
-    // that the last surviving node can be backed up.
+    // A backup fetch does not specify a read level. A replica that cannot reach a leader serves the fetch from local
+    // data, so that the last surviving node can be backed up.
     let is_cut_off = pending.shard().is_cut_off_from(fetch.log, fetch.partition);
     let level = if is_cut_off { ReadLevel::Eventual } else { ReadLevel::Committed };
     let mut reply = Box::pin(read(pending, owned, Fetch { level, ..fetch.into() })).await?;
@@ -140,7 +140,7 @@ pub(super) async fn find_offset(
     Ok(Response::FindOffset(OffsetFound { offset, low, high }))
 }
 
-/// Returns the high watermark, and whether a committed transaction may have records after it.
+/// Returns the high watermark, and whether a committed transaction may have records beyond the high watermark.
 pub(super) async fn find_stable_offset(
     pending: &PendingRequest,
     owned: &OwnedPartition,

@@ -90,8 +90,8 @@ pub(super) async fn describe(
 /// Describes a log with the state of all its partitions, including those that could not be opened.
 ///
 /// # Errors
-/// Returns [`ErrorCode::DeadlineExceeded`] if a core does not reply, or if some partitions are not created yet or
-/// already deleted. In a cluster, returns `Busy` if a partition has no leader that responds.
+/// Returns [`ErrorCode::DeadlineExceeded`] if a core does not reply, or if some partitions have not been created yet or
+/// were already deleted. In a cluster, returns `Busy` if a partition has no leader that responds.
 async fn full_description(
     shard: &Rc<Shard>,
     entry: &LogEntry,
@@ -216,8 +216,8 @@ pub(super) async fn measure(
     Ok(Response::MeasureLogs(LogsMeasured { names, partitions }))
 }
 
-/// Returns how many names from the start of the list fit in one response, and the ids of the logs with those names that
-/// exist.
+/// Returns how many of the leading names fit in one response. Also returns the log ids for those names, skipping logs
+/// that do not exist.
 fn first_logs(shard: &Shard, names: &[String]) -> (u32, BTreeSet<LogId>) {
     let catalog = shard.catalog.borrow();
     let (mut logs, mut partitions) = (BTreeSet::new(), 0);

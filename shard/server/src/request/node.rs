@@ -1,4 +1,4 @@
-//! Node statistics and health for native clients. The admin listener serves the same information.
+//! Node statistics and health for native clients. The HTTP listener serves the same information.
 
 use std::rc::Rc;
 
@@ -76,8 +76,8 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
         shards: shards.await?,
         ..NodeSnapshot::default()
     };
-    // The exposure warning is kept out of the snapshot's problems, because any such problem makes the node fail its
-    // readiness check.
+    // The warning about exposed ports is kept out of the snapshot's problems, because any entry there makes the node
+    // fail its readiness check.
     let has_accounts = !shard.catalog.borrow().accounts().has_no_users();
     let exposure =
         shard.config.exposure_warning(has_accounts, shard.certificates.current().is_some());
@@ -91,7 +91,7 @@ pub(super) async fn health(shard: &Rc<Shard>) -> Result<Response, ErrorReply> {
     let untold = problems.len().saturating_sub(PROBLEMS_TOLD_MAX);
     if untold > 0 {
         problems.truncate(PROBLEMS_TOLD_MAX);
-        problems.push(format!("and {untold} more: see /status on the admin port"));
+        problems.push(format!("and {untold} more: see /status on the HTTP port"));
     }
     Ok(Response::Health(NodeHealth { problems, gauges: gauges(&snapshot.shards) }))
 }

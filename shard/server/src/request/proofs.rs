@@ -39,8 +39,8 @@ const CHECKPOINT_REFRESH_WAIT: Duration = Duration::from_secs(1);
 /// The time that a leader's request waits for the replica to store a checkpoint. After that, the leader retries.
 const CHECKPOINT_STORE_WAIT: Duration = Duration::from_millis(250);
 
-/// Waits until the Merkle tree is open and, on a new leader, until the leader has resumed the tree. A "no checkpoint"
-/// response before that would be false, and would raise an alarm in a client that has already seen a checkpoint.
+/// Waits until the Merkle tree is open. On a new leader, also waits until the leader has resumed the tree. An earlier
+/// "no checkpoint" response would be false, and would raise an alarm in a client that has already seen a checkpoint.
 async fn wait_for_open_tree(owned: &OwnedPartition) -> Result<Partition, ErrorReply> {
     let deadline = time::now() + OPENING_WAIT;
     loop {
@@ -76,9 +76,10 @@ pub(super) async fn checkpoint(
     owned: &OwnedPartition,
 ) -> Result<Response, ErrorReply> {
     let partition = wait_for_open_tree(owned).await?;
-    // Clients would interpret a stale checkpoint as a rollback of the log.
+    // Confirm the leadership first, because clients would interpret a stale checkpoint as a rollback of the log.
     confirm(pending, owned).await?;
-    // On timeout, return the existing checkpoint. If it is too old for the client, the client reports that itself.
+    // On timeout, return the existing checkpoint. If the client considers that checkpoint too old, the client reports
+    // the error itself.
     time::timeout(CHECKPOINT_REFRESH_WAIT, partition.refresh_checkpoint(CHECKPOINT_AGE_MAX))
         .await
         .ok();

@@ -19,7 +19,7 @@ const CATCH_UP_WAIT: Duration = Duration::from_millis(500);
 /// Resolves when this replica may serve a read at `level`. `position` is the read's start offset, if it specifies one.
 ///
 /// # Errors
-/// Fails if this replica cannot serve the read. The current leader or the next one can.
+/// Fails if this replica cannot serve the read. The current or the next leader can serve it instead.
 pub(super) async fn wait_for_read_level(
     pending: &PendingRequest,
     owned: &OwnedPartition,
@@ -41,7 +41,7 @@ pub(super) async fn wait_for_read_level(
 }
 
 /// Checks that this node may still return the result of a slow read. The node may have become a follower during the
-/// read. A follower deletes old records earlier than readers are allowed to observe the deletion.
+/// read. A follower may delete old records before readers are allowed to observe that deletion.
 ///
 /// # Errors
 /// Fails if another node may have newer state.

@@ -37,7 +37,7 @@ use crate::request::errors::read_error;
 use crate::service::{CoreReply, Outcome, Payload, PendingRequest, busy};
 use crate::shard::Shard;
 
-/// The bytes to read from another replica per request during a repair. It equals the size of a file read.
+/// The number of bytes to request from another replica at a time during a repair. It equals the size of a file read.
 const REPAIR_READ_BYTES: u32 = 1 << 20;
 
 /// Seals epochs on this core's replicas, a few at a time. Returns the results in request order.
@@ -102,8 +102,8 @@ pub(super) async fn follow(
     Ok(Response::FollowLeader(position_of(position)))
 }
 
-/// Fetches from the leader the producer sessions whose records lie before this replica's start offset and were removed.
-/// The replica needs these sessions, because their producers may continue or retry their last batch.
+/// Fetches producer sessions from the leader. These are the sessions whose records lie before the start offset of this
+/// replica and were removed. The replica needs them, because their producers may continue or retry their last batch.
 async fn get_sessions(
     shard: &Shard,
     owned: &OwnedPartition,
@@ -194,7 +194,7 @@ pub(crate) fn remote_replica_reader(
     })
 }
 
-/// Serves a fetch from another replica when the local records are corrupt.
+/// When the local records are corrupt, serves a fetch with records read from another replica.
 pub(super) async fn fetch_elsewhere(
     shard: &Shard,
     owned: &OwnedPartition,
@@ -311,7 +311,8 @@ pub(crate) fn lead(
         epoch: leadership.epoch,
         node: me,
         quorums: leadership.quorums.clone(),
-        // Objects below this offset may already be deleted.
+        // Use at least the start offset of the committed object list, because the objects below that offset may already
+        // be deleted.
         low: leadership.low.max(shard.directory().objects(key).map_or(Offset::ZERO, |it| it.low)),
         silence: shard.config.cluster.silence,
     };

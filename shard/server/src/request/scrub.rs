@@ -12,7 +12,7 @@ use crate::partitions::scrubber;
 use crate::shard::Shard;
 
 /// Reads all closed segments at the background rate limit, compares them with other replicas, and repairs corrupt
-/// records from those. The response lists as many corrupt ranges as fit.
+/// records from those replicas. The response lists as many corrupt ranges as fit.
 pub(super) async fn scrub(
     shard: &Rc<Shard>,
     owned: &OwnedPartition,

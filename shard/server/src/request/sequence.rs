@@ -24,8 +24,8 @@ fn count_of(take: &TakeNumbers) -> NonZeroU64 {
     NonZeroU64::new(take.count.into()).expect("request validation rejects a count of zero")
 }
 
-/// Builds the response for a range of numbers. Adds one to the range, because counters start at one for users, while an
-/// obelisk starts at zero.
+/// Builds the response for a range of numbers. Shifts the range up by one, because counters start at one for users,
+/// while the underlying obelisk starts at zero.
 fn taken(dealt: Range<u64>) -> Response {
     let count = u32::try_from(dealt.end - dealt.start)
         .expect("the range has the requested length, which fits in 32 bits");

@@ -1,10 +1,11 @@
 //! The counters that a core owns. Each is a named obelisk that is opened on first use.
 //!
-//! The Ankh ring assigns each counter to a core by its name. Each counter has its own directory under `<data>/obelisk`,
-//! so a restart with a different number of cores only changes ownership. Startup reads the names but opens nothing. A
-//! counter costs an open file and a task only while it is open, and the least recently used counter is closed to make
-//! room for another. Closing a counter releases the unused part of its reservation, as a shutdown does. The last issued
-//! value of a closed counter stays in memory until the process ends, because some modes do not store it on disk.
+//! The Ankh ring assigns each counter to a core, based on the counter's name. Each counter has its own directory under
+//! `<data>/obelisk`, so a restart with a different number of cores only changes ownership. Startup reads the names but
+//! opens nothing. A counter costs an open file and a task only while it is open, and the least recently used counter is
+//! closed to make room for another. Closing a counter releases the unused part of its reservation, as a shutdown does.
+//! The last issued value of a closed counter stays in memory until the process ends, because some counter modes do not
+//! store that value on disk.
 //!
 //! If a counter is open and has reserved numbers left, a request to it is served synchronously ([`Shard::take_now`]).
 //! Any other request runs in its own task.
@@ -116,7 +117,7 @@ impl Counters {
     fn least_recently_used(&self) -> Option<Rc<CounterEntry>> {
         let known = self.known.borrow();
         let open = known.values().filter(|known| {
-            // Any other reference belongs to a request that is waiting for numbers.
+            // Skip a counter that has other references, because they belong to requests that are waiting for numbers.
             matches!(&*known.state.borrow(), State::Open(counter) if Rc::strong_count(counter) == 1)
         });
         open.min_by_key(|known| known.used.get()).cloned()
@@ -299,7 +300,7 @@ impl Shard {
             ours.take(*limit as usize + 1).cloned().collect()
         };
         let infos = stream::iter(&names).map(|name| async move {
-            // A counter whose creation was interrupted does not exist, but it is listed because omitting it would break
+            // A counter whose creation was interrupted does not exist. List it anyway, because omitting it would break
             // pagination.
             self.describe_counter(name).await.unwrap_or_else(|error| self.unopened(name, error))
         });
@@ -311,7 +312,7 @@ impl Shard {
         let open: Vec<Rc<CounterEntry>> = self.counters.known.borrow().values().cloned().collect();
         let closing =
             stream::iter(open).map(|known| async move { self.close_counter(&known).await });
-        // In a cluster, close all counters concurrently, so that unresponsive nodes cost only one timeout.
+        // In a cluster, close all counters concurrently, so that unresponsive nodes cause only one timeout in total.
         let at_once = if self.directory.is_some() { COUNTERS_OPEN_MAX } else { OPENING_AT_ONCE };
         closing.buffer_unordered(at_once).collect::<Vec<()>>().await;
     }
@@ -427,8 +428,8 @@ impl Shard {
     }
 }
 
-/// If a newly opened counter's file has a value below `dealt`, advances the counter to `dealt`, which is its value when
-/// this process last closed it. As a result, no mode repeats a number while the process runs.
+/// `dealt` is the counter's value when this process last closed it. If the newly opened counter has a lower value,
+/// advances it to `dealt`. As a result, no counter mode repeats a number while the process runs.
 async fn resume(name: &str, counter: Counter, dealt: u64) -> Result<Counter, ErrorReply> {
     if counter.stat().next < dealt {
         counter.raise(dealt).await.map_err(|error| counter_error(name, &error))?;

@@ -4,9 +4,9 @@
 //! between cores. Records get their ids synchronously during the append. If ids are briefly unavailable, the append and
 //! its connection wait as they do when buffers are full.
 //!
-//! The mint cannot be opened if its high-water mark cannot be trusted or the clock was never set. The node then still
-//! serves reads, and reports the problem to clients that need ids. A request for ids makes the core try to open the
-//! mint again, at most once per second.
+//! The id generator cannot be opened if its high-water mark cannot be trusted or the clock was never set. In that case
+//! the node still serves reads, and reports the problem to clients that need ids. A request for ids makes the core try
+//! again to open the generator, at most once per second.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -42,11 +42,11 @@ const _: () = assert!(
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
     mint: RefCell<Option<Rc<Mint>>>,
-    /// The reason why the mint could not be opened.
+    /// The reason why the id generator could not be opened.
     problem: RefCell<String>,
-    /// Whether the problem persists until an operator fixes it, so that clients should not retry.
+    /// Whether the problem persists until an operator fixes it, in which case clients should not retry.
     is_lasting: Cell<bool>,
-    /// The time of the last attempt to open the mint, while it is not open.
+    /// The time of the last attempt to open the id generator. Used only while the generator is not open.
     tried: Cell<Monotonic>,
     /// Whether a task is waiting for the high-water mark to be synced, or for the clock to catch up with the timestamps
     /// of the id slots.
@@ -122,7 +122,7 @@ impl Ids {
 }
 
 impl Shard {
-    /// Opens this core's mint, or records why that failed.
+    /// Opens this core's id generator, or stores the reason why that failed.
     pub(crate) async fn open_ids(&self) {
         let ids = &self.config.ids;
         let slots = ids.slots.split(self.shards).expect("the slot settings were validated");
@@ -170,8 +170,8 @@ impl Shard {
         Ok(AppendIdSource { shard: self, mint: self.mint()?, refusal: None })
     }
 
-    /// Issues ids to a client or returns an error, without waiting in either case. Returns `None` if the request must
-    /// wait for the disk.
+    /// Issues ids to a client, or returns an error, without waiting. Returns `None` if the request must wait for the
+    /// disk.
     pub(crate) fn issue_ids_now(
         self: &Rc<Self>,
         deal: DealIds,
@@ -228,8 +228,8 @@ impl Shard {
     }
 }
 
-/// Returns the remedy to append to the error of a mint that cannot be opened, if the error does not include one. The
-/// remedy is manual, because no command can raise an id high-water mark.
+/// Returns the remedy for an error in opening the id generator, unless the error already includes one. The caller
+/// appends it to the error message. The remedy is manual, because no command can raise an id high-water mark.
 fn mint_error_remedy(error: &OpenError) -> &'static str {
     match error {
         OpenError::Mark(ObeliskError::CameBackShorter { .. } | ObeliskError::Unattested { .. }) => {

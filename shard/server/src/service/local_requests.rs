@@ -31,8 +31,8 @@ pub(crate) struct ResponseFuture {
     asking: Rc<LocalCaller>,
 }
 
-/// Submits a request of the server itself, with the same validation as a request from a connection. Resolves when the
-/// request is accepted. Appends to a partition are executed in call order.
+/// Submits a request on behalf of the server itself, with the same validation as a request from a connection. Resolves
+/// when the request is accepted. Appends to a partition are executed in call order.
 pub(crate) async fn submit_request(
     shard: &Rc<Shard>,
     request: Request,
@@ -102,8 +102,8 @@ impl Future for ResponseFuture {
 
 impl Drop for ResponseFuture {
     fn drop(&mut self) {
-        // Notifying first is safe: the woken tasks run only after this drop has completed, so they see that the
-        // receiver is closed.
+        // It is safe to notify before the receiver is dropped. The woken tasks run only after this drop has completed,
+        // so they see that the receiver is closed.
         self.asking.gave_up.notify_all();
     }
 }

@@ -43,9 +43,9 @@ impl Shard {
         }
     }
 
-    /// Routes a client request that needs a leader while this node is on standby or has no quorum, and so cannot know
-    /// the current leaders. If there is no proxy node, the request is rejected immediately, so that the client has time
-    /// to try another node.
+    /// Routes a client request that needs a leader when this node cannot know the current leaders, because it is on
+    /// standby or has no quorum. If there is no proxy node, the request is rejected immediately, so that the client has
+    /// time to try another node.
     pub(super) fn route_when_isolated(&self, request: &Request) -> Option<RequestRoute> {
         let directory = self.directory.as_ref()?;
         let (is_standby, view) = (directory.is_standby(), directory.view());
@@ -78,8 +78,9 @@ impl Shard {
     pub(super) fn node_for(&self, request: &Request, is_from_node: bool) -> Option<RequestRoute> {
         let directory = self.directory.as_ref()?;
         let is_agreed = match request {
-            // The leader assumes that a forwarded join comes from a member, and does not check its token. A join from a
-            // non-member without a valid token must therefore be rejected here instead of being forwarded.
+            // The leader assumes that a forwarded join request comes from a member, and does not check its token. If a
+            // non-member sends a join request without a valid token, this node must therefore reject the request
+            // instead of forwarding it.
             Request::JoinCluster(join) => is_from_node || join.knows(directory.members().token()),
             Request::ExportCatalog(_) => self.cluster()?.has_live_quorum(),
             _ => is_change(request) || self.needs_current_catalog(request),
@@ -94,8 +95,8 @@ impl Shard {
         None
     }
 
-    /// Returns whether a request concerns logs that may be missing from this node's catalog because the node lags. Only
-    /// the cluster leader is certain to have the current catalog.
+    /// Returns whether a request concerns logs that a lagging node may not have in its catalog yet. Only the cluster
+    /// leader is certain to have the current catalog.
     pub(super) fn needs_current_catalog(&self, request: &Request) -> bool {
         let catalog = self.catalog.borrow();
         let is_unknown = |name: &String| catalog.by_name(name).is_none();

@@ -57,7 +57,7 @@ pub(crate) trait Caller: fmt::Debug {
         false
     }
 
-    /// Returns whether the caller no longer wants a response, or wants it immediately.
+    /// Returns whether the caller no longer wants a response, or wants the response immediately instead of waiting.
     fn is_leaving(&self) -> bool {
         false
     }
@@ -134,8 +134,8 @@ impl Drop for LentBudgetGuard {
 }
 
 impl CoreReply {
-    /// Converts the response to a form that can be sent to another thread. A small payload is copied. A large one is
-    /// lent, so that the other thread reads it in place.
+    /// Converts the response to a form that can be sent to another thread. A small payload is copied. A large payload
+    /// is lent, so that the other thread reads it in place.
     pub(crate) fn into_sendable(self, shard: &Shard) -> (Response, Vec<Bytes>) {
         let Self { response, payload, held } = self;
         let lent = LentBudgetGuard { _held: held, relief: shard.relief.clone() };
@@ -152,7 +152,7 @@ impl CoreReply {
     }
 }
 
-/// A request in progress. Dropping it without a response responds with [`ErrorCode::Internal`].
+/// A request in progress. If it is dropped without a response, the caller receives [`ErrorCode::Internal`].
 #[derive(Debug)]
 pub(crate) struct PendingRequest {
     shard: Rc<Shard>,
@@ -161,7 +161,8 @@ pub(crate) struct PendingRequest {
     number: u64,
     kind: Kind,
     started: Monotonic,
-    /// Whether another core forwarded the request. That core counts it in the metrics, and it is not forwarded again.
+    /// Whether another core forwarded the request. If so, that core counts the request in the metrics, and the request
+    /// is not forwarded again.
     was_forwarded: bool,
     /// Whether another node sent the request. Such a request is not forwarded to a third node.
     is_from_node: bool,
@@ -249,7 +250,7 @@ impl PendingRequest {
 
     /// Reserves capacity for a response with at most `wanted` bytes of records. First reserves capacity at the
     /// caller, so that a caller that does not read its responses blocks only itself. Then reserves from the core's
-    /// budget, where one response gets only a fraction of the free bytes.
+    /// budget, which grants each response only a fraction of its free bytes.
     ///
     /// # Errors
     /// Fails if the core's budget stays exhausted for too long, or the caller has disconnected.
@@ -286,8 +287,8 @@ impl PendingRequest {
         }
     }
 
-    /// Reserves capacity for a response that another core produces, because its records will be buffered on this core
-    /// until the caller reads them. Returns the granted bytes.
+    /// Reserves capacity for a response that another core produces. This core needs the capacity because it buffers the
+    /// response's records until the caller reads them. Returns the granted bytes.
     ///
     /// # Errors
     /// Fails in the same cases as [`PendingRequest::reserve_response_budget`].

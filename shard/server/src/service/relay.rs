@@ -1,4 +1,4 @@
-//! Relays the requests of a node that cannot reach their target directly.
+//! Relays requests for another node that cannot reach the target node directly.
 //!
 //! If the link to the target breaks, the relay closes the connection. The sender then sees the same behavior as with a
 //! direct link: all calls in flight fail together, and no later request overtakes a lost one.

@@ -2,8 +2,8 @@
 //! returns through a oneshot channel.
 //!
 //! A core cannot apply backpressure to a thread, so two shared counters limit the requests and the append bytes that
-//! all threads have in flight. Requests beyond these limits fail with `Busy`. A thread cannot wake a core's task
-//! either, so to cancel a request it sends a message, which ends the wait on the core.
+//! all threads have in flight. Requests beyond these limits fail with `Busy`. A thread also cannot wake a core's task
+//! directly. To cancel a request, the thread sends a message that makes the core stop waiting.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -162,7 +162,8 @@ pub(crate) fn handle_thread_request(shard: &Rc<Shard>, request: ThreadRequest) {
     let thread = Rc::new(ThreadCaller { sender, gave_up: Event::new(), visitor, _share: share });
     shard.threads.borrow_mut().insert(number, Rc::clone(&thread));
     let pending = PendingRequest::new(shard, thread, number, request.kind());
-    // Metrics are served until shutdown completes, and their permission check needs `WhoAmI`.
+    // Allow `WhoAmI` during shutdown. Metrics are served until shutdown completes, and their permission check needs
+    // that request.
     if shard.phase() >= Phase::Quiet && !matches!(request, Request::WhoAmI(_)) {
         return pending.refuse(ErrorCode::ShuttingDown);
     }
@@ -183,13 +184,13 @@ pub(crate) fn handle_thread_request(shard: &Rc<Shard>, request: ThreadRequest) {
 
 /// Handles a thread's cancellation of a request.
 pub(crate) fn cancel_thread_request(shard: &Shard, number: u64) {
-    // A request that is missing has already been answered.
+    // If the request is not in the map, its response has already been sent.
     if let Some(thread) = shard.threads.borrow().get(&number) {
         thread.gave_up.notify_all();
     }
 }
 
-/// Wakes the requests that threads have dropped without a cancellation message.
+/// Wakes the requests that a thread has dropped but for which no cancellation message arrived.
 pub(crate) fn cancel_abandoned_requests(shard: &Shard) {
     for thread in shard.threads.borrow().values().filter(|thread| thread.is_leaving()) {
         thread.gave_up.notify_all();

@@ -1,8 +1,8 @@
 //! Queues for appends to partitions that currently have no leader.
 //!
-//! A node failure can leave a thousand partitions without a leader, while a client also has records for other
-//! partitions. Appends to leaderless partitions therefore wait here, in arrival order for each partition, instead of
-//! blocking their connection.
+//! A node failure can leave a thousand partitions without a leader. A client may also have records for other
+//! partitions, which must not be delayed. Appends to leaderless partitions therefore wait here, in arrival order for
+//! each partition, instead of blocking their connection.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -18,8 +18,8 @@ use crate::partitions::OwnedPartition;
 use crate::request::append::DeferredAppend;
 use crate::shard::{Phase, Shard};
 
-/// The number of times within `LEADER_WAIT` that the queue checks for a leader without having been notified. Polling is
-/// needed because a node may learn of a leader in a way that sends no notification.
+/// The number of times that the queue polls for a leader within `LEADER_WAIT`. Polling is needed because the queue is
+/// not always notified when the node learns of a leader.
 const LEADER_RECHECK_COUNT: u32 = 10;
 
 /// The queue of appends that wait for a partition's leader.
@@ -48,7 +48,7 @@ impl LeaderWaitQueue {
     }
 }
 
-/// If an append must wait, returns the partition in whose queue it waits. An append must wait if the partition has no
+/// If an append must wait, returns the partition whose queue it must join. An append must wait if the partition has no
 /// leader, or if earlier appends are still queued.
 pub(super) fn queue(
     shard: &Shard,
@@ -81,7 +81,7 @@ pub(super) fn wait(
     }
     let mut appends = owned.waiting.appends.borrow_mut();
     if appends.is_none() {
-        spawn(serve(shard, Rc::clone(owned))).detach(); // Ends when the queue is empty. Each append has a deadline.
+        spawn(serve(shard, Rc::clone(owned))).detach(); // The task ends when the queue is empty, which always happens because each append has a deadline.
     }
     let payload = payload.to_vec();
     appends.get_or_insert_default().push_back(WaitingAppend { pending, append, payload });

@@ -1,7 +1,7 @@
 //! The operations in flight on a core that complete asynchronously: appends, and requests forwarded to another core.
 //!
-//! The ticket of an append is the key of its entry in this table. The log therefore reports a completion with just that
-//! number, and needs no knowledge of connections. Table slots are reused, so in steady state an append allocates
+//! The ticket of an append is the key of its entry in this table. The log can therefore report a completion with only
+//! the ticket, and needs no knowledge of connections. Table slots are reused, so in steady state an append allocates
 //! nothing here.
 
 use std::rc::{Rc, Weak};
@@ -63,7 +63,8 @@ impl Completions for ShardCompletions {
     fn wrote(&self, sample: WriteSample) {
         if let Some(shard) = self.shard.upgrade() {
             shard.metrics.record_group_write(sample.bytes as u64, sample.duration, sample.synced);
-            // Appends that were acknowledged with `memory` durability release their budget only now.
+            // Appends that were acknowledged with `memory` durability release their memory budget only now that they
+            // are written.
             shard.notify_capacity_released();
         }
     }
@@ -84,9 +85,9 @@ impl Completions for ShardCompletions {
         }
     }
 
-    /// Returns whether the core's buffers exceed its memory budget, which is the buffer pool allocated at startup plus
-    /// the bytes that wait to be written. This can happen because each tail cache gets a share of the budget, but never
-    /// less than one write group. A thousand active partitions together therefore need more than the budget.
+    /// Returns whether the core's buffers exceed its memory budget. The budget is the buffer pool allocated at startup,
+    /// plus the bytes that wait to be written. Each tail cache gets a share of the budget, but never less than one
+    /// write group. A thousand active partitions together therefore exceed the budget.
     fn is_short(&self) -> bool {
         let shard = self.shard.upgrade();
         shard.is_some_and(|shard| {

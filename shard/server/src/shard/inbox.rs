@@ -48,7 +48,7 @@ pub(crate) fn receive(shard: &Rc<Shard>, origin: Origin, message: Message) {
             // Poll the handler once before spawning it, so that updates take effect in lane order. For example, an
             // older leader update must not overwrite a newer one.
             if (&mut answering).now_or_never().is_none() {
-                spawn(answering).detach(); // Ends with the response, or with the core.
+                spawn(answering).detach(); // The task ends when it has sent the response, or when the core ends.
             }
         }
         (Message::Answer { call, answer }, _) => shard.complete_shard_call(call, *answer),

@@ -54,13 +54,13 @@ pub(crate) enum Message {
         /// The response.
         answer: Box<ShardResponse>,
     },
-    /// The admin listener's request for the core's metrics.
+    /// The HTTP listener's request for the core's metrics.
     Snapshot(SnapshotReply),
     /// A request from a thread, for the receiver to execute.
     Thread(Box<ThreadRequest>),
     /// A thread's cancellation of its request with this number.
     GaveUp(u64),
-    /// The usage on the sender's core of each user that has a quota.
+    /// The quota usage on the sender's core, for each user that has a quota.
     Used(Vec<(String, Usage)>),
 }
 
@@ -68,8 +68,8 @@ pub(crate) enum Message {
 #[derive(Debug)]
 pub(crate) struct SnapshotReply(pub(crate) tokio::sync::oneshot::Sender<ShardSnapshot>);
 
-/// A request that is forwarded to the core that owns its partition. Forwarding copies the payload, which clients avoid
-/// by connecting to the owner's own port.
+/// A request that is forwarded to the core that owns its partition. Forwarding copies the payload. Clients can avoid
+/// that copy by connecting to the owning core's own port.
 #[derive(Debug)]
 pub(crate) struct Forward {
     /// The number by which the forwarding core identifies the request.
@@ -137,8 +137,8 @@ pub(crate) enum ShardRequest {
     Reserved(String),
     /// Asks shard 0 to commit a counter change through Raft.
     ChangeCounters(CounterChange),
-    /// Reports to shard 0 that a core's partitions have started rejecting appends, and why. `None` means that they
-    /// accept appends again.
+    /// Reports to shard 0 that a core's partitions have started rejecting appends, with the cause. `None` means that
+    /// they accept appends again.
     Starved(usize, Option<StorageFault>),
     /// Requests the state of the receiver's partitions of a log.
     Describe(LogId),

@@ -1,9 +1,10 @@
 //! The handling of blocking commands on the core that has the client's connection.
 //!
 //! The partition's owner pops an element for a blocked command without knowing whether the client is still connected
-//! and logged in. The core with the connection does know, and cancels the wait as soon as the client disconnects or its
-//! login ends. If a pop happens before the cancellation arrives, its reply is always delivered. A node that loses power
-//! or its network cannot send a cancellation, so a wait on another node has a lease, which this core renews.
+//! and logged in. Only the core with the connection knows that. It cancels the wait as soon as the client disconnects
+//! or its login session ends. If a pop happens before the cancellation arrives, the pop's reply is always delivered. A
+//! node that loses power or its network cannot send a cancellation. A command that waits on another node therefore has
+//! a lease, which this core renews.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -22,12 +23,12 @@ use crate::service::local_requests::submit_request;
 use crate::service::{CoreReply, PendingRequest, busy};
 use crate::shard::Phase;
 
-/// The interval at which a cancellation is repeated. A single one is not enough, because it may overtake a command that
-/// is still waiting for a leader.
+/// The interval at which a cancellation is resent. One cancellation is not enough, because it may overtake a command
+/// that is still waiting for a leader.
 const CANCEL_RETRY: Duration = Duration::from_millis(100);
 
-/// The delay before a blocked command's first lease renewal, which also starts the lease. On a busy queue, most pops
-/// complete before then.
+/// The delay before a blocked command's first lease renewal. That renewal also starts the lease. On a busy queue, most
+/// pops complete within this delay.
 const FIRST_RENEWAL: Duration = Duration::from_millis(50);
 
 /// Executes an authorized blocking command, for as long as its client is connected and allowed to receive the reply.

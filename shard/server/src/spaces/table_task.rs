@@ -65,8 +65,8 @@ fn check(shard: &Shard, table: &Table) -> KeeperResult {
     }
 }
 
-/// Appends changes one batch at a time, so that no batch is in the log without its predecessors. Changes made while a
-/// batch is being appended form the next batch.
+/// Appends changes one batch at a time, so that the log never has a batch without the batches before it. Changes made
+/// while a batch is being appended form the next batch.
 async fn append(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
     loop {
         let news = table.changed.listen();
@@ -80,8 +80,8 @@ async fn append(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
         };
         if let Err(error) = append_batch(shard, table, &changes).await? {
             tracing::warn!(space = table.owned.name(), %error, "changes were not appended");
-            // Keep an in-memory table, because it is the only copy of its data. A durable table is reloaded from the
-            // log.
+            // Keep the table of an in-memory key-value space, because it is the only copy of the data. The table of a
+            // durable one is reloaded from the log.
             if table.is_lasting() {
                 return Err(ErrorReply::new(ErrorCode::StorageFailed, error.message));
             }
@@ -113,17 +113,17 @@ async fn append_batch(
     }
 }
 
-/// Waits until all records that earlier tables of this partition have appended are readable or aborted. Returns the end
-/// offset of those records.
+/// Waits until every record that was appended by an earlier table of this partition is readable or aborted. Returns the
+/// end offset of those records.
 async fn recover(shard: &Rc<Shard>, table: &Table) -> KeeperResult<Offset> {
     let stored = table.owned.partition()?;
     let end = stored.watermarks().end;
     while stored.watermarks().high < end {
         check(shard, table)?;
         if stored.committed() >= end {
-            // A transaction is blocking readers. Sync first, because the log can report whether the transaction is open
-            // only once its batches are synced. If its commit marker is already in the log, the abort marker appended
-            // after it has no effect.
+            // A transaction is blocking readers, so abort it. Sync first, because the log can report whether a
+            // transaction is open only once its batches are synced. If the transaction's commit marker is already in
+            // the log, the abort marker has no effect.
             stored.flush(Durability::Synced).await.map_err(load_error)?;
             for session in stored.open_transactions(Timestamp::MAX) {
                 let abort = Changes::marker(session, Outcome::Aborted, shard.wall());
@@ -218,7 +218,7 @@ async fn load(shard: &Rc<Shard>, table: &Table) -> KeeperResult {
         for batch in payload.pieces().flat_map(|piece| Items::new(piece).batches()) {
             let batch = batch.map_err(load_error)?;
             if batch.header().flags.contains(Flags::CONTROL) {
-                continue; // A transaction marker, or a gap left by a failover.
+                continue; // Skip control batches: a transaction marker, or a gap left by a failover.
             }
             let records = decoder
                 .rows(&batch)

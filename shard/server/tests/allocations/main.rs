@@ -109,8 +109,8 @@ fn an_append_allocates_a_small_constant_whatever_its_records_are() {
         );
         println!("allocations per append: {few:.2} with 10 records, {many:.2} with 1000");
         assert!(many <= PER_APPEND_MAX, "{many} allocations per append of 1000 records");
-        // One allocation per record would add 990 allocations. A busy host adds only a few, because its timers fire
-        // more often.
+        // One allocation per record would add 990 allocations. The margin covers a busy host, which adds only a few
+        // because its timers fire more often.
         assert!(many <= few + 50.0, "{few} with 10 records, {many} with 1000");
         server.shutdown().unwrap();
     }

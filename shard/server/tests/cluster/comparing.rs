@@ -38,7 +38,7 @@ fn falsify(path: &Path) {
     let mut other = builder.finish(header.session).unwrap();
     seal(&mut other, header.owner);
     batches[..header.total_len()].copy_from_slice(&other);
-    // A follower that was lagging has several batches in one write group.
+    // If the follower was lagging, one of its write groups may contain several batches.
     let (mut batches_crc, mut rest) = (0, &batches[..]);
     while !rest.is_empty() {
         let (batch, after) = Batch::split_first(rest).unwrap();

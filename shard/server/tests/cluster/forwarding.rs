@@ -41,7 +41,7 @@ fn any_node_takes_requests_about_any_partition() {
     let servers = three(folder.path());
     let config = LogConfig { partitions: 3, ..LogConfig::default() };
     let log: LogId = client(&servers[0]).create_log("a", config).unwrap().id;
-    // The batch is too large to be copied when it is forwarded.
+    // The batch is large enough that forwarding does not copy it.
     let mut builder = RowsBuilder::new(BuilderConfig::default());
     builder.push(&Record { value: Some(&vec![7; 100_000]), ..Record::default() }).unwrap();
     let batch = builder.finish(None).unwrap();

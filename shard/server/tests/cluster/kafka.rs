@@ -181,7 +181,7 @@ fn a_group_keeps_its_generation_and_offsets_and_a_lone_node_reports_neither() {
     let second = coordinator(&servers);
     assert_eq!(fetch_at(&servers[second]), Some((0, 9)));
 
-    // The coordinator cannot know whether the other two nodes have replaced it.
+    // Stop a second node. The coordinator then cannot know whether the other two nodes have replaced it.
     servers.remove(1 - second).shutdown().unwrap();
     assert_eq!(fetch_at(&servers[0]), None, "librdkafka would not retry after an error code");
     assert_eq!(until(|| beat_at(&servers[0])), COORDINATOR_NOT_AVAILABLE);

@@ -33,8 +33,8 @@ fn produce(client: &Client, numbers: Range<u32>) {
     producer.close().unwrap();
 }
 
-/// Reads all remaining records and verifies every batch, as a consumer that has pinned the first node's key and keeps a
-/// trust file.
+/// Reads all remaining records and verifies every batch. Acts as a consumer that has pinned the first node's key and
+/// keeps a trust file.
 fn verify(client: &Client, folder: &Path) -> Result<u64, ClientError> {
     let config = ConsumerConfig {
         from: StartFrom::Earliest,
@@ -115,8 +115,8 @@ fn a_log_from_before_the_cluster_keeps_its_tree_and_key() {
     let mut servers = three(folder.path());
     let last = client(&servers[2]);
     last.set_replicas(LOG, 3, 0).unwrap();
-    // Wait until a majority of replicas stores the signed checkpoint, together with the Merkle tree nodes of records
-    // that those replicas never had.
+    // Wait until a majority of replicas stores the signed checkpoint. They must also have the Merkle tree nodes for the
+    // truncated records, which the new replicas never had.
     until(|| (covered(&last, 30).epoch > before.epoch).then_some(()));
     servers.remove(0).shutdown().unwrap();
     produce(&last, 30..33);

@@ -1,4 +1,5 @@
-//! Tests clusters of adjacent releases. If one node cannot accept something, the other nodes reject it too.
+//! Tests clusters whose nodes run adjacent releases. The other nodes must reject any request that one node cannot
+//! support.
 
 use pyralog_client::LogConfig;
 use pyralog_log::batch::{BuilderConfig, Record, RowsBuilder};

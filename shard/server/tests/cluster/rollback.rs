@@ -17,7 +17,7 @@ fn an_old_copy_of_a_data_directory_is_refused_and_the_current_one_is_not() {
     assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
     let witness = client(&servers[0]);
     let clock = || Some(witness.describe_health().ok()?.member(node)?.disk_clock);
-    // The node may have stored one value more than it has reported.
+    // The node may have stored a disk clock that is one higher than the value that it last reported.
     let (copied, current) = (until(clock) + 2, start(&data));
     until(|| clock().filter(|clock| *clock > copied));
     current.shutdown().unwrap();
@@ -44,7 +44,8 @@ fn a_node_whose_peers_have_all_moved_is_confirmed_over_their_connections() {
     for server in servers.drain(..) {
         server.shutdown().unwrap();
     }
-    // Two nodes find each other at new addresses, on the ports that they had. The third gets no seeds.
+    // Two nodes move to a new IP address, keep their ports, and find each other through the seeds. The third node gets
+    // no seeds.
     let moved = |node| {
         start_with(&data(node), |config| {
             config.cluster.listen = ([127, 0, 0, 2], 0).into();
@@ -57,7 +58,8 @@ fn a_node_whose_peers_have_all_moved_is_confirmed_over_their_connections() {
         Some(client(&servers[1]).describe_cluster().ok()?.members.iter().filter(has_moved).count())
     };
     until(|| moved_count().filter(|count| *count == 2));
-    // It learns the new addresses only from Raft entries, which it accepts once it is confirmed.
+    // The third node learns the new addresses only from Raft entries, which it accepts once other members have
+    // confirmed its disk clock.
     let restarted = start(&data(2));
     let known = || client(&restarted).describe_cluster().ok();
     until(|| known().filter(|it| it.members.iter().filter(has_moved).count() == 2));

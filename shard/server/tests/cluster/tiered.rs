@@ -118,6 +118,6 @@ fn a_node_without_the_object_store_leads_no_tiered_log_while_another_can() {
     // Stop the first node. The node without an object store would normally be next in line to lead half of the
     // partitions.
     servers.remove(0).shutdown().unwrap();
-    // On a busy host, the last node may be considered dead for a short time.
+    // Poll, because on a busy host the last node may briefly be considered dead.
     until(|| leaders().filter(|leaders| *leaders == [last].into()));
 }

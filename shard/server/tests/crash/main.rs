@@ -2,8 +2,8 @@
 //!
 //! The binary has two roles: `serve <directory> <shards>` runs a server until it is killed, and without arguments it
 //! runs the test. Each partition has one writer with a producer session, which retries its unacknowledged batch after
-//! each crash. So every record must appear exactly once, in order and without gaps. The crash times come from a fixed
-//! seed.
+//! each crash. Every record must therefore appear exactly once, in order and without gaps. The crashes are timed from a
+//! fixed seed.
 #![expect(clippy::unwrap_used, reason = "helpers of a test binary")]
 
 #[expect(dead_code, reason = "shared with the other test binary, which uses all of it")]

@@ -207,7 +207,7 @@ fn the_audit_log_says_who_did_what_and_nobody_else_writes_there() {
         Peer::connect(&server).ask(Login::plain("hunter2", "bob"), &[]),
         ErrorCode::LoginFailed,
     );
-    bob.create("a", log_config(1)); // Returns once all earlier events are in the audit log.
+    bob.create("a", log_config(1)); // This call returns only once all earlier events are in the audit log.
     let records = audited(&ann);
     let line = |it: &Value| {
         format!("{} {} {} {}", it["event"], it["account"], it["request"], it["from"])

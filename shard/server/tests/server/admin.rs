@@ -1,4 +1,4 @@
-//! Tests creating, finding, altering and deleting logs, and the output of the admin listener.
+//! Tests creating, finding, altering and deleting logs, and the output of the HTTP listener.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

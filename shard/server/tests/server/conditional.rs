@@ -11,7 +11,8 @@ use pyralog_wire::{ErrorCode, ErrorDetail, LogConfig, Response};
 
 use crate::support::*;
 
-/// Returns the base offset and whether the append was a duplicate, or the end that the rejection reports.
+/// Returns the base offset and whether the append was a duplicate. If the condition fails, returns the end offset that
+/// the error reports.
 fn append_if(peer: &mut Peer, log: LogId, end: u64, batch: &[u8]) -> Result<(u64, bool), u64> {
     let (partition, expected_end) = (PartitionId::ZERO, Offset::new(end));
     match peer.ask(AppendIf { log, partition, expected_end, waits_for_all: false }, batch) {

@@ -62,7 +62,7 @@ fn a_file_that_goes_meanwhile_gives_no_other_records() {
     let mut file = client.open_file("a", 0, 0).unwrap().unwrap();
     check(&file.next_batch().unwrap());
     client.truncate_before("a", 0, Offset::new(RECORDS.into())).unwrap();
-    // These appends overwrite the files of the removed records.
+    // These appends overwrite the segment files that held the truncated records.
     append(&mut peer, RECORDS..2 * RECORDS);
     while let Some(batch) = file.next_batch() {
         check(&batch);

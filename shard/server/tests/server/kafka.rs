@@ -304,7 +304,7 @@ fn a_batch_that_reuses_sequence_numbers_of_an_aborted_one_is_refused() {
     assert_eq!(send(&mut client, &["next"], 2), (UNKNOWN_PRODUCER, -1));
     assert_eq!(client.ask(&abort, 3).error_code, 0);
 
-    // Two late requests arrive after the batch that reuses the first late request's sequence numbers.
+    // Two late requests arrive. A newer batch has already reused the sequence numbers of the first late request.
     client.ask(&add, 3);
     assert_eq!(send(&mut client, &["next"], 3), (0, 5));
     let mut late = Client::connect(&server);

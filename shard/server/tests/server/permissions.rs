@@ -69,7 +69,8 @@ const PATHS: [&str; 17] = [
 const NO_MEMORY: SpaceConfig =
     SpaceConfig { memory_bytes: 0, evict: Eviction::Refuse, ttl_ms: 0, database: None };
 
-/// Returns one request of each client kind, for the given log and name. All are harmless if no log has that name.
+/// Returns one request of each kind that clients send, for the given log id and name. The requests are harmless if no
+/// log has that name.
 #[expect(clippy::too_many_lines, reason = "one table, with a row for each request")]
 fn requests(log: LogId, name: &str) -> Vec<Request> {
     let (name, names) = (|| name.to_owned(), || vec![name.to_owned()]);
@@ -199,7 +200,7 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
     let server = start(config);
     let ann = enable_accounts(&server, &[]);
     let requests = requests(ann.create_log("a", LogConfig::memory()).unwrap().id, "none");
-    // These three kinds are sent before a login, and carry their own credentials.
+    // These three kinds of request are sent before a login and carry their own credentials, so they are not tried.
     let is_tried = |kind: &&Kind| {
         !kind.is_for_nodes() && ![Kind::Hello, Kind::Login, Kind::JoinCluster].contains(kind)
     };
@@ -262,8 +263,8 @@ fn the_manual_says_what_each_request_and_each_path_takes() {
 #[test]
 fn no_grants_on_other_names_tell_a_log_that_exists_from_one_that_does_not() {
     let server = start(memory_config(2));
-    // These are the broadest possible grants on other names, so no other combination of grants can reveal more about a
-    // log.
+    // These are the broadest possible grants on resources with other names. No other combination of such grants can
+    // reveal more about a log.
     let all = ["log", "group", "counter", "transaction", "schema"]
         .map(|scope| format!("admin:{scope}:other*"));
     let ann = enable_accounts(

@@ -71,7 +71,7 @@ fn the_tails_of_many_partitions_stay_within_the_buffers_of_their_core() {
         .lines()
         .find_map(|line| line.strip_prefix("pyralog_memory_used_bytes{shard=\"0\"} "));
     let used: u64 = used.unwrap().parse().unwrap();
-    // The last write group is released only when the next one is written.
+    // The memory of the last write group is released only when the next write group is written.
     let most = buffers + (4 << 20);
     assert!(used <= most, "{used} bytes are held of {buffers}");
     for partition in 0..32 {

@@ -151,7 +151,7 @@ fn a_near_cache_answers_alone_until_the_log_tells_of_a_change() {
         far.delete(b"k").unwrap();
         while near.get(b"k").unwrap().is_some() {}
         assert_eq!(watcher.changes().unwrap(), [KeyChange::Removed(b"k".to_vec())]);
-        // These changes exceed what the log of an in-memory key-value space accepts at once.
+        // Together, these changes are too large for a single append to the log of an in-memory key-value space.
         let keys: Vec<_> = (0..900).map(|key| format!("{{k}}{key:0400}").into_bytes()).collect();
         let pairs = keys.iter().flat_map(|key| [key, &b"v"[..]]);
         far.run(&[&[&b"mset"[..]].into_iter().chain(pairs).collect::<Vec<_>>()]).unwrap();
@@ -297,7 +297,7 @@ fn a_restart_keeps_a_write_of_several_batches_only_if_it_has_its_commit_marker()
     let (server, client) = serve(durable_config(1, data.path()));
     Redis::connect(&server)
         .expect(&format!("mset a {large} b {large} c {large} -> OK\nset d 1 -> OK"));
-    // Append the first batch of a write that a crash has interrupted.
+    // Simulate a write that a crash has interrupted, by appending only its first batch.
     let mut builder =
         RowsBuilder::new(BuilderConfig { flags: Flags::TRANSACTIONAL, ..BuilderConfig::default() });
     builder.push(&Record { key: Some(b"d"), value: Some(b"2"), ..Record::default() }).unwrap();

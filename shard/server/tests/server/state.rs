@@ -1,4 +1,5 @@
-//! Tests `pyralog_state` against a server, which can also act like one without conditional append.
+//! Tests `pyralog_state` against a server. The tests can also simulate a server that does not support conditional
+//! appends.
 
 use std::cell::RefCell;
 
@@ -70,7 +71,7 @@ fn records(keys: &str) -> Vec<StateRecord> {
     keys.bytes().map(|key| StateRecord { key: vec![key], ..StateRecord::default() }).collect()
 }
 
-/// Completes a future that only waits in blocking calls.
+/// Runs a future to completion. The future must wait only inside blocking calls.
 fn run<T>(work: impl Future<Output = T>) -> T {
     work.now_or_never().unwrap()
 }
@@ -86,7 +87,7 @@ fn one_of_two_changes_wins_with_and_without_conditional_append() {
         (log_config(1), [true, false]),
         (LogConfig::memory(), [false, false]),
     ];
-    // The followers are reused, so each case also replaces their log.
+    // All cases use the same followers, so each case also tests that a follower can switch to a different log.
     for (number, (config, are_old)) in cases.into_iter().enumerate() {
         let log = Peer::connect(&server).create(&format!("a{number}"), config).id;
         let logs = are_old.map(|is_old| TestLog::new(&server, log, is_old));

@@ -116,7 +116,7 @@ fn a_copy_of_a_data_directory_does_not_get_the_objects_of_the_original() {
     }
     server(&copy, None).shutdown().unwrap();
     server(data.path(), Some(store.path())).shutdown().unwrap();
-    // The operator confirms that the original will never run again.
+    // The operator confirms that no server will run on the original data directory again.
     let mut heir = config(&copy, Some(store.path()));
     heir.tier.as_mut().unwrap().accept_copy = true;
     start(heir).shutdown().unwrap();

@@ -294,7 +294,7 @@ fn a_snapshot_waits_only_for_an_open_transaction_that_hides_a_committed_one() {
     open(&client, "first", &["a", "b"]).commit().unwrap();
     let mut long = open(&client, "long", &["b"]);
     assert_eq!(ends(&client).unwrap(), [2, 2]);
-    // Readers now see this transaction in `a`, but not in `b`.
+    // Readers see the next transaction in `a` as soon as it commits. In `b`, the open transaction `long` hides it.
     open(&client, "short", &["a", "b"]).commit().unwrap();
     assert_eq!((values(&client, "a").len(), values(&client, "b").len()), (2, 1));
     let error = ends(&client).unwrap_err();

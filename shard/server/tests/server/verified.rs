@@ -108,8 +108,8 @@ fn what_no_checkpoint_covers_is_held_back_and_samples_are_not() {
     let mut sampled = client.consumer("ledger", sampled).unwrap();
     assert_eq!(read(&mut sampled, 10).unwrap().len(), 10);
     let mut held_back = client.consumer("ledger", held_back).unwrap();
-    // The second checkpoint is not due for an hour, so no checkpoint covers the records that are produced after the
-    // first one.
+    // Wait for the first checkpoint. The second is not due for an hour, so no checkpoint covers the records that are
+    // produced next.
     while client.checkpoint("ledger", PartitionId::ZERO).unwrap().checkpoint.is_none() {
         std::thread::yield_now();
     }

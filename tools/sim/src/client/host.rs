@@ -1,7 +1,7 @@
 //! The `Host` that runs the production client on a `pyralog_runtime` core, simulated or real.
 //!
 //! A core's state never leaves its thread, but the client's tasks must be `Send` because Tokio moves them between
-//! threads. Here they never move, and a [`SendWrapper`] would panic if they did.
+//! threads. On a core the tasks never move, and a [`SendWrapper`] would panic if they did.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -23,7 +23,7 @@ use send_wrapper::SendWrapper;
 
 use super::journal::Journal;
 
-/// The tasks of a client that can be killed before its core ends.
+/// The tasks of a killable client, which can be stopped while its core keeps running.
 pub(super) type Tasks = Rc<RefCell<Vec<Task<()>>>>;
 
 /// A client host that runs on a core, and reports every request to the journal.

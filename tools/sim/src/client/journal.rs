@@ -1,7 +1,7 @@
-//! Records in the history every request that a simulated client sends, and its outcome.
+//! Adds every request that a simulated client sends, and the request's outcome, to the history.
 //!
 //! The journal hooks in where requests are handed to a connection. It therefore sees only what goes over the wire,
-//! includes the requests that the production client sends on its own, and records each attempt separately. The one
+//! including the requests that the production client sends on its own. Each attempt is recorded separately. The one
 //! exception is the outcome of an abandoned append, which the caller reports ([`Journal::record_failed_delivery`]).
 
 use std::cell::RefCell;
@@ -45,8 +45,8 @@ pub(super) struct Journal {
     records: RefCell<BTreeMap<RecordId, (u64, u64)>>,
     /// The appends, by number.
     appends: RefCell<BTreeMap<u64, SentAppend>>,
-    /// The partitions in which a record that was generated during fault injection has failed. The producer then fails
-    /// later records for that partition without sending them.
+    /// The partitions for which the producer failed to deliver a record that was generated during fault injection.
+    /// After such a failure, the producer fails later records for that partition without sending them.
     lost: RefCell<BTreeSet<LogPartition>>,
     /// For each partition, the offset at which its last fetch response was corrupt.
     damaged: RefCell<BTreeMap<LogPartition, Offset>>,
@@ -314,8 +314,8 @@ impl Journal {
         }
     }
 
-    /// Returns the number of a record's append, its index within the append, and the append's state, if the record was
-    /// ever sent.
+    /// If the record was ever sent, returns the number of its append, the record's index within the append, and the
+    /// append's state.
     fn append_of(&self, record: RecordId) -> Option<(u64, u64, SentAppend)> {
         let (append, index) = *self.records.borrow().get(&record)?;
         Some((append, index, self.appends.borrow()[&append]))
@@ -345,8 +345,8 @@ impl Journal {
         }
     }
 
-    /// Adds to the history that the client reported this record as failed to the application. `made` is the history
-    /// position at which the record was generated.
+    /// Adds to the history that the client reported a delivery failure for this record to the application. `made` is
+    /// the history position at which the record was generated.
     pub(super) fn record_failed_delivery(
         &self,
         record: RecordId,
@@ -360,8 +360,8 @@ impl Journal {
             let mut stops = since.filter(|(_, event)| event.kind == Kind::FaultsStopped);
             stops.next().map(|(at, _)| at)
         };
-        // A record that was generated during fault injection may fail much later, even if it had not been sent by the
-        // time the faults stopped.
+        // A record that was generated during fault injection may fail long after the faults have stopped, even if it
+        // had not been sent by then.
         match self.append_of(record) {
             Some((append, _, sent)) if stopped.is_none_or(|stopped| sent.begun.0 < stopped) => {
                 self.end(append, outcome);

@@ -20,8 +20,8 @@ pub struct TrustedCheckpoints {
 }
 
 impl SimClient {
-    /// Fetches the latest checkpoint of a partition. Trusts the checkpoint if a proof shows that it extends the trusted
-    /// checkpoint in `believed`. Otherwise records the failure in the history.
+    /// Fetches the latest checkpoint of a partition. If a proof shows that the new checkpoint extends the trusted one
+    /// in `believed`, the new checkpoint becomes trusted. If the proof fails, adds the failure to the history.
     ///
     /// # Errors
     /// Fails if a request fails.
@@ -103,7 +103,8 @@ impl SimClient {
                 let verified = proof.verify(&checkpoint.tree(), offset, hash);
                 verified.map(drop).map_err(|error| error.to_string())
             }
-            // The server has shown a checkpoint that covers the record, so it must be able to prove it.
+            // The server has returned a checkpoint that covers the record, so the server must be able to prove the
+            // record's inclusion.
             Err(error) if is_no_proof(&error) => Err(error.to_string()),
             Err(error) => return Err(error),
         };

@@ -1,5 +1,5 @@
-//! A wrapper around the production producer. It generates records that the oracles can check, and compares delivery
-//! results with the server's responses.
+//! A wrapper around the production producer. The wrapper generates records that the oracles can check, and compares
+//! delivery results with the server's responses.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ pub struct Producer {
     inner: pyralog_client::Producer,
     rng: Rng,
     sent: VecDeque<SentRecord>,
-    /// If the producer simulates a process that can die, the client tasks that end when the producer is dropped.
+    /// The client tasks to end when the producer is dropped. Set only if the producer simulates a process that can die.
     tasks: Option<Tasks>,
 }
 

@@ -1,9 +1,10 @@
 //! Raw requests that bypass the client's safeguards, as a minimal program or a client in another language might send
 //! them.
 //!
-//! These appends have no producer session, so every attempt may create a duplicate. The server cannot deduplicate them.
-//! It only has to respond truthfully: rejected records must be absent, and acknowledged records must be present. The
-//! cluster id is not checked either, so after a disk wipe the records may go to a different log with the same id.
+//! These appends have no producer session, so the server cannot deduplicate them and every attempt may create a
+//! duplicate. The server only has to respond truthfully: rejected records must be absent, and acknowledged records must
+//! be present. The cluster id is not checked either, so after a disk wipe the records may go to a different log with
+//! the same id.
 
 use std::sync::Arc;
 
@@ -138,8 +139,8 @@ impl SimClient {
         self.send_to_shard_once(shard, TakeNumbers { name: name.to_owned(), count }.into()).await
     }
 
-    /// Sends a request without retrying, because a request whose response was lost may still have consumed its numbers.
-    /// The journal records the response.
+    /// Sends a request once. It is not retried, because a request whose response was lost may still have consumed ids
+    /// or counter numbers. The journal records the response.
     async fn send_to_shard_once(
         &self,
         shard: Option<u16>,

@@ -16,7 +16,8 @@ use crate::history::{FinalRead, Kind, SeenRecord};
 pub struct Reader {
     inner: Consumer,
     partition: PartitionId,
-    /// The journal. It is set only if the reader must not skip any record, except after injected silent corruption.
+    /// The journal, if the reader must not skip any record. Skipping is still allowed once the journal shows that
+    /// silent corruption was injected.
     whole: Option<Rc<Journal>>,
 }
 

@@ -111,8 +111,8 @@ pub(super) fn ids(batch: &FetchedBatch) -> impl Iterator<Item = IdRun> + '_ {
     })
 }
 
-/// Returns the state of a counter. Returns `None` if it cannot be opened or has stopped issuing numbers, because its
-/// values are then unreliable.
+/// Returns the state of a counter. Returns `None` if the counter cannot be opened or has stopped issuing numbers,
+/// because the reported values are unreliable in those cases.
 pub(super) fn state(info: &CounterInfo) -> Option<CounterState> {
     let CounterInfo { last, durable, ref problem, ref config, .. } = *info;
     problem.is_empty().then(|| CounterState { mode: mode(config), last, durable })

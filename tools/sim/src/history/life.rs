@@ -11,7 +11,7 @@ pub struct Lifecycle {
     pub retention_bytes: u64,
     /// Whether only the newest record of each key is kept.
     pub is_compacted: bool,
-    /// The time in milliseconds after an append during which compaction leaves the record alone.
+    /// The minimum age in milliseconds that a record must reach before it may be compacted.
     pub lag_ms: u64,
     /// The time in milliseconds for which a tombstone is retained.
     pub tombstone_ms: u64,

@@ -83,7 +83,7 @@ pub struct CounterState {
     pub mode: CounterMode,
     /// The last number that was issued.
     pub last: u64,
-    /// The number up to which no number is issued twice, even after a failure.
+    /// Numbers up to this value are never issued twice, even after a failure.
     pub durable: u64,
 }
 
@@ -99,7 +99,7 @@ pub enum CounterResponse {
     },
     /// The counter's state, which is the response to all other requests.
     State(CounterState),
-    /// The counter's file has regressed. The counter issues nothing until an operator raises it.
+    /// The counter's file was rolled back. The counter issues no numbers until an operator raises the counter.
     Behind,
     /// The counter exists, but cannot issue numbers for some other reason.
     Unopened,

@@ -1,6 +1,6 @@
 //! Checks that created logs persist, deleted logs stay deleted, and no log id is allocated twice.
 //!
-//! A catalog change is on stable storage and applied on every core before it is acknowledged
+//! A catalog change is acknowledged only after it is on stable storage and applied on every core
 //! (`shard::catalog::changes`). Therefore:
 //!
 //! - A log that is known to exist is found by name and by id, across all restarts, until a client requests its
@@ -12,10 +12,10 @@
 //!
 //! A request without a response may have been executed, or may be executed later. A new disk starts a new catalog. This
 //! oracle checks nothing after silent corruption of the catalog's files. After such corruption the server must refuse
-//! to start, a case that the `progress` oracle handles. However, the server cannot detect corruption at the very end of
-//! the catalog.
+//! to start, and the `progress` oracle handles that case. The exception is corruption at the very end of the
+//! catalog, which the server cannot detect.
 //!
-//! The check is exact, except that a deletion without a response is assumed to be able to take effect at any later
+//! The check is exact, with one exception: it assumes that a deletion without a response can take effect at any later
 //! time.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -249,8 +249,8 @@ impl<'a, 'h> CatalogChecker<'a, 'h> {
         }
     }
 
-    /// Checks that no other log named `name` had to exist, given a response that showed only the log `found` under that
-    /// name, or no log if `found` is `None`.
+    /// Checks a response that showed the log `found` under `name`, or no such log if `found` is `None`. Reports a
+    /// violation if a different log with that name had to exist.
     fn absent(&mut self, window: Window, name: &str, found: Option<u64>) {
         let ids = self.ids.get(name).into_iter().flatten().copied();
         let missing: Vec<u64> = ids.filter(|id| Some(*id) != found).collect();

@@ -1,8 +1,8 @@
 //! Checks that all signed checkpoints of a partition belong to one append-only Merkle tree.
 //!
-//! - A checkpoint's tree never has fewer batches or an earlier end offset than a tree that was seen before the
-//!   checkpoint was requested. A checkpoint covers only synced records and is persisted before it is served, so no
-//!   crash or power failure rolls it back.
+//! - A checkpoint's tree is never smaller than a tree that was seen before the checkpoint was requested: it has at
+//!   least as many batches, and its end offset is at least as high. A checkpoint covers only synced records and is
+//!   persisted before it is served, so no crash or power failure rolls it back.
 //! - Two trees of the same size have the same root and end offset, for all clients and at all times. A larger tree ends
 //!   at a later offset.
 //! - A client that follows the checkpoints receives every proof (RFC 9162) that the production client's verifier
@@ -60,7 +60,8 @@ struct Tree {
 }
 
 impl Tree {
-    /// Adds a checkpoint. If it conflicts with an earlier one, returns that checkpoint's event and a description.
+    /// Adds a checkpoint. If it conflicts with an earlier checkpoint, returns the event of the earlier checkpoint and a
+    /// description of the conflict.
     fn add(&mut self, event: usize, seen: &CheckpointSeen) -> Option<(usize, String)> {
         let CheckpointSeen { begun, place, tree_size, end, root, .. } = *seen;
         let before = self.largest.partition_point(|(at, _)| *at < begun.0);
@@ -108,7 +109,7 @@ fn uncovered(
 ) {
     for (known, size) in &tree.largest {
         let (_, end, _) = tree.by_size[size];
-        // The response may have arrived after the server lost all of its data.
+        // Skip the checkpoint if the server lost all of its data between the request and the response.
         let asked = Window { since: tree.asked[size], until: *known };
         let Some(life) = evidence.life_of(asked) else { continue };
         let Some(partition) = evidence.partitions.get(&(life, place)) else { continue };

@@ -6,7 +6,8 @@
 //! on a node whose clock was set wrong. On any other node it is an outage.
 //!
 //! The check is lenient. Once the clock has moved by nearly one of these limits between any two moments, the error is
-//! allowed for the rest of the run, because the service needs time to catch up even with a corrected clock.
+//! allowed for the rest of the simulation run. The reason is that the id service needs time to catch up, even after the
+//! clock is corrected.
 
 use super::evidence::Evidence;
 use super::{Violation, violation};
@@ -15,8 +16,8 @@ use crate::history::Kind;
 /// The error code for a clock that cannot be trusted.
 const CLOCK_ASTRAY: u16 = 503;
 /// The smallest clock movement in microseconds that justifies a `ClockAstray` error. It is the five-second limit minus
-/// two allowances: two seconds, by which the id high-water mark of another run of the process or another core may be
-/// ahead of the clock, and a margin for clock drift.
+/// two seconds, minus a margin for clock drift. The two seconds are subtracted because the id high-water mark from
+/// another core or another run of the process may be that far ahead of the clock.
 const LEAST_US: i64 = 2_500_000;
 
 pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {

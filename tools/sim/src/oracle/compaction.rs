@@ -5,8 +5,8 @@
 //! - **A record is removed only for a reason.** A removed record must have a key and be older than the compaction lag.
 //!   In addition, either a newer record with the same key must exist, or the removed record must be a tombstone that is
 //!   past the tombstone retention. A record without a key is never removed.
-//! - **The newest value of each key is readable.** For every value that a full read lacks, the read contains a newer
-//!   record with the same key. That newer record may be missing only if it is an expired tombstone.
+//! - **The newest value of each key is readable.** If a full read lacks a value, the read must contain a newer record
+//!   with the same key. That newer record may be missing only if it is an expired tombstone.
 //! - **Deleted keys stay deleted.** Once a response has shown that a record was removed, no later read returns an older
 //!   value of its key, unless a newer record with that key may still exist. A tombstone must therefore be removed
 //!   together with all older values of its key, or after them. A crash between those removals must not restore any of
@@ -18,9 +18,9 @@
 //! A record is *known to exist* if it was reported before the read began and no recovery since then can have truncated
 //! it. Such a record counts as removed if a read skips its offset. The first and third checks are exact, except that
 //! they accept a record with an unknown outcome as the newer record. The second check applies only to full reads that
-//! took less time than it takes to close a segment, because records appended during such a read cannot have
-//! been compacted yet. Ages are measured from a record's first send, with a 1% margin for fast clocks. They are not
-//! checked after the wall clock has jumped.
+//! were shorter than the minimum age at which a segment is closed. Records appended during such a read cannot have been
+//! compacted yet. A record's age is measured from when it was first sent, with a 1% margin for fast clocks. Ages are
+//! not checked after the wall clock has jumped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -95,7 +95,7 @@ struct CompactionChecker<'a, 'h> {
     /// The facts about appends, by base offset and durability level.
     known: BTreeMap<u64, [Option<Fact>; 3]>,
     /// The removed records, keyed by offset and append. The value is the event that revealed the removal. An offset
-    /// alone does not identify a record, because an offset is reused if its record is lost in a restart.
+    /// alone does not identify a record, because the offset of a record that is lost in a restart is reused.
     gone: BTreeMap<(u64, usize), usize>,
     /// The offset ranges that were reported as corrupt.
     reported: Vec<Range<u64>>,
@@ -263,8 +263,8 @@ impl<'a, 'h> CompactionChecker<'a, 'h> {
         self.evidence.appends[append].key(index)
     }
 
-    /// Reports each value that a read returns although all newer records with the same key were removed and none of
-    /// them can still exist.
+    /// Reports deleted values that reappear in a read. A value counts as deleted if all newer records with the same key
+    /// were removed and none of them can still exist.
     fn resurrected(&self, reading: &ObservedRead<'_>, violations: &mut Vec<Violation>) {
         let Window { since, until } = reading.window;
         let is_gone = |record| self.gone.get(&record).filter(|at| **at < since);

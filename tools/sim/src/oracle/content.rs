@@ -1,9 +1,9 @@
 //! Checks that readers receive only unmodified records that were sent to the partition that they read.
 //!
-//! Every value encodes its record's identity, so any change is detected (`record`). A read may fail, but every record
-//! that it returns must have been sent to that partition before the response. This holds even after disk corruption: a
-//! batch that fails its checksum is reported, not served. It also holds after a disk replacement: an append that
-//! completed before the replacement exists only on the old disk, if at all.
+//! Every value encodes its record's identity, so any change is detected (see `record`). A read may fail, but every
+//! record that it returns must have been sent to that partition before the response. This holds even after disk
+//! corruption: a batch that fails its checksum is reported, not served. It also holds after a disk replacement: an
+//! append that completed before the replacement exists only on the old disk, if at all.
 //!
 //! The check is exact, because a client records each append before sending it, and nothing else writes to its logs.
 

@@ -7,8 +7,8 @@
 //! durable numbers, so `durable` is at least `last`.
 //!
 //! A counter returns `CounterBehind` only if its files were corrupted. No crash, power failure or failed file operation
-//! may cause that error (`seq::obelisk_file`), because the error requires a manual repair, in which an operator can
-//! make a mistake.
+//! may cause that error (`seq::obelisk_file`). The error requires a manual repair, in which an operator can make a
+//! mistake.
 //!
 //! A counter's mode is always one that a client requested, regardless of which request accessed the counter first. An
 //! interrupted creation leaves no counter. Once any response has described a counter, the counter continues to exist.
@@ -25,8 +25,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     let struck = evidence
         .numbered()
         .find(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Counters, .. }));
-    // Modes are checked only up to the first corruption of a counter file, because raising a counter whose sidecar is
-    // corrupt cannot restore its original mode.
+    // Modes are checked only up to the first corruption of a counter file. If a counter's sidecar is corrupt, raising
+    // the counter cannot restore its original mode.
     let struck = struck.map_or(usize::MAX, |(event, _)| event);
     for counter in counters(evidence) {
         violations.extend(check_behind_errors(evidence, &counter));

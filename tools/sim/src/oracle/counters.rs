@@ -1,10 +1,10 @@
 //! Collects the counter events of a history for the counter oracles. This module is not an oracle itself.
 //!
 //! A counter is identified by its name within one disk lifetime. Its mode is fixed at creation and determines which
-//! process exits its state survives (`docs/concepts/sequencers.md`). In the strict modes it survives all of them, with
-//! `unsafe-interval` only a clean shutdown (decision 9), and with `memory` none. With `unsafe-interval`, state may also
-//! be lost after a failed operation on the counter files, because the background sync has then not made the numbers
-//! durable.
+//! process exits its state survives (`docs/concepts/sequencers.md`). In the strict modes, the state survives every
+//! exit. With `unsafe-interval`, it survives only a clean shutdown (decision 9). With `memory`, it survives no exit.
+//! With `unsafe-interval`, state may also be lost after a failed operation on the counter files, because the failure
+//! keeps the background sync from making the numbers durable.
 
 use std::collections::BTreeMap;
 
@@ -90,8 +90,8 @@ pub(super) fn counters<'h>(evidence: &Evidence<'h>) -> Vec<Counter<'h>> {
         match &entry.kind {
             Kind::CounterAsked { request, name, ask } => {
                 open.insert(*request, PendingCounterRequest { asked: event, name, ask: *ask });
-                // The request may be executed at any time before its response. The time of the response is not known
-                // here, so add the request to every remaining disk lifetime.
+                // The request may be executed at any time before its response. This loop has not reached the response
+                // yet, so add the request to every remaining disk lifetime.
                 for life in evidence.lives_of(Window { since: event, until: last }) {
                     let counter = entry_of(&mut counters, life, name);
                     match ask {

@@ -1,11 +1,11 @@
-//! Checks that corruption is reported only where it was injected, and that a read rejected for corruption reports a
-//! range that contains the requested offset.
+//! Checks that corruption is reported only where it was injected. Also checks that if a read fails because of
+//! corruption, the reported range contains the requested offset.
 //!
 //! A crash leaves torn writes, which must never be mistaken for corruption. If they were, the operator would be alerted
 //! to the loss of records that were never guaranteed. Worse, a recovery that treats a torn tail as corruption keeps
 //! offsets that hold no records. Commit marks cover only synced data (decision 3), so a report of corrupt offsets is a
 //! violation unless the partition's files were silently corrupted. Failed file operations do not justify such a report
-//! either, because the server saw the errors and guaranteed nothing afterward.
+//! either, because the server sees those errors and gives no guarantee for later writes.
 //!
 //! A rejected read names the range to skip. The range must contain the requested offset, or the client either skips too
 //! much or retries forever.

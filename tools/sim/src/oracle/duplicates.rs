@@ -1,13 +1,13 @@
 //! Checks that an append is stored only once, however often it was sent.
 //!
 //! - With a producer session, the server detects a retry and responds with the original offsets, so an append is never
-//!   at two offsets at once. It may appear at two offsets in succession if recovery truncated the first copy, because
-//!   the session state is rebuilt from the log.
+//!   stored at two offsets at the same time. An append may still appear at one offset and later at another: if recovery
+//!   truncates the first copy, the session state that is rebuilt from the log no longer includes the append.
 //! - Without a producer session, each attempt may store at most one copy, so an append has at most as many copies as
 //!   attempts. This bound also holds with a session.
 //! - One read response is a snapshot, in which an idempotent append has only one copy.
 //!
-//! Reported corruption can also remove a copy, together with the producer session's knowledge of it. If an
+//! Reported corruption can also remove a copy, together with its entry in the producer session state. If an
 //! unacknowledged append is retried afterward, the server accepts it again, and readers find it once.
 //!
 //! The check is exact. Acknowledgements and reads reveal the offsets of copies. Two copies are valid if and only if a

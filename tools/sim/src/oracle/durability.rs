@@ -7,10 +7,10 @@
 //! | `synced` | survives | survives | survives |
 //!
 //! The table follows from the meaning of an acknowledgement (docs/reference/protocol.md, Append) and of a shutdown
-//! (docs/operate/running.md: accepted work is finished and synced). For records that a reader has seen, it follows from
-//! decision 5: a visible record has reached the *log's* durability level. If operations on the partition's files failed
-//! before a clean shutdown, `memory` records may be lost too. An in-memory log loses everything whenever the process
-//! exits.
+//! (docs/operate/running.md: accepted work is finished and synced). The table also applies to records that a reader has
+//! seen, because a visible record has reached the *log's* durability level (decision 5). If operations on the
+//! partition's files failed before a clean shutdown, `memory` records may be lost too. An in-memory log loses
+//! everything whenever the process exits.
 //!
 //! Records are lost only from the end of the log, because recovery truncates and never leaves gaps. Even the loss of a
 //! `memory` record is therefore a violation if a later record survived or was guaranteed to survive. Truncated offsets
@@ -45,10 +45,11 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
 /// Reports appends whose offsets were taken by other appends, although no recovery was allowed to truncate them.
 fn replaced(evidence: &Evidence<'_>, partition: &Partition, violations: &mut Vec<Violation>) {
     for (before, after) in partition.conflicts() {
-        // Without a process exit in between, the conflict is not a durability problem: see `offsets`.
+        // If no process exited between the two facts, the conflict is not a durability problem, and the `offsets`
+        // oracle checks it.
         let ended = partition.ended_between(&before, &after);
-        // Only corruption reports from recovery count. A rejected read reports every offset that it cannot reach,
-        // but those records may still exist and be truncated later.
+        // Count only the corruption that recovery reported. A rejected read reports every offset that it cannot reach,
+        // but the records at those offsets may still exist and be truncated later.
         let by_recovery = |at: usize| {
             (before.event()..=after.event()).contains(&at)
                 && matches!(evidence.events()[at].kind, Kind::DamageReported { .. })

@@ -2,8 +2,8 @@
 //!
 //! A request and its response form a [`Window`]: the response describes the state at some moment between them. To avoid
 //! false positives, an oracle may report a violation only if *no* choice of these moments makes the history valid. The
-//! rest of this module only makes that check fast. It groups records into appends and appends into partitions, and
-//! keeps running bounds for each partition (see `partition`).
+//! rest of this module exists only to make that check fast. It groups records into appends and appends into partitions,
+//! and keeps running bounds for each partition (see `partition`).
 
 use std::collections::BTreeMap;
 
@@ -29,8 +29,8 @@ pub(super) const DATA_DAMAGED: u16 = 602;
 /// The error code for an offset outside the partition's range.
 pub(super) const OFFSET_OUT_OF_RANGE: u16 = 304;
 
-/// The interval that contains the moment that a response describes. It starts after all events before `since`, and ends
-/// before event `until`.
+/// The interval of a history in which the server produced a response. It starts after all events before `since`, and
+/// ends before event `until`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Window {
     pub(super) since: usize,
@@ -356,7 +356,7 @@ impl<'h> Evidence<'h> {
         }
     }
 
-    /// Returns the append with this number. The history is malformed unless the append is in progress.
+    /// Returns the append with this number. If that append is not in progress, the history is malformed.
     fn open_append(
         &mut self,
         event: usize,
@@ -472,8 +472,8 @@ impl<'h> Evidence<'h> {
         self.sightings.insert(window.until, sightings);
     }
 
-    /// Records that an append contains a record for which an inclusion proof was received. The proof implies that the
-    /// append is on stable storage.
+    /// Notes that a client received an inclusion proof for a record. The proof implies that the record's append is on
+    /// stable storage.
     fn note_proven(&mut self, window: Window, place: LogPartition, seen: &SeenRecord) {
         let sightings = self.sight(window, place, std::slice::from_ref(seen));
         let Some((sighting, life)) = sightings.first().zip(self.life_of(window)) else { return };

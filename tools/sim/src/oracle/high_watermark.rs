@@ -4,10 +4,12 @@
 //! A visible record stays visible until a recovery is allowed to truncate it. Every record that recovery keeps becomes
 //! visible. An append that was acknowledged at the log's durability level or above meets the condition for visibility
 //! (decision 5). A read that starts after the acknowledgement therefore sees the append, so clients read their own
-//! writes. The log's end offset has the same lower bounds, and must also cover appends acknowledged at any level.
+//! writes. The log's end offset has the same lower bounds as the high watermark, and must also cover appends
+//! acknowledged at any level.
 //!
-//! In a cluster, a deposed leader may keep sending stale responses for a while. Only a response that a quorum has
-//! confirmed must therefore be current as of its request: a linearizable read is never stale.
+//! In a cluster, a deposed leader may keep sending stale responses for a while. A response therefore has to be current
+//! as of its request only if a quorum has confirmed it. A linearizable read is confirmed in this way, so it is never
+//! stale.
 //!
 //! The check is exact. Each response is compared with the lower bound at the time of its request. At a process exit,
 //! the bound falls to the offset that recovery is certain to keep (see `evidence`).

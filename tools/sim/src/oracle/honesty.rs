@@ -1,13 +1,13 @@
 //! Checks that responses are truthful: a rejected append is not stored, and an append reported as a duplicate was sent
 //! before.
 //!
-//! - Every error except those of the retry class `UnknownOutcome` guarantees that nothing was done
-//!   (docs/reference/protocol.md section 7). The client may then resend its records under another producer session or
-//!   by another route. If the server had silently accepted them, the result would be a duplicate that no session
-//!   prevents. A record whose attempts were all rejected must therefore never be read. The exception is a log with
-//!   `memory` durability, which shows records as soon as it accepts them. If the log's files fail, the accepted records
-//!   exist only in memory. An append that requested a higher durability level is then rejected, but stays readable
-//!   until the process exits.
+//! - Every error except those of the retry class `UnknownOutcome` guarantees that the request had no effect
+//!   (docs/reference/protocol.md section 7). After such an error, the client may resend its records under another
+//!   producer session or by another route. If the server had silently accepted the records, the resend would create a
+//!   duplicate that no producer session prevents. A record whose attempts were all rejected must therefore never be
+//!   read. The exception is a log with `memory` durability, which makes records visible as soon as it accepts them. If
+//!   writes to that log's files fail, the accepted records exist only in memory. An append that requested a higher
+//!   durability level is then rejected, but stays readable until the process exits.
 //! - An acknowledgement with `duplicate` set refers to an earlier attempt of the same append. If no such attempt
 //!   exists, the server has wrongly returned the offsets of another append.
 //!
@@ -55,8 +55,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Returns whether the append that was read at event `seen` may have existed only in memory, and been lost with the
-/// process that accepted it.
+/// Returns whether the append that was read at event `seen` may have been held only in memory. Such an append is lost
+/// when the process that accepted it exits.
 fn may_have_gone(evidence: &Evidence<'_>, append: usize, seen: usize, ends: &[usize]) -> bool {
     let append = &evidence.appends[append];
     let sent = append.first_sent();

@@ -4,11 +4,12 @@
 //! does. Every run of the process starts above the ticks of all earlier runs (`docs/concepts/sequencers.md`). The order
 //! is observable in two ways:
 //!
-//! - Within one read response, the records whose ids have the same slot have increasing ids, because they were appended
-//!   in that order.
-//! - If a client requests ids after other ids of the same slot were issued or seen on records, the new ids are higher.
+//! - Within one read response, record ids from the same id slot increase, because the records were appended in that
+//!   order.
+//! - If a client requests ids after other ids of the same id slot were issued or seen on records, the new ids are
+//!   higher.
 //!
-//! No order is guaranteed between slots: a partition's ids may decrease when its core switches to another slot.
+//! No order is guaranteed between id slots: a partition's ids may decrease when its core switches to another id slot.
 //!
 //! The check is exact for the ids that it observes. It cannot observe the ids of records that no client has read.
 

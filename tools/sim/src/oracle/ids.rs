@@ -1,8 +1,8 @@
 //! Collects the Scarab ids of a history for the id oracles. This module is not an oracle itself.
 //!
-//! An id has 41 bits of milliseconds, 10 bits of slot and 13 bits of sequence (`docs/concepts/sequencers.md`). The time
-//! and the sequence together form the slot's *tick*. Readers receive ids batch by batch, so the oracles compare runs of
-//! ticks.
+//! An id has a 41-bit timestamp in milliseconds, a 10-bit id slot and a 13-bit sequence number
+//! (`docs/concepts/sequencers.md`). The timestamp and the sequence number together form the id slot's *tick*. Readers
+//! receive ids batch by batch, so the oracles compare runs of ticks.
 //!
 //! Ids are unique within a cluster. A replaced disk starts a new cluster, unless the node takes over the id slots of
 //! the lost disk. In that case the ids of both disk lifetimes belong to one *era*, within which they must be unique.
@@ -33,7 +33,7 @@ pub(super) enum Owner {
     },
 }
 
-/// A run of consecutive ticks in one slot.
+/// A run of consecutive ticks in one id slot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Run {
     pub(super) era: usize,

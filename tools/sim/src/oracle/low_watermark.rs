@@ -8,18 +8,18 @@
 //!   retention time, or if the partition exceeded the retention size.
 //! - An in-memory log evicts records, oldest first, when the log exceeds its memory budget or the records are older
 //!   than its time to live (docs/reference/protocol.md, `LogConfig`). A partition whose payload is less than [a
-//!   sixteenth](OVERHEAD_MAX) of the budget is never over budget, so the budget justifies no eviction until more was
-//!   sent. No record expires before its time to live has passed on the wall clock. Expiry is not checked after that
-//!   clock has jumped.
+//!   sixteenth](OVERHEAD_MAX) of the budget is never over budget. The budget therefore justifies an eviction only after
+//!   more payload than that was sent. No record expires before its time to live has passed on the wall clock. Expiry is
+//!   not checked after that clock has jumped.
 //!
-//! The check is exact for the first rule and for truncation. The age of removed records is measured from when the
-//! newest of them was sent, and is not checked after the wall clock has jumped. The retention size counts file
-//! bytes, which clients cannot see, so the oracle assumes [the maximum overhead](STORED_MAX) for every append that was
-//! sent. The check of in-memory logs is lenient, because the budget counts allocated memory rather than payload. That
-//! memory consists of write groups in buffers that are at least a quarter full, one chunk being filled, one chunk being
-//! emptied, and one write group being assembled. Even at the smallest budget (1 MiB), these add up to less than sixteen
-//! times the payload. The oracle therefore finds logs that evict records that they must keep, but not logs that keep
-//! slightly less than they could.
+//! The check is exact for truncation and for the rule that the low watermark never decreases. The age of removed
+//! records is measured from when the newest of them was sent, and is not checked after the wall clock has jumped. The
+//! retention size counts file bytes, which clients cannot see, so the oracle assumes [the maximum overhead](STORED_MAX)
+//! for every append that was sent. The check of in-memory logs is lenient, because the budget counts allocated memory
+//! rather than payload. That memory consists of write groups in buffers that are at least a quarter full, one chunk
+//! being filled, one chunk being emptied, and one write group being assembled. Even at the smallest budget (1 MiB),
+//! these add up to less than sixteen times the payload. The oracle therefore finds a log that evicts required records,
+//! but not a log that keeps slightly less than it could.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -246,15 +246,15 @@ impl EvictionCheck<'_, '_> {
     }
 }
 
-/// The bytes sent to a partition over time. They give an upper bound on the bytes that the partition stores from a
-/// given append onward.
+/// The bytes sent to a partition over time. They are used to bound the total size of a given append and all later
+/// appends in the partition.
 struct Traffic {
     /// The cumulative bytes sent up to each event.
     sent: Vec<(usize, u64)>,
     /// For each event that began an append: the first event of the oldest append that was still in flight at that time.
     on_their_way: Vec<(usize, usize)>,
-    /// For each time at which an append was abandoned: the bytes of all appends with an unknown outcome that were
-    /// abandoned then or later.
+    /// One entry for each time at which an append was abandoned. The entry has that time, and the total bytes of the
+    /// appends with an unknown outcome that were abandoned at that time or later.
     unknown: Vec<(u64, u64)>,
 }
 
@@ -310,8 +310,8 @@ impl Traffic {
         Self { sent, on_their_way, unknown }
     }
 
-    /// Returns an upper bound on the bytes that the append that began at event `begun`, and all later appends, had
-    /// stored by event `until`. Excludes appends that were abandoned before the time `born`.
+    /// Returns an upper bound on the bytes stored by event `until`. Counts the append that began at event `begun` and
+    /// all later appends, except appends that were abandoned before the time `born`.
     fn since(&self, begun: usize, until: usize, born: u64) -> u64 {
         let unknown = self.unknown.partition_point(|(end, _)| *end < born);
         let unknown = self.unknown.get(unknown).map_or(0, |(_, bytes)| *bytes);

@@ -35,8 +35,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// For each partition, returns one entry per acknowledgement, in event order. The entry holds the latest event that
-/// certainly preceded the execution of one of the appends acknowledged so far.
+/// For each partition, returns one entry per acknowledgement, in event order. The entry is a lower bound, as an event
+/// index, on when the most recent of the appends acknowledged so far was executed.
 fn execution_bounds(evidence: &Evidence<'_>) -> BTreeMap<LogPartition, Vec<(usize, usize)>> {
     let mut appends: BTreeMap<LogPartition, Vec<(usize, usize)>> = BTreeMap::new();
     for append in &evidence.appends {
@@ -57,8 +57,8 @@ fn execution_bounds(evidence: &Evidence<'_>) -> BTreeMap<LogPartition, Vec<(usiz
     appends
 }
 
-/// Among the appends that were acknowledged before `event`, returns the latest event that certainly preceded the
-/// execution of one of them.
+/// Considers the appends that were acknowledged before `event`. Returns a lower bound, as an event index, on when the
+/// most recent of them was executed.
 fn last_before(appends: &[(usize, usize)], event: usize) -> usize {
     let after = appends.partition_point(|(acked, _)| *acked < event);
     after.checked_sub(1).map_or(0, |at| appends[at].1)

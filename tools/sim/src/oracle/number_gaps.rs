@@ -7,8 +7,8 @@
 //! counter moves to its next file, the requested numbers may be skipped.
 //!
 //! The oracle walks the gaps in ascending order and checks their running total, because one lost response can explain
-//! only one gap. A response that arrives late still counts as having received its numbers. The check ends once a
-//! counter file has been silently corrupted, because an operator then decides where the counter resumes.
+//! only one gap. The numbers in a late response count as received, not as skipped. The check ends once a counter file
+//! has been silently corrupted, because an operator then decides where the counter resumes.
 
 use super::counters::{Counter, IssuedRange, counters};
 use super::evidence::Evidence;
@@ -49,8 +49,8 @@ fn gaps(
     let mut taken: Vec<IssuedRange> =
         counter.taken.iter().filter(|taken| taken.event() < struck).copied().collect();
     taken.sort_by_key(|taken| taken.first);
-    // Ranges that were requested before the corruption but reported after it are not in `taken`, so they may explain
-    // gaps.
+    // `taken` omits the ranges that were requested before the corruption but reported after it. Those ranges may
+    // therefore explain gaps.
     let late =
         counter.taken.iter().filter(|taken| taken.window.since < struck && struck <= taken.event());
     let late: u64 = late.map(|taken| taken.count).sum();
@@ -62,8 +62,8 @@ fn gaps(
     for taken in taken {
         known = known.max(taken.event());
         let raised = counter.raises.iter().filter(|(asked, _)| *asked < known);
-        // Numbers up to the highest raise are skipped on purpose. An interrupted raise may have reached any number
-        // below its target.
+        // Numbers up to the highest target of a raise are skipped on purpose. An interrupted raise may have reached any
+        // number below its target.
         let from = raised.map(|(_, value)| value + 1).max().unwrap_or(reached).max(reached);
         let gap = taken.first.saturating_sub(from);
         skipped += gap;

@@ -11,9 +11,9 @@
 //!   offset. This follows from docs/reference/protocol.md: appends to one partition on one connection keep their order,
 //!   and a session rejects gaps in sequence numbers.
 //!
-//! The first two checks are exact: the server accepts an append at a single moment, at the next free offset. No
-//! violation is reported if some choice of moments explains the observations. The third check uses only
-//! acknowledgements, because only they identify the session.
+//! The first two checks are exact, because the server accepts an append atomically, at the next free offset. No
+//! violation is reported if some choice of acceptance times explains the observations. The third check uses only
+//! acknowledgements, because reads do not identify the producer session.
 
 use std::collections::BTreeMap;
 

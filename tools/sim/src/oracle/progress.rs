@@ -6,10 +6,10 @@
 //! - At least one probe runs, and every probe succeeds ([`Kind::Probed`]).
 //! - The server starts. It may refuse to start only if essential files (the catalog or the node's identity) were
 //!   silently corrupted. In that case nothing else is checked.
-//! - If a producer session sends its first batch in this phase, none of its appends fails. The exceptions are that the
-//!   append is invalid, its log may have been deleted, or the process exited in the meantime. (An append may have no
-//!   outcome because its client gave up; a separate probe checks that all clients finish.) An older session may have
-//!   lost a batch to an earlier fault, after which its producer abandons later batches for that partition without
+//! - If a producer session sends its first batch in this phase, none of its appends fails. An append may fail only if
+//!   it is invalid, its log may have been deleted, or the process exited in the meantime. (An append may have no
+//!   outcome because its client gave up; a separate probe checks that all clients finish.) An older producer session
+//!   may have lost a batch to an earlier fault. Its producer then abandons later batches for that partition without
 //!   sending them. An unsent append is therefore exempt if its client had already lost an append in that partition.
 //!   After a disk replacement, a producer may also find that its log no longer exists, and give up.
 //! - Every partition of every log that is known to exist is read to its end.
@@ -88,10 +88,10 @@ fn is_catalog_corrupted(evidence: &Evidence<'_>, life: usize) -> bool {
     events.any(|(_, entry)| matches!(entry.kind, Kind::Struck { target: Target::Catalog, .. }))
 }
 
-/// Reports appends that were not acknowledged although no fault prevented it.
+/// Reports appends that were not acknowledged although no fault explains their failure.
 fn unanswered(evidence: &Evidence<'_>, stopped: usize, violations: &mut Vec<Violation>) {
     if is_catalog_corrupted(evidence, evidence.lives() - 1) {
-        return; // A log may have been lost with the last entries of the catalog.
+        return; // The corruption may have destroyed the catalog's last entries, and a log with them.
     }
     if evidence.lives() > 1 {
         return; // After a disk replacement, a producer may still use the id of a lost log, and a new log may have the same id.

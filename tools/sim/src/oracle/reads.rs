@@ -10,8 +10,8 @@
 //! - An out-of-range error names a range that really excludes the requested offset.
 //! - A final read has every offset from `low` to `high`, except in ranges that were rejected as corrupt.
 //!
-//! The check is exact, because the server determines the records, the range and the next offset at one moment, and each
-//! rule concerns a single response. `offsets` checks that two responses agree, and `durability` checks that no record
+//! The check is exact, because each rule concerns a single response, and the server determines the records, the range
+//! and the next offset atomically. `offsets` checks that two responses agree, and `durability` checks that no record
 //! disappears.
 
 use super::compaction::is_possible as is_compacted;
@@ -83,8 +83,8 @@ fn check_final_read(read: &FinalRead, may_have_gaps: impl Fn() -> bool) -> Optio
     let (of, damaged) = (format!("a final read of {place}"), merged(damaged.iter().cloned()));
     let mut expected = *low;
     for seen in records {
-        // The read may contain records from a range that was rejected as corrupt, because such a range can include
-        // intact records that the corruption only hides.
+        // The read may contain records from a range that was rejected as corrupt. Such a range can include intact
+        // records that are only unreachable because of the corruption.
         let skipped = expected..seen.offset;
         let is_whole = || skipped.is_empty() || covers(&damaged, &skipped) || may_have_gaps();
         if seen.offset < expected || !is_whole() {

@@ -3,8 +3,8 @@
 //! - **An epoch has one writer.** A partition's leader assigns ids from its own id slots, so all batches of an epoch
 //!   have ids from the same node.
 //! - **The records of an epoch never change.** A batch with a given epoch and offset has the same bytes on every
-//!   replica and at all times, even if it was never committed, and even after the epoch has ended.
-//! - **All replicas converge.** After faults and appends have stopped, they have the same batches, with three
+//!   replica and at all times. This holds even if the batch was never committed, and even after the epoch has ended.
+//! - **All replicas converge.** After faults and appends have stopped, the replicas have the same batches, with three
 //!   exceptions. Retention may have removed different prefixes. With an object store, each replica may keep different
 //!   segments on disk. After silent corruption, batches may be missing until the scrubber repairs them.
 //!

@@ -15,8 +15,8 @@ use crate::history::{
 /// The time between two events, in nanoseconds.
 const STEP: u64 = 1_000;
 
-/// A test history under construction. Partition events refer to the partition [`HistoryBuilder::place`], whose log
-/// exists from the start.
+/// A test history under construction. Partition events refer to the partition [`HistoryBuilder::place`]. That
+/// partition's log exists from the start of the history.
 #[derive(Clone, Debug)]
 pub(super) struct HistoryBuilder {
     history: History,
@@ -226,14 +226,14 @@ impl HistoryBuilder {
         append
     }
 
-    /// Records an idempotent append with an explicit durability level that is sent once.
+    /// Records an idempotent append that is sent once and requests an explicit durability level.
     pub(super) fn leveled(&mut self, level: Level, records: u64) -> u64 {
         let append = self.begin(1, records, Some(level), true);
         self.sent(append);
         append
     }
 
-    /// Records an append without a producer session that is sent once.
+    /// Records an append that is sent once and has no producer session.
     pub(super) fn raw(&mut self, records: u64) -> u64 {
         let append = self.begin(1, records, None, false);
         self.sent(append);
@@ -409,7 +409,8 @@ impl HistoryBuilder {
         self.push(Kind::IdsDealt(IssuedIds { begun, slot, first, count }));
     }
 
-    /// Records a read of a whole append. `first` is the slot and the tick of its first id, or `(0, 0)` for no ids.
+    /// Records a read of a whole append. `first` is the id slot and the tick of the append's first id, or `(0, 0)` for
+    /// no ids.
     pub(super) fn read_ids(&mut self, append: u64, base: u64, first: (u16, u64)) {
         let begun = self.mark();
         self.read_with_ids(begun, &[(append, base)], &[first]);

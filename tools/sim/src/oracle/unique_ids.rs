@@ -1,10 +1,10 @@
-//! Checks that no Scarab id is issued twice in the lifetime of a cluster, whether to clients or to records, and
-//! whichever node, core or run of a process issued it.
+//! Checks that no Scarab id is issued twice in the lifetime of a cluster. The check covers ids issued to clients and
+//! ids assigned to records, across all nodes, cores and restarts.
 //!
 //! Only the id high-water mark survives a restart, and it is made durable before any id below it is issued
-//! (`docs/concepts/sequencers.md`, requirement 1.2). An id must therefore not repeat after a crash, a power failure, a
-//! change in the number of cores, a backward clock jump, or a takeover of the id slots by another host. This holds even
-//! after silent corruption, because the server rejects a mark that it cannot trust.
+//! (`docs/concepts/sequencers.md`). An id must therefore not repeat after a crash, a power failure, a change in the
+//! number of cores, a backward clock jump, or a takeover of the id slots by another host. This holds even after silent
+//! corruption, because the server rejects a high-water mark that it cannot trust.
 //!
 //! The check is exact: an id that is seen twice either belongs to the same record at the same offset, or was issued
 //! twice.

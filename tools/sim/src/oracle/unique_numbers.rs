@@ -1,8 +1,9 @@
 //! Checks that a counter never issues a number twice, as far as its mode guarantees that.
 //!
-//! In the modes `reserve`, `always` and `group`, a number is issued only after the same run of the process has synced a
-//! file length above it (`docs/concepts/sequencers.md`, requirement 1.1). A number must therefore not repeat after a
-//! crash, a power failure, a failed sync, or a rollback to a shorter file, which the server must reject.
+//! In the modes `reserve`, `always` and `group`, the length of a counter's file records how far the counter may go. A
+//! number is issued only after the current process has synced a length that covers the number
+//! (`docs/concepts/sequencers.md`). A number must therefore not repeat after a crash, a power failure or a failed sync.
+//! It must not repeat after a rollback to a shorter file either, because the server must reject that file.
 //! `unsafe-interval` may repeat numbers after a crash, but not after a clean shutdown, which makes all issued numbers
 //! durable. `memory` may repeat numbers after any process exit.
 //!
@@ -37,8 +38,8 @@ pub(super) fn find_violations(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// Returns whether a number that both ranges contain was reported as durable after the first range was received and
-/// before the second was requested.
+/// Returns whether a number that is in both ranges was reported as durable. The report must come after the first range
+/// was received and before the second was requested.
 fn was_durable(counter: &Counter<'_>, one: &IssuedRange, other: &IssuedRange) -> bool {
     let (first, second) = if one.event() < other.event() { (one, other) } else { (other, one) };
     let shared = one.first.max(other.first);
@@ -56,8 +57,8 @@ mod tests {
     use crate::history::{Kind, ProcessExit, Target};
     use crate::oracle::story::HistoryBuilder;
 
-    /// Builds a history in which a number is issued twice, with the events that `between` adds in between. Returns
-    /// whether the oracle reports a violation.
+    /// Builds a history in which a number is issued twice, and calls `between` to add events between the two responses.
+    /// Returns whether the oracle reports a violation.
     fn repeats(mode: CounterMode, between: impl Fn(&mut HistoryBuilder)) -> bool {
         let mut story = HistoryBuilder::new();
         story.counter(mode);

@@ -28,7 +28,7 @@ pub(super) const COLLEAGUE: &str = "colleague";
 /// The users who are removed during a run.
 const LEAVERS: [&str; 2] = ["leaver-1", "leaver-2"];
 
-/// The number that identifies the client that removes users, in the history of the native protocol.
+/// The client number under which the administrator that removes users appears in the history of the native protocol.
 const REMOVER: u32 = 3_000;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,7 +52,7 @@ pub(super) async fn create(clients: &Clients, admin: &SimClient) {
 }
 
 async fn add_user(admin: &SimClient, name: &str, grant: Grant) {
-    // Deriving the keys takes tens of milliseconds, so all runs share them.
+    // Deriving the keys from the password takes tens of milliseconds, so all simulation runs share one verifier.
     static VERIFIER: LazyLock<Verifier> = LazyLock::new(|| Verifier::new(PASSWORD, [7; 16]));
     let account = Account { grants: vec![grant], ..Account::new(name, AccountKind::User) };
     let change = ChangeAccount::Add(account, Some(Box::new(VERIFIER.clone())));

@@ -1,6 +1,7 @@
 //! The observations of Kafka and Redis clients, as plain data.
 //!
-//! Every written value is unique in its run, so a read identifies the write that it has seen.
+//! Every written value is unique within its simulation run, so the result of a read identifies the write that produced
+//! it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -177,8 +177,8 @@ impl KafkaClient {
         None
     }
 
-    /// Removes the connection for a route from the cache and returns it, or opens a new one. If the caller does not put
-    /// it back, the next call looks up the broker again.
+    /// Takes the connection for a route out of the cache, or opens a new connection. If the caller does not put the
+    /// connection back, the next call looks up the broker again.
     async fn take_connection(&mut self, route: &Route) -> Option<Connection> {
         if let Some(connection) = self.connections.remove(route) {
             return Some(connection);

@@ -1,7 +1,7 @@
 //! Redis clients of a durable key-value space.
 //!
-//! Each hash tag has three keys: a string that clients overwrite, and a list and a counter that a transaction or script
-//! updates together.
+//! Each hash tag has three keys: a string, a list and a counter. Clients overwrite the string. They update the list and
+//! the counter together, in a transaction or a script.
 
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;

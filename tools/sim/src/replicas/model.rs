@@ -56,7 +56,8 @@ impl Model {
         *shown = high.max(*shown);
     }
 
-    /// Records that a replica accepted batches from a leader, and checks that it had not sealed the epoch.
+    /// Notes that a replica accepted batches from a leader, and checks that the replica had not sealed that leader's
+    /// epoch.
     pub(super) fn observe_accepted(
         &mut self,
         replica: usize,

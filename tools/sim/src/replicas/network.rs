@@ -69,8 +69,8 @@ impl Follower for RemoteFollower {
         if self.cluster.mesh.below(4) == 0
             && let Some((_, first)) = batches_of(&bytes).first()
         {
-            // Send only the first batch, as a leader with a small message size would. This lets a replica's log end at
-            // any batch boundary, and sometimes stay there for a long time.
+            // Send only the first batch, as a leader with a small message size would. A replica's log can then end at
+            // any batch boundary, and sometimes stays at that boundary for a long time.
             is_last = bytes.len() > first.len() && self.cluster.mesh.below(4) == 0;
             bytes.truncate(first.len());
         }

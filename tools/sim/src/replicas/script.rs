@@ -46,7 +46,7 @@ fn members(quorums: &[Quorum]) -> BTreeSet<NodeId> {
 }
 
 impl Cluster {
-    /// Elects one leader after another, until fault injection has stopped and a leader has replicated all records to
+    /// Elects one leader after another. Stops once fault injection has ended and a leader has replicated all records to
     /// all replicas.
     pub(super) async fn script(self: Rc<Self>) {
         let (leader, quorums) = (node(0), vec![self.some_replicas()]);
@@ -67,8 +67,8 @@ impl Cluster {
                 }
             };
             if !self.mesh.is_fault_free() && self.mesh.below(4) == 0 {
-                // Delay the election result. This simulates a Raft group that commits it only after this coordinator
-                // has given up, when another coordinator may already have chosen a leader.
+                // Delay the election result. This simulates a Raft group that commits the result only after this
+                // coordinator has given up. By then, another coordinator may already have chosen a leader.
                 late = chosen;
             } else if let Some(chosen) = chosen
                 && self.agree(chosen)
@@ -184,8 +184,8 @@ impl Cluster {
     async fn run_epoch(self: &Rc<Self>, leadership: Leadership) -> bool {
         let (epoch, leader) = (leadership.epoch, replica_index(leadership.leader));
         // Some leaders keep serving clients while they are partitioned from the other replicas. The network partition
-        // starts either in the middle of the epoch or at its very start, in which case no other replica learns of the
-        // epoch. The previous leader may stay partitioned.
+        // starts either in the middle of the epoch or at its very start. If it starts at the very start, no other
+        // replica learns of the epoch. The previous leader may stay partitioned.
         if self.mesh.below(4) == 0 {
             self.cut_off.set(Some(leader));
         } else if self.cut_off.get() == Some(leader) || self.mesh.below(2) == 0 {

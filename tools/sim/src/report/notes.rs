@@ -17,8 +17,8 @@ pub(crate) fn notes_from_tracing() {
     set_global_default(Notes).ok();
 }
 
-/// A subscriber that turns log events into notes. It ignores spans: a note already identifies its node and core, and
-/// there are no spans with other information.
+/// A subscriber that turns log events into notes. It ignores spans, because spans identify only the node and the
+/// core, which a note already shows.
 struct Notes;
 
 impl Subscriber for Notes {
@@ -47,7 +47,7 @@ impl Subscriber for Notes {
     fn exit(&self, _: &Id) {}
 }
 
-/// `WARN log::recovery_file: segment header mended path=/data/…`
+/// Formats a log event as one line, such as `WARN log::recovery_file: segment header repaired path=/data/…`.
 fn line(event: &Event<'_>) -> String {
     let metadata = event.metadata();
     let mut words = LogLineParts::default();

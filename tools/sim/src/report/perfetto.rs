@@ -1,8 +1,8 @@
 //! Exports a run in the JSON trace event format, which <https://ui.perfetto.dev> can open.
 //!
 //! Nodes are shown as processes, and their cores as threads. Each run of a node's process, each disk call and each
-//! client request is a slice with a duration. Messages are flows from the sending slice to the receiving slice. All
-//! other events, including faults, are zero-length slices. Violations are instant events across all nodes.
+//! client request is a slice with a duration. Messages are flows from the sending slice to the receiving slice.
+//! Violations are instant events across all nodes. All other events, including faults, are zero-length slices.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Write};
@@ -47,8 +47,8 @@ pub(super) fn write(out: &mut impl Write, outcome: &Outcome) -> io::Result<()> {
     file.end(&outcome.nodes)
 }
 
-/// Returns the thread id of a core, or of the node itself if `core` is `None`. The first process represents the
-/// simulator.
+/// Returns the thread id of a core, or of the node itself if `core` is `None`. If `node` is `None`, the thread belongs
+/// to the first process in the trace, which represents the simulator.
 fn thread(node: Option<NodeId>, core: Option<usize>) -> usize {
     node.map_or(1, |node| node.0 + 2) * THREADS + core.map_or(0, |core| core + 1)
 }
@@ -93,8 +93,8 @@ impl<W: Write> TraceFile<'_, W> {
             _ => variant(&what).to_owned(),
         };
         if let TraceKind::Write { took, .. } | TraceKind::Sync { took, .. } = kind {
-            // Use async events, because the disk calls of one core overlap, and the slices of one thread must not
-            // overlap.
+            // Use async events instead of ordinary slices. The disk calls of one core overlap, but the slices of one
+            // thread must not.
             let id = self.number();
             let begin =
                 json!({"ph": "b", "cat": "disk", "name": name, "id": id, "args": {"what": what}});

@@ -1,8 +1,8 @@
 //! Runs a cluster, in which several nodes serve one database.
 //!
 //! To its clients, a cluster looks like one server that never fails. The checked history therefore contains the
-//! clients' observations, but no node exits. The single-server oracles apply unchanged. Because they see no exits, they
-//! allow no loss, duplicate or regression. Each node records its faults in a separate history.
+//! clients' observations, but no process exits. The single-server oracles apply unchanged. Because the oracles see no
+//! process exits, they allow no loss, duplicate or regression. Each node records its faults in a separate history.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -31,8 +31,8 @@ const SETTLE_WAIT: Duration = Duration::from_secs(2);
 /// The backoff before the administrator retries a failed request.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// `EQUAL_WAIT` is the virtual time after which differing replicas count as diverged. `REPAIR_WAIT` is the virtual time
-/// after which corrupt replicas count as permanently corrupt. It is longer, because a node requests its corrupt ranges
-/// from another node only once a minute.
+/// after which corrupt replicas count as permanently corrupt. `REPAIR_WAIT` is longer, because a node requests its
+/// corrupt ranges from another node only once a minute.
 const EQUAL_WAIT: Duration = Duration::from_secs(30);
 const REPAIR_WAIT: Duration = Duration::from_mins(2);
 /// The administrator's client number in the history.
@@ -186,7 +186,8 @@ impl Run {
         }
     }
 
-    /// Starts all nodes before waiting for them to serve, because a single node may need the others.
+    /// Starts all nodes first and then waits for them to serve, because a node may be unable to serve without the
+    /// others.
     pub(super) fn serve_together(&mut self) {
         self.advance_until(BOOT_WAIT, |run| !run.servers.iter().any(Server::is_stopping));
         for node in &mut self.servers {
@@ -203,8 +204,8 @@ impl Run {
         for at in 0..self.servers.len() {
             match end {
                 0 => {}
-                // Crash all nodes only in a way that the scenario includes. A log's durability level may not cover
-                // other crashes.
+                // Crash all nodes only with a kind of crash that the scenario includes. A log's durability level may
+                // not survive the other kinds.
                 1 if self.scenario.has(Fault::PowerLoss) => self.servers[at].lose_power(),
                 2 if self.scenario.has(Fault::Kill) => self.servers[at].kill(),
                 _ => self.shut_down_cleanly(at),
@@ -221,13 +222,13 @@ impl Run {
             self.serve(away);
         }
         self.compare();
-        // Stopping the nodes records their disk contents, which must now be equal.
+        // Stopping a node adds its disk contents to the history. The replicas on all disks must now be equal.
         (0..self.servers.len()).for_each(|at| self.shut_down_cleanly(at));
         self.check_shared_object_store();
     }
 
-    /// Ages the orphaned objects past the grace period, lets the leaders sweep, and compares the object store with the
-    /// disks.
+    /// Ages the orphaned objects past the grace period, lets the leaders sweep them, and compares the object store with
+    /// the disks.
     fn check_shared_object_store(&mut self) {
         let Some(store) = self.servers[0].store().cloned() else { return };
         let grown = store.now();
@@ -343,14 +344,14 @@ async fn replace(
     change_member(&client, lost, MemberChange::Remove).await;
 }
 
-/// Retries a membership change until it succeeds or the node is no longer a member. The second condition is needed
+/// Retries a membership change until it succeeds or the node is no longer a member. The membership check is needed
 /// because the response to a successful removal may have been lost.
 async fn change_member(client: &SimClient, node: u64, change: MemberChange) {
     while let Err(error) = client.change_member(node, change).await {
         note(format!("cannot apply {change:?} to node {node} yet: {error}"));
         time::sleep(RETRY_BACKOFF).await;
         let members = client.describe_cluster().await.map_or_else(|_| Vec::new(), |it| it.members);
-        // A node that has just started may not have learned of any members yet.
+        // An empty list proves nothing, because a node that has just started may not have learned of any members yet.
         if !members.is_empty() && members.iter().all(|member| member.node.node != node) {
             return;
         }
@@ -395,7 +396,8 @@ async fn move_leaders_and_drain(shared: &Shared, client: &SimClient, mut rng: Rn
     }
 }
 
-/// Checks that each partition of a log has a leader, and intact replicas that all end at the high watermark.
+/// Checks that each partition of a log has a leader, and that its replicas are intact and all end at the high
+/// watermark.
 async fn differences(client: &SimClient, log: &str) -> Result<(), String> {
     let listed = client.list_replicas(log).await.map_err(|error| error.to_string())?;
     let config = client.metadata(log).await.map_err(|error| error.to_string())?.config;

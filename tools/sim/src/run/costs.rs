@@ -25,8 +25,8 @@ struct Costs {
     syncs: usize,
 }
 
-/// Returns the average cost per round between the notes `begin` and `end`. Integer division discards an occasional
-/// heartbeat or recovery checkpoint.
+/// Returns the average cost per round between the trace notes `begin` and `end`. Integer division rounds away the cost
+/// of an occasional heartbeat or recovery checkpoint.
 fn costs(trace: &[TraceEvent], servers: Range<usize>) -> Costs {
     let at = |wanted: &str| {
         let is_it =

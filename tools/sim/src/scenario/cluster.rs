@@ -15,8 +15,8 @@ use super::{CounterPlan, Fault, LogPlan, Scenario, Topology, below, draw_counter
 use crate::protocols::{ProtocolPlan, Workload};
 use crate::record::{Lengths, Recipe};
 
-/// The faults that may be injected into a cluster, besides [`Fault::BitRot`] on one node. None of them destroys data
-/// that is synced on more than one disk, so no guaranteed record may be lost.
+/// The faults that may be injected into a cluster, in addition to [`Fault::BitRot`] on one node. Data that is synced on
+/// more than one disk survives all of these faults, so no guaranteed record may be lost.
 const FAULTS: [Fault; 21] = [
     Fault::Kill,
     Fault::PowerLoss,
@@ -98,7 +98,8 @@ impl Scenario {
     pub fn of_protocols(seed: u64) -> Self {
         let mut cluster = Self::of_cluster(seed);
         let mut rng = Rng::with_seed(seed ^ 0x006b_6166_6b61);
-        // These clients cannot distinguish a corrupt record, which a replica may report, from a lost one.
+        // Exclude bit rot. A replica may report a record as corrupt, and Kafka and Redis clients cannot distinguish
+        // that from a lost record.
         cluster.faults.retain(|fault| FAULTS.contains(fault));
         for log in &mut cluster.logs {
             log.config =

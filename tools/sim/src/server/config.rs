@@ -11,7 +11,8 @@ use pyralog_shard::{
 
 use super::{DATA, PORT, Server};
 
-/// A server outside a cluster must not listen for nodes on another address.
+/// The listen address for node connections of a server that is not in a cluster. Such a server must not use any other
+/// address.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The shared port for connections between the nodes of a cluster.
 const NODES_PORT: u16 = 7500;

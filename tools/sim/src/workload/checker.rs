@@ -72,9 +72,9 @@ pub(super) async fn check(shared: &Shared, client: SimClient) {
     }
 }
 
-/// Requests ids from every shard and numbers from every counter. All requests must succeed, with two exceptions that
-/// would need an operator. If a counter was rolled back, this function repairs it first. If the clock cannot be
-/// trusted, it accepts `ClockAstray`.
+/// Requests ids from every shard and numbers from every counter. All requests must succeed, except in two cases that
+/// would need an operator. If a counter was rolled back, this function repairs the counter first. If the clock cannot
+/// be trusted, this function accepts the error `ClockAstray`.
 async fn check_sequences(shared: &Shared, client: &SimClient) {
     for shard in 0..4 {
         let dealt = with_retries(|| async {

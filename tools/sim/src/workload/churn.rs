@@ -45,8 +45,8 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, number: u32, mut 
     }
 }
 
-/// Truncates the oldest records of a partition. It usually removes a few records and sometimes all of them, and rarely
-/// requests more than exist.
+/// Truncates the oldest records of a partition. The request usually covers a few records, sometimes all of them, and
+/// rarely more records than exist.
 async fn truncate(client: &SimClient, plan: &LogPlan, rng: &mut Rng) {
     let Ok(described) = client.describe_log(&plan.name).await else { return };
     let partition = &described.partitions[below(rng, described.partitions.len())];
@@ -94,8 +94,8 @@ fn random_lifecycle(shared: &Shared, rng: &mut Rng) -> LogConfig {
     let life = if shared.store { draw_tiered_lifecycle(rng) } else { draw_lifecycle(rng) };
     let is_cluster = shared.addresses.len() > 1;
     if is_cluster && life.is_tiered {
-        // Disable compaction and proofs. With either, a tiered log would have only one replica, and would be
-        // unavailable whenever that replica is.
+        // Disable compaction and proofs. With either feature, a tiered log would have only one replica, and would be
+        // unavailable whenever that replica is down.
         return LogConfig { compaction: Compaction::default(), integrity: Integrity::None, ..life };
     }
     life

@@ -37,7 +37,7 @@ pub(super) async fn run(shared: Rc<Shared>, client: SimClient, log: usize, mut r
             }
         } else {
             time::sleep(POLL_INTERVAL).await;
-            // The log no longer exists if the server's disk was wiped.
+            // Recreate the log, because it no longer exists if the server's disk was wiped.
             create_log(&shared, &client, log).await;
         }
     }

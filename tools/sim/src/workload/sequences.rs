@@ -42,7 +42,7 @@ pub(super) async fn counters(shared: Rc<Shared>, client: SimClient, mut rng: Rng
             }
         };
         match refusal {
-            // The counter no longer exists if the server's disk was wiped.
+            // Recreate the counter, because it no longer exists if the server's disk was wiped.
             Some(ErrorCode::UnknownCounter) => create(&shared, &client, plan).await,
             Some(ErrorCode::CounterBehind) => {
                 // Simulate the time that an operator needs to notice the problem.
@@ -65,7 +65,7 @@ async fn create(shared: &Shared, client: &SimClient, plan: &CounterPlan) {
     while !shared.is_finishing() {
         match client.create_counter(&plan.name, plan.config).await {
             Ok(_) => return,
-            // The next client that requests numbers from the counter will raise it.
+            // The counter was rolled back. The next client that requests numbers from it will repair it.
             Err(error) if error.code() == Some(ErrorCode::CounterBehind) => return,
             Err(_) => time::sleep(POLL_INTERVAL).await,
         }
@@ -96,7 +96,8 @@ async fn raise(
     client.raise_counter(&plan.name, value).await.map(drop)
 }
 
-/// Raises a counter to just before the end of its file, so that the next numbers come from a new file.
+/// Raises a counter to just below the last number that its current file can hold, so that the counter soon moves to a
+/// new file.
 async fn roll(client: &SimClient, plan: &CounterPlan, rng: &mut Rng) -> Result<(), ClientError> {
     let info = client.describe_counter(&plan.name).await?;
     if info.stride == 0 || info.last >> 62 > 0 {

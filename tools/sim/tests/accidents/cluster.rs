@@ -125,7 +125,7 @@ impl Cluster {
     }
 
     /// Runs a client on a node's own host, where the client is allowed to create the first account. The client can
-    /// reach the same nodes as that host.
+    /// reach only the nodes that this host can reach.
     pub(crate) fn run_local_client<T: 'static>(
         &self,
         at: usize,
@@ -217,7 +217,8 @@ impl Cluster {
     /// Returns the problems that `pyralog status` shows for a node.
     pub(crate) fn problems(&self, at: usize) -> String {
         let problems = self.run_client(at, async |client| client.health().await).unwrap().problems;
-        // The simulated addresses are not loopback addresses.
+        // Ignore the warnings about missing TLS and accounts. They appear only because the simulated addresses are not
+        // loopback addresses.
         let is_exposure = |problem: &String| problem.contains("TLS") || problem.contains("account");
         problems.into_iter().filter(|it| !is_exposure(it)).collect::<Vec<_>>().join("\n")
     }

@@ -32,7 +32,7 @@ fn cluster_with_log(seed: u64) -> Cluster {
     cluster
 }
 
-/// Appends one record at a time, each on the condition that the log ends where the writer last saw it end.
+/// Appends one record at a time. Each append is conditional on the end offset that the writer last saw.
 async fn write(client: SimClient, number: u32, calls: Rc<RefCell<Vec<Call>>>, stops: &Cell<bool>) {
     let mut writer = client.conditional_writer("a", ConditionalConfig::default()).await.unwrap();
     let mut expected_end = Offset::ZERO;
@@ -69,7 +69,7 @@ fn check(cluster: &Cluster, calls: &[Call]) {
             Some(ConditionalOutcome::Appended(offsets)) => {
                 found == [call.expected_end] && offsets.start == call.expected_end
             }
-            // The writers expect only ends that were committed, so the log can only be longer.
+            // A writer expects only end offsets that were committed, so a rejection must report a higher end offset.
             Some(ConditionalOutcome::Rejected { end }) => {
                 found.is_empty() && call.expected_end < *end && end.get() <= log.len() as u64
             }
@@ -111,7 +111,7 @@ fn racing_writers_are_told_the_truth_while_leaders_fail() {
                     cluster.sim.heal(host, other);
                 }
             } else {
-                // The followers receive records whose acknowledgement is lost.
+                // The followers receive the records, but their acknowledgements are lost.
                 for other in others {
                     cluster.sim.cut(other, host);
                 }

@@ -48,7 +48,7 @@ fn serving(seed: u64) -> Cluster {
     cluster
 }
 
-/// Writes to every partition of what [`serving`] has created.
+/// Writes to every partition of the resources that [`serving`] has created.
 async fn write(client: SimClient) -> Result<(), ClientError> {
     let config = ProducerConfig { delivery_timeout: 2 * TIMEOUT, ..ProducerConfig::default() };
     let mut producer = client.with_acks(Acks::All).producer("a", config).await?;

@@ -41,7 +41,7 @@ async fn fill(producer: &mut TransactionalProducer, id: RecordId) -> Result<(), 
     Ok(())
 }
 
-/// Runs transactions, aborts every fifth, and repeats each commit until its outcome is known.
+/// Runs transactions and aborts every fifth one. Retries each commit until its outcome is known.
 async fn write(client: SimClient, number: u32, observed: &Observed) {
     let name = number.to_string();
     let producer = client.transactional_producer(&name, TransactionConfig::default());
@@ -84,7 +84,8 @@ fn read(cluster: &Cluster, log: &'static str) -> Vec<(Offset, RecordId)> {
     read.unwrap()
 }
 
-/// Checks that exactly the committed transactions are readable, and that each snapshot is whole and current.
+/// Checks that exactly the committed transactions are readable. Also checks that each snapshot contains only whole
+/// transactions, and includes every commit that was reported before the snapshot was requested.
 fn check(cluster: &Cluster, observed: &Observed) {
     let (logs, committed) = (LOGS.map(|log| read(cluster, log)), observed.committed.borrow());
     let count_below = |ends: [Offset; 2]| {

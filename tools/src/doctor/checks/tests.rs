@@ -55,13 +55,14 @@ fn good() -> SystemFacts {
     }
 }
 
-/// Applies `change` to healthy facts, and returns the only verdict that is not ok as `level check`.
+/// Applies `change` to the facts of a healthy machine. Exactly one verdict must then be not ok. Returns that verdict,
+/// formatted as `level check`.
 fn trouble(change: impl FnOnce(&mut SystemFacts)) -> String {
     let mut facts = good();
     change(&mut facts);
     let all = run_all_checks(&facts);
     let bad = all.iter().filter(|verdict| verdict.level != Level::Ok);
-    // Checks that need io_uring are skipped without it.
+    // Ignore the checks that were skipped only because `io_uring` is unavailable.
     let bad: Vec<&DoctorCheckResult> =
         bad.filter(|verdict| verdict.found != "needs io_uring").collect();
     assert_eq!(bad.len(), 1, "{bad:?}");

@@ -103,8 +103,8 @@ fn nothing_is_asked_behind_the_end() {
 }
 
 quickcheck! {
-    /// For any responses, the prefetch position equals the position of the next fetch, and a prefetch position exists
-    /// whenever a response with records lets reading continue.
+    /// Checks two properties for arbitrary responses. The prefetch position equals the position of the next fetch. A
+    /// prefetch position exists whenever a response has records and reading continues after it.
     fn what_is_asked_ahead_is_what_is_asked_next(at: u8, stops: bool, answers: Vec<(u8, u8, u8)>) -> bool {
         let stop = if stops { Stop::AtEnd } else { Stop::Never };
         let from = match at {

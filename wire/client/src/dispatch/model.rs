@@ -376,9 +376,9 @@ impl DispatchSimulation {
 }
 
 impl Partition {
-    /// Returns whether this attempt would append the batch. The model may reject a batch permanently only in that case.
-    /// A real server makes the same decision on every attempt of a batch, so it never rejects a batch permanently after
-    /// appending it.
+    /// Returns whether this attempt would append the batch. The model may inject a permanent rejection only into such
+    /// an attempt. This matches a real server, which makes the same decision on every attempt of a batch and so never
+    /// permanently rejects a batch that it has appended.
     fn append_is_new(&mut self, frame: &Frame) -> bool {
         let before = self.log.len();
         self.append(frame);

@@ -26,7 +26,7 @@ pub struct Claim {
     pub identity: Identity,
 }
 
-/// A misconfiguration because of which ids are no longer guaranteed to be unique.
+/// A misconfiguration that can cause duplicate ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Conflict {
@@ -99,10 +99,10 @@ impl SlotLedger {
 
     /// Updates the ledger after the node at an address has issued a block. The node must have completed its handshake.
     ///
-    /// A successor node, at any address, may take over the id slots of a node that is no longer connected. The
-    /// successor must issue only ticks above those of its predecessor. An overlap means that one of the two nodes has
-    /// broken its guarantee. If the predecessor was only temporarily unreachable, the conflict is detected when it
-    /// returns and issues ids.
+    /// When a node is no longer connected, a successor node at any address may take over its id slots. The successor
+    /// must issue only ticks above those of its predecessor. If the ticks overlap, one of the two nodes has broken its
+    /// guarantee. If the predecessor was only temporarily unreachable, the conflict is detected when the predecessor
+    /// reconnects and issues ids.
     ///
     /// # Errors
     /// Fails if the slot belongs to another node.

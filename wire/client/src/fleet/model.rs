@@ -58,8 +58,8 @@ impl FleetSimulation {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
         let members = rng.usize(1..=4);
-        // Model one of two cases: two addresses lead to shards of one node that use separate id slots, or each address
-        // leads to its own node and the nodes may share a slot.
+        // Model one of two cases. In the first, two addresses lead to two shards of one node, and the shards use
+        // separate id slots. In the second, each address leads to its own node, and the nodes may share an id slot.
         let shards = rng.bool();
         let theft = !shards && rng.u32(..2) == 0;
         let server = |index: usize| {

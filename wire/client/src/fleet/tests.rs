@@ -379,8 +379,8 @@ fn a_successor_at_the_same_address_goes_on_with_the_slot_but_not_back() {
 
 #[test]
 fn a_successor_at_another_address_goes_on_until_the_first_is_back() {
-    // The successor has issued ticks 100 to 199. Each case gives the tick at which the first node resumes, whether the
-    // successor is disconnected, and whether the block is accepted.
+    // The successor has issued ticks 100 to 199. Each case gives the tick at which the predecessor resumes, whether the
+    // successor is disconnected, and whether the predecessor's block is accepted.
     for (tick, is_gone, goes_on) in [(200, true, true), (199, true, false), (200, false, false)] {
         let mut bench = Bench::ready(2);
         let [first, heir] = [Member(0), Member(1)];

@@ -58,8 +58,8 @@ impl Host for Tokio {
         Some(&self.security)
     }
 
-    /// Connects to `address`. If the name resolves to several IP addresses, an unresponsive one delays the next by only
-    /// [`ADDRESS_ALONE`].
+    /// Connects to `address`. If the name resolves to several IP addresses and one is unresponsive, the next is tried
+    /// after only [`ADDRESS_ALONE`].
     fn dial(&self, address: &str) -> Dialling {
         let (host, address) = (self.clone(), address.to_owned());
         Box::pin(async move {

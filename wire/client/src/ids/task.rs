@@ -36,8 +36,8 @@ type Waiting = oneshot::Sender<Result<Block, ClientError>>;
 struct NodeConnection {
     connection: u64,
     link: Link,
-    /// Resolves when the connection closes. The lease task polls this future itself, because a separate task that
-    /// waited on it would keep the connection open.
+    /// Resolves when the connection closes. The lease task polls this future itself. A separate task that awaited the
+    /// future would keep the connection open.
     end: Job,
 }
 

@@ -69,8 +69,8 @@ impl Entries {
         self.young.insert(key.to_vec(), entry);
     }
 
-    /// Returns the cached value if it is valid at `now`. Otherwise inserts a placeholder and returns a read id as the
-    /// error. The caller needs that id to [fill](Self::fill) the placeholder.
+    /// Returns the cached value if it is valid at `now`. Otherwise inserts a placeholder and returns `Err` with a read
+    /// id. The caller needs that id to [fill](Self::fill) the placeholder.
     fn look_up(&mut self, key: &[u8], now: Duration) -> Result<Option<Vec<u8>>, u64> {
         if let Some(entry) = self.old.remove(key) {
             self.put(key, entry);
@@ -168,7 +168,7 @@ async fn follow(space: Space, first: KeyWatcher, near: Weak<NearCache>) {
     while let Some(near) = near.upgrade() {
         let Some(watching) = &mut watcher else {
             host.sleep(PAUSE).await;
-            watcher = space.watch().await.ok(); // Reads hit the same error and report it.
+            watcher = space.watch().await.ok(); // An error can be ignored here, because reads fail with the same error and report it.
             near.entries().clear(watcher.is_none());
             continue;
         };

@@ -66,7 +66,8 @@ impl fmt::Display for Unverified {
                 "the records were altered: they do not match the server's checkpoint",
             ),
             Self::Changed(Change::Dropped) => {
-                formatter.write_str("records were dropped: the server omits them but sends the surrounding records")
+                formatter.write_str("records were dropped: the server sent the surrounding records but omitted \
+                     these")
             }
             Self::Changed(Change::Reordered) => {
                 formatter.write_str("the records were reordered: later records arrived before earlier ones")

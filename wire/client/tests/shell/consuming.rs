@@ -287,7 +287,7 @@ fn a_consumer_that_takes_nothing_stops_the_fetching() {
         let mut consumer = client.consumer("events", small).await.unwrap();
         for taken in 1..=6 {
             consumer.next().await.unwrap().unwrap();
-            // The pings give any fetches that are not throttled enough time to arrive.
+            // The pings take time, so that any prefetch beyond the limit would reach the server before the check.
             for _ in 0..30 {
                 client.ping().await.unwrap();
             }

@@ -303,8 +303,8 @@ struct Connection {
     fetches: watch::Sender<()>,
 }
 
-/// Writes the chunks from the channel in order. An empty chunk pauses writing until a fetch has arrived since the
-/// previous chunk.
+/// Writes the chunks from the channel in order. An empty chunk pauses writing until a fetch arrives, unless one has
+/// arrived since the previous chunk.
 async fn write(
     mut stream: OwnedWriteHalf,
     (mut out, mut fetches): (mpsc::Receiver<Option<Vec<u8>>>, watch::Receiver<()>),

@@ -108,7 +108,7 @@ fn what_replaces_records_that_a_crash_took_is_read() {
         client.create_log("events", config).await.unwrap();
         produce(&client, eager(10), 100).await;
         assert_eq!(read_on(&client, small(), 99).await, numbers(0..100));
-        // Lose records and then append more, so that the log is longer than before the loss when the group resumes.
+        // Lose records, then append more. When the group resumes, the log is longer than it was before the loss.
         fake.lose("events", 30).await;
         produce(&client, eager(10), 90).await;
         assert_eq!(read_on(&client, small(), 99).await, numbers(0..90));

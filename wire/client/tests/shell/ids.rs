@@ -174,7 +174,7 @@ fn a_node_that_hangs_is_hedged() {
         for _ in 0..50 {
             fleet[0].deal_fault(Fault::Swallow).await;
         }
-        // Without hedged requests this would wait for two minutes, which exceeds the test's timeout.
+        // Without hedged requests, this loop would wait for two minutes, which exceeds the test's timeout.
         for _ in 0..20 {
             ids.next_many(300).await.unwrap();
         }
@@ -223,7 +223,7 @@ fn timestamps_are_fresh_and_rise_within_a_slot() {
                 last = Some(tick);
             }
         }
-        // The leased blocks were not used, and their ticks are older.
+        // `timestamps` did not use the leased blocks, whose ticks are older.
         let mut ids = ids;
         assert!(ids.try_next().is_some_and(|id| Some(id.tick()) < last));
         assert!(matches!(ids.timestamps(0).await, Err(ClientError::Config { .. })));

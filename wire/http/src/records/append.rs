@@ -2,8 +2,8 @@
 //!
 //! Lines are buffered until they fill a batch or the body stalls. The buffered lines are appended before more of the
 //! body is read. A body of any length therefore needs memory for only a few batches, and the records of a partition
-//! stay in order. An invalid line stops the upload, and the lines buffered with it are not appended. If a body is
-//! smaller than a batch and does not stall, an invalid line therefore causes none of its lines to be appended.
+//! stay in order. An invalid line stops the upload, and the lines buffered with it are not appended. As a result, a
+//! body that is smaller than a batch and does not stall is rejected entirely if any line is invalid.
 //!
 //! With `if_end`, the whole body is buffered and becomes one conditional append.
 
@@ -145,8 +145,9 @@ impl<'r> Upload<'r> {
                 format!("log {name} has {partitions} partitions, so if_end requires partition=N");
             return Err(Refusal::invalid(text));
         }
-        // An in-memory partition accepts at most a quarter of its memory budget in one append. The buffered lines are
-        // limited to half of the batch size, because a batch stores each key twice and adds headers.
+        // An in-memory partition accepts at most a quarter of its memory budget in one append. The buffered lines may
+        // fill only half of the maximum batch size, because a batch adds headers and stores each key twice: as the key
+        // and inside the value.
         let batch_bytes_max = match log.config.storage {
             LogStorage::Durable => BATCH_BYTES_MAX,
             LogStorage::Memory => usize::try_from(log.config.memory_bytes_max / 4)
@@ -211,7 +212,8 @@ impl<'r> Upload<'r> {
         self.flush().await
     }
 
-    /// Appends the buffered records to make room for more. Fails if the body must be one append.
+    /// Appends the buffered records to make room for more. Fails if the append is conditional, because the whole body
+    /// must then fit in one batch.
     async fn make_room(&mut self) -> Result<(), Refusal> {
         if self.expected_end.is_none() {
             return self.flush().await;

@@ -139,8 +139,10 @@ fn from(text: &str) -> Result<ReadStart, String> {
 
 /// Returns the error for a cursor that belongs to a deleted log of the same name.
 fn log_replaced_error(log: &LogRoute) -> Refusal {
-    let text =
-        format!("log {} was deleted and created again: from=earliest reads the new one", log.name);
+    let text = format!(
+        "log {} was deleted and created again: use from=earliest to read the new one",
+        log.name
+    );
     Refusal::new(StatusCode::GONE, "LogReplaced", text)
 }
 
@@ -188,7 +190,7 @@ impl<'s> Reader<'s> {
         match &question.from {
             ReadStart::Next(ended) => reader.resume_from_cursor(ended).await?,
             ReadStart::Member(_) => {
-                let text = "from: the cursor belongs to a consumer group member: POST it to \
+                let text = "the `from` cursor belongs to a consumer group member: POST it to \
                      /logs/{log}/groups/{group}";
                 return Err(Refusal::invalid(text));
             }
@@ -356,9 +358,9 @@ impl<'s> Reader<'s> {
     async fn fill(&mut self, left: &mut u64, text: &mut Vec<u8>) -> Result<(), Refusal> {
         let mut unread: Vec<usize> = (0..self.partitions.len()).collect();
         // Start with a different partition in each response, for two reasons: a few large records can fill a response,
-        // and only the first partition read can report an error. The start is derived from the sum of the offsets. The
-        // sum is hashed (with the golden ratio), because at some write rates the plain sum would never select certain
-        // partitions.
+        // and only the partition that is read first can report an error. The first partition is chosen from the sum of
+        // the offsets. The sum is hashed (with the golden ratio), because at some write rates the plain sum would never
+        // select certain partitions.
         let read = self.places.iter().fold(0_u64, |sum, place| sum.wrapping_add(place.get()));
         let mixed = read.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let turn = usize::try_from((mixed * unread.len() as u64) >> 32)
@@ -412,8 +414,8 @@ impl<'s> Reader<'s> {
             sleep_until(deadline).await;
             return Ok(false);
         }
-        // A consumer group member may have more than `WAIT_PARTITIONS_MAX` partitions. Wait only on that many; the
-        // member's next request reads the others.
+        // A consumer group member may have more than `WAIT_PARTITIONS_MAX` partitions. Wait on at most that many. The
+        // member's next request reads the other partitions.
         let fetches = (0..self.partitions.len().min(WAIT_PARTITIONS_MAX)).map(|index| {
             let from = FetchFrom::Offset(self.places[index]);
             let (log, partition) = (self.log.id, self.partition(index));

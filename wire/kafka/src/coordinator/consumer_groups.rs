@@ -54,7 +54,8 @@ impl GroupRequest<'_> {
         })
     }
 
-    /// Executes a heartbeat whose client host still holds the whole [trailer](guard::parse_heartbeat_trailer).
+    /// Executes a heartbeat. On entry, `request.client.host` holds the whole unparsed
+    /// [trailer](guard::parse_heartbeat_trailer).
     fn execute_heartbeat(&mut self, mut request: Heartbeat) -> GroupHeartbeatResponse {
         let (rights, host) = guard::parse_heartbeat_trailer(&request.client.host);
         (request.rights, request.client.host) = (rights, host.to_owned());

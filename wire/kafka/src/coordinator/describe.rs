@@ -82,7 +82,7 @@ fn as_classic(group: Option<GroupDescription>, group_id: String) -> DescribedGro
     }
 }
 
-/// Returns a member's partitions in the assignment format of a classic group's leader.
+/// Encodes a member's partitions in the format in which the leader of a classic group sends assignments.
 fn classic_assignment(group: &GroupDescription, member: &MemberDescription) -> Bytes {
     if group.kind == GroupKind::Classic {
         return member.assignment.clone();
@@ -97,7 +97,8 @@ fn classic_assignment(group: &GroupDescription, member: &MemberDescription) -> B
     writer.finish().into()
 }
 
-/// Describes a group with server-side assignment, or returns the error entry if it is unknown or not of this kind.
+/// Describes a group that uses server-side assignment. Returns an error entry if the group is unknown or has a
+/// different type than requested.
 fn detailed(
     group: Option<GroupDescription>,
     kind: GroupKind,

@@ -27,12 +27,13 @@ use crate::messages::groups::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic, SyncGroupRequest, SyncGroupResponse,
 };
 
-/// The way in which the caller must respond to a group request.
+/// The action that the caller must take to respond to a group request.
 #[derive(Debug)]
 pub enum GroupDecision {
     /// Send this frame.
     Respond(Vec<u8>),
-    /// Append these records to the offsets log, then send the first frame if they are durable, and the second otherwise.
+    /// Append these records to the offsets log. Send the first response frame if the append is durable, and the second
+    /// if it fails.
     Commit(Vec<u8>, [Vec<u8>; 2]),
     /// Encode and send the result for this ticket, once [`Groups::take_responses`] returns it.
     Wait(Ticket, RebalanceEncoder),
@@ -115,8 +116,8 @@ impl GroupRequest<'_> {
         it: JoinGroupRequest,
         client: ClientInfo,
     ) -> GroupDecision {
-        // A new member gets its id first. Otherwise the group would wait for a client that gave up before it learned
-        // its id.
+        // A new member must first get its id and then join again with it. Otherwise the group could wait for a client
+        // that gave up before it learned its id.
         let needs_id =
             it.member_id.is_empty() && it.group_instance_id.is_none() && head.version >= 4;
         let member_id = self.id_or_new(it.member_id);
@@ -154,7 +155,8 @@ impl GroupRequest<'_> {
                 error_code,
             });
         }
-        // Several members, or a static one, have only their own error codes.
+        // Only the error of a single non-static member is also the error of the whole response. Otherwise errors are
+        // reported per member.
         if let [MemberResponse { group_instance_id: None, error_code, .. }] = answer.members[..] {
             answer.error_code = error_code;
         }
@@ -345,7 +347,8 @@ fn write(
     }
 }
 
-/// Returns the client id from the request header, with the bytes that follow the message as the host.
+/// Returns the client's id and host. The id comes from the request header, and the host from the bytes that follow the
+/// message.
 fn client(frame: Bytes, rest: Reader) -> Result<ClientInfo, Malformed> {
     let host = String::from_utf8_lossy(&rest.rest()).into_owned();
     Ok(ClientInfo { id: RequestHead::client(frame)?, host })

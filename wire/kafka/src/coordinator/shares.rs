@@ -142,7 +142,7 @@ impl Broker {
     }
 
     fn decode_exchange(&self, it: Exchange) -> shares::Exchange {
-        // A foreign topic id or a negative index yields a partition that has no queue.
+        // A topic id of another cluster, or a negative partition index, maps to a key that has no queue.
         let key = |topic_id, index: i32| {
             (self.log_of_id(topic_id).unwrap_or(LogId::new(u64::MAX)), index.cast_unsigned())
         };
@@ -202,10 +202,11 @@ impl Broker {
     }
 }
 
-/// Converts an acknowledgement. One with an unknown type gets no dispositions, which the coordinator rejects.
+/// Converts an acknowledgement. If it has an unknown type, the result has no dispositions, so the coordinator rejects
+/// it.
 fn acknowledgement(batch: &AcknowledgementBatch) -> Acknowledgement {
     let dispositions = batch.acknowledge_types.iter().map(|kind| match kind {
-        0 | 1 | 3 => Some(Disposition::Done), // A gap, an accepted record and a rejected record.
+        0 | 1 | 3 => Some(Disposition::Done), // These types mean a gap, an accepted record and a rejected record.
         2 => Some(Disposition::Release),
         4 => Some(Disposition::Renew),
         _ => None,

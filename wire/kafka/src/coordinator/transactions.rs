@@ -84,7 +84,8 @@ impl Broker {
                 let it = EndTxnRequest::read(&mut reader)?;
                 let producer = ProducerEpoch { id: it.producer_id, epoch: it.producer_epoch };
                 let outcome = if it.committed { Outcome::Committed } else { Outcome::Aborted };
-                // `KafkaJS` supports only up to version 1, and does not retry `EndTxn`.
+                // The flag indicates whether the client retries `EndTxn`. `KafkaJS` does not retry it, and supports
+                // only versions up to 1.
                 let from = (&connection(reader), head.version >= 2);
                 respond(transactions.end(&it.transactional_id, producer, outcome, from).await)
             }
@@ -138,7 +139,8 @@ impl TransactionRequest<'_> {
         }
     }
 
-    /// Responds to another broker's `OffsetFetch` with one byte for pending offsets and the code for a stale member.
+    /// Responds to an `OffsetFetch` that another broker has forwarded. The response has two parts: one byte that
+    /// indicates whether transactional offsets are pending, and the error code for a stale or unknown member.
     async fn check_offsets(&self, request: &OffsetFetchRequest) -> Vec<u8> {
         let is_named = |name: &str| {
             request.group_id == name || request.groups.iter().any(|it| it.group_id == name)
@@ -360,7 +362,8 @@ impl TransactionRequest<'_> {
     }
 }
 
-/// Reads the connection from the bytes that follow a request. A slice would keep the whole request in memory.
+/// Reads the connection id from the bytes that follow a request. The bytes are copied, because a slice would keep the
+/// whole request in memory.
 fn connection(rest: Reader) -> Connection {
     Connection(Bytes::copy_from_slice(&rest.rest()))
 }

@@ -37,7 +37,7 @@ impl Broker {
     }
 
     /// Returns the groups that have committed offsets and that `wanted` selects, each with its type. A group counts as
-    /// a share group if any of its committed offsets stores a queue.
+    /// a share group if any of its entries in the offsets log holds the state of a queue.
     async fn kinds(
         &self,
         wanted: impl Fn(&str) -> bool,

@@ -62,8 +62,8 @@ impl<A: 'static> FilteredRequest<A> {
         Self { has_rest: false, amend: Box::new(|answer, _| *answer = refusal) }
     }
 
-    /// Removes each part for which `refuse` returns an error entry. These entries are later added to the list in the
-    /// response that `answers` selects.
+    /// Removes each part of the request for which `refuse` returns an error entry. `answers` selects the list in the
+    /// response to which these entries are later added.
     fn of<P, R: 'static>(
         parts: &mut Vec<P>,
         answers: fn(&mut A) -> &mut Vec<R>,
@@ -104,8 +104,8 @@ macro_rules! partitions {
     }};
 }
 
-/// Returns the error entry for a topic if the account may not commit its offsets. `allowed` is the result of the
-/// request-level checks.
+/// Returns the error entry for a topic if the account is not allowed to commit offsets for it. `allowed` is the result
+/// of the request-level checks.
 fn refuse_commit(
     judge: &RequestAuthorizer<'_>,
     allowed: &Allowed,

@@ -78,7 +78,7 @@ messages! {
         subscribed_topic_regex: Option<String> [0..],
         assignment: DescribedAssignment [0..],
         target_assignment: DescribedAssignment [0..],
-        /// The member's protocol. 1 means the KIP-848 protocol, which its group uses.
+        /// The member's protocol. It is always 1, which means KIP-848.
         member_type: i8 [1..] = 1,
     }
 

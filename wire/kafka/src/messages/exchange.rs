@@ -1,13 +1,14 @@
-//! The internal messages between a connection and the share group coordinator. Each reuses the API key of the client
-//! request that causes it. This is unambiguous, because connections never forward those client requests unchanged.
+//! The internal messages between a connection and the share group coordinator. Each message reuses the API key of the
+//! client request that causes it. The keys are unambiguous, because connections never forward those client requests
+//! unchanged.
 
 use crate::codec::messages;
 use crate::messages::admin::AlterableConfig;
 use crate::messages::shares::{AcknowledgedTopic, AcquiredRecords};
 
 messages! {
-    /// The internal request for a `ShareFetch`. It lists the records that a member has finished, and the partitions
-    /// from which the member wants records. The fields are applied in order.
+    /// The internal request for a `ShareFetch`. It lists the records that a member has finished processing, and the
+    /// partitions from which the member wants records. The fields are applied in order.
     Exchange {
         group: String [0..],
         member: String [0..],

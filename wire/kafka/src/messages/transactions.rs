@@ -63,7 +63,8 @@ messages! {
         markers: Vec<WritableTxnMarker> [0..],
     }
 
-    /// The marker for one producer's transaction. The server always aborts the transaction.
+    /// The marker for one producer's transaction. The server ignores the requested result and always aborts the
+    /// transaction.
     WritableTxnMarker {
         producer_id: i64 [0..],
         _producer_epoch: i16 [0..],

@@ -1,4 +1,4 @@
-//! Verifies that a batch with already used sequence numbers is really a retry.
+//! Verifies that a batch is really a retry if its sequence numbers were already used.
 //!
 //! `KafkaJS` reuses the sequence numbers of a failed `send` for the next `send`. If the failed batch was in fact
 //! stored, and the next batch has the same record count, the partition treats the next batch as a duplicate. Its

@@ -86,7 +86,7 @@ fn batches_come_back_as_they_came_and_their_columns_say_the_same() {
         append(&mut ours, 1000);
         assert_eq!(read(&ours), [&1000_i64.to_be_bytes(), &bytes[8..]].concat());
 
-        // Reads the batch as programs do that open the segment file.
+        // Read the batch in the same way as a program that opens the segment file directly.
         let rows = ArrowRows::open(&Buffer::from_slice_ref(&ours), &mut Decoder::new()).unwrap();
         let values = rows.rows().iter().map(|row| row.value);
         assert!(values.eq(sent.iter().map(|it| it.value.as_deref())));

@@ -5,8 +5,8 @@
 //! coordinator. It also reports the offsets that have no records.
 //!
 //! A *share session* is the set of partitions that a member reads over this connection. Session epochs are not checked,
-//! because franz-go sends acknowledgements over a second connection, which also increments the epoch. The record locks
-//! already determine whose acknowledgement is valid.
+//! because franz-go also increments the epoch for acknowledgements that it sends over a second connection. The check is
+//! not needed, because the record locks determine which member may acknowledge a record.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -36,11 +36,11 @@ const OPEN_SESSION_EPOCH: i32 = 0;
 /// The epoch that closes a share session.
 const CLOSE_SESSION_EPOCH: i32 = -1;
 
-/// Interval at which the coordinator is polled while other members hold the records.
+/// Interval at which the coordinator is polled while other members hold the locks on the records.
 const POLL_INTERVAL_MS: i64 = 50;
 /// Maximum number of times that one request polls the coordinator. After that, the member gets a response even if it is
-/// empty. The member may itself hold the records that fill the in-flight window, and it cannot acknowledge them while
-/// it waits.
+/// empty. The limit is needed because the member itself may hold the records that fill the in-flight window, and it
+/// cannot acknowledge them while it waits.
 const ROUNDS: usize = 4;
 /// Size of the first read from a partition. Each further read is twice as large as the previous one, because record
 /// sizes are not known in advance.
@@ -104,7 +104,7 @@ pub(crate) async fn fetch(broker: Broker, request: ShareFetchRequest) -> ShareFe
             broker.deliver(acquired, &mut delivery, &mut returned).await;
         }
         if returned != member {
-            // If this fails, the locks eventually expire.
+            // If releasing the records fails, their locks eventually expire.
             broker.exchange(&returned, &mut delivery).await;
         }
         let left_ms = (deadline_ms - broker.host.now_ms()).min(wait_ms);
@@ -259,7 +259,7 @@ impl Broker {
                 tracing::debug!(?failed, "the request to the share group coordinator failed");
                 for topic in &exchange.acknowledged {
                     for it in topic.partitions.iter().filter(|it| !it.batches.is_empty()) {
-                        // After this code, clients expect the records to be redelivered.
+                        // After `NOT_LEADER`, clients expect the records to be redelivered.
                         delivery
                             .partition((topic.topic_id, it.partition_index))
                             .acknowledge_error_code = error::NOT_LEADER;
@@ -287,8 +287,8 @@ impl Broker {
             while let Some(&(next, _)) = left.front().filter(|_| delivery.bytes_left > 0)
                 && let Some(batch) = Batch::take(&mut rest)
             {
-                // Report the whole gap and not only the acquired offsets in it, so that the queue skips a long gap in
-                // one step.
+                // Report the whole offset gap, not only the part that the member has acquired, so that the queue skips
+                // a long gap in one step.
                 let gap_end =
                     if batch.has_records { batch.offsets.start } else { batch.offsets.end };
                 if next < gap_end {

@@ -9,7 +9,7 @@ use pyralog_formats::ids::Offset;
 use super::{Fetched, SourceError, offset};
 use crate::limits::SOURCE_BATCH_BYTES_MAX;
 
-/// A record with its offset and the codec of its batch. The record is an error if a Pyralog log cannot store it.
+/// A record with its offset and the codec of its batch. If a Pyralog log cannot store the record, the result is `Err`.
 pub type SourceRecord<'a> = (Offset, Codec, Result<Record<'a>, BadRecords>);
 
 impl Fetched {
@@ -33,7 +33,8 @@ impl Fetched {
                 let problem = match bad {
                     BadRecords::Corrupt(problem) => problem,
                     BadRecords::OldFormat => {
-                        "it uses a format from before Kafka 0.11, which is not supported".to_owned()
+                        "the batch uses a format from before Kafka 0.11, which is not supported"
+                            .to_owned()
                     }
                     other => other.to_string(),
                 };

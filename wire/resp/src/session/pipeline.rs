@@ -189,7 +189,9 @@ impl PipelineBatch {
         }
         match (error, merge) {
             (Some(error), _) if has_success => {
-                out.error(&format!("{error}; other partitions have executed their part"));
+                out.error(&format!(
+                    "{error}; the other partitions have executed their part of the command"
+                ));
             }
             (Some(error), _) => out.error(&error),
             _ if merged.is_too_long() => out.error("ERR the reply is too long: request fewer keys"),

@@ -141,7 +141,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response, u32)> {
 }
 
 pub(super) fn errors() -> Vec<(&'static str, u16, ErrorReply)> {
-    let with = |code: ErrorCode, detail| ErrorReply::from(code).with_detail(detail);
+    let with = |code: ErrorCode, detail| super::error(code).with_detail(detail);
     let (agreed, committed) = (offset(10), offset(20));
     let (follow, replicate) = (Kind::FollowLeader.number(), Kind::Replicate.number());
     let epoch = ErrorDetail::WrongEpoch { current: EPOCH };

@@ -1,5 +1,5 @@
-//! Storage of a Kafka batch as the body of a Pyralog batch, and conversion to columns for readers that support only
-//! columnar bodies.
+//! Stores a Kafka batch as the body of a Pyralog batch, and converts such a body to columns for readers that support
+//! only columnar bodies.
 //!
 //! Invariant: the records of a Kafka body fit in exactly one columnar batch, at consecutive offsets from the base
 //! offset. The body can therefore be converted on every read without changing offsets, sequence numbers or ids.
@@ -33,7 +33,7 @@ impl KafkaBatch<'_> {
     /// records are instead converted to as many columnar batches as needed.
     ///
     /// # Errors
-    /// Returns the reason that the batch is rejected.
+    /// Fails with the reason why the batch is rejected.
     pub fn keep(&self, session: Option<Session>) -> Result<Vec<u8>, BadRecords> {
         let crc = self.verify()?;
         if self.is_control() {

@@ -131,7 +131,7 @@ fn columns_lie_in_order_aligned_and_inside_the_body() {
         let refused = placed(|extents| extents.set(kind, start..start + len));
         let expected = ColumnFault::Place { offset: start, len };
         let misplaced = refused == Err(kind.fault(expected));
-        // The first column reported as out of order may be a later one.
+        // Moving this column can put a later column out of order, in which case the error names the later column.
         let overlapped = matches!(
             refused,
             Err(BatchError::Column { column: "value validity", fault: ColumnFault::Place { .. } })

@@ -9,7 +9,7 @@ use crate::proof::audit::Change;
 /// The kind of a recorded event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Records differ from the records that were signed, or from the records that the auditor read earlier.
+    /// The records differ from those that were signed, or from those that the auditor read earlier.
     Changed(Change),
     /// A checkpoint covers fewer records than an earlier checkpoint.
     RolledBack,

@@ -248,7 +248,7 @@ fn a_tail_that_was_cut_off_behind_a_signed_checkpoint_is_found() {
     let mut again = auditor_after_first_round();
     again.reread(&mut server).unwrap();
     assert_eq!(alarm_summaries(&again), [("dropped_record", 5..8)]);
-    // The server signs a new checkpoint, so the log is reported as rolled back.
+    // Once the server signs a new checkpoint for the shorter log, the log is reported as rolled back.
     server.time = 10;
     server.sign();
     let mut again = auditor_after_first_round();

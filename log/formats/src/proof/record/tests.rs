@@ -215,7 +215,8 @@ fn a_table_of_arrow_has_no_single_records() {
 fn distort(batch: &mut [u8], dice: &mut fastrand::Rng) {
     for _ in 0..dice.usize(1..4) {
         let end = if dice.bool() { batch.len().min(600) } else { batch.len() };
-        // Skip the magic and the owner's line, which is rewritten afterwards.
+        // Skip the first 64 bytes, which hold the magic and the owner's header fields. Those fields are rewritten
+        // afterwards.
         let at = dice.usize(64..end);
         match dice.u8(..3) {
             0 => batch[at] ^= 1 << dice.u8(..8),

@@ -49,7 +49,7 @@ impl PartitionSimulation {
         self.seen = self.seen.min(end);
     }
 
-    /// Returns the data that recovery would rewrite if it started now.
+    /// Returns the data that recovery would rewrite if recovery started now.
     fn pieces(&self) -> Vec<BlockRewrite> {
         let (base, file) = self.files.last_key_value().expect("there is a segment");
         let content = file.content();

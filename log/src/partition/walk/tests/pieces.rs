@@ -82,8 +82,8 @@ fn pieces_that_begin_with_batches_give_what_the_whole_gives() {
                     assert_eq!(told, found);
                     let len: usize = found.0.iter().map(Vec::len).sum();
                     assert!(found.0.len() == 1 || len <= bytes_max, "{from}, {bytes_max}: {len}");
-                    // Marks between pieces are not returned to the reader, so a walk through pieces may fit one more
-                    // batch in `bytes_max`.
+                    // Commit marks between pieces are not returned to the reader. A walk through pieces may therefore
+                    // fit one more batch in `bytes_max` than a walk through the whole segment.
                     assert!(
                         found.0.starts_with(&whole.0),
                         "{from}, {bytes_max}, {first}, {second}"

@@ -14,7 +14,8 @@ const GROUPS: u32 = 3;
 /// The number of changes per Raft group in one run of the process.
 const STEPS: usize = 40;
 
-/// Sizes so small that each run rewrites the log several times, each time in several batches.
+/// Sizes that are small enough for each run to rewrite the log several times, and for each rewrite to need several
+/// batches.
 const SIZES: Sizes = Sizes { batch_bytes_max: 2 << 10, growth_bytes: 16 << 10 };
 
 /// The expected state of a Raft group, derived from the requested changes.

@@ -69,7 +69,7 @@ fn a_store_that_may_have_forgotten_something_does_not_open() {
         ("log is damaged", &|| Box::pin(spoil_vote())),
         ("snapshots/3 is damaged: its checksum", &|| Box::pin(spoil_snapshot())),
         ("snapshots/3 is damaged: its checksum", &|| Box::pin(cut_snapshot())),
-        ("the snapshot of group 3 is missing", &|| Box::pin(remove_snapshot())),
+        ("the snapshot of Raft group 3 is missing", &|| Box::pin(remove_snapshot())),
         ("the log is missing", &|| Box::pin(remove_log())),
     ];
     for (seed, (expected, spoil)) in (0..).zip(cases) {

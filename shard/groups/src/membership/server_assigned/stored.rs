@@ -45,7 +45,7 @@ pyralog_wire::structures! {
         /// The account's grants on logs, or `None` if its rights are unlimited.
         grants: Option<Vec<String>> [0..],
         reads: Vec<i64> [0..],
-        /// Encoded by `pack`, because the arrays of a message have an element limit.
+        /// The partitions, encoded as bytes by `pack`, because an array in a message has a limited number of elements.
         target: Bytes [0..],
         assigned: Bytes [0..],
         revoked: Bytes [0..],
@@ -94,8 +94,8 @@ impl ServerAssignedGroup {
             incarnation: 0,
             epoch: stored.epoch,
             assignor: Assignor::of(&stored.assignor).unwrap_or_default(),
-            // No catalog has this version, so the next heartbeat compares the topics and keeps the epoch if they are
-            // unchanged.
+            // No catalog has the version `u64::MAX`. The next heartbeat therefore compares the topics, and keeps the
+            // epoch if they are unchanged.
             catalog_version: stored.is_assigned.then_some(u64::MAX),
             topics: topics.collect(),
             members: members.map(|it| (it.id.clone(), Member::restore(it, now, session))).collect(),

@@ -18,8 +18,8 @@ fn lock(member: &str, until: u64) -> Lock {
 }
 
 impl Queue {
-    /// Acquires records from a partition of 100, locked until second 30. Returns the first offset, last offset and
-    /// delivery count of each range.
+    /// Acquires records from a partition that has 100 records, and locks them until second 30. Returns the first
+    /// offset, last offset and delivery count of each range.
     fn get(&mut self, member: &str, records: usize) -> Vec<(u64, u64, u16)> {
         let room = &mut ResponseCapacity { records, is_empty: true };
         let acquired = self.acquire(&lock(member, 30), 100, &settings(), room);

@@ -15,8 +15,8 @@ pub(super) enum RangeKind {
     Name,
 }
 
-/// One bound of a range. The flag is `true` if the bound lies after the members that are equal to it, and `false` if it
-/// lies before them.
+/// One bound of a range. The flag is `true` if the bound sorts after the members that equal its value, and `false` if
+/// it sorts before them.
 enum RangeBound<'w> {
     Score(f64, bool),
     Name(&'w [u8], bool),
@@ -82,8 +82,8 @@ impl<'w> Bounds<'w> {
 /// The selected members with their scores, and whether the reply includes the scores.
 type SelectedMembers<'t> = (Vec<(&'t [u8], f64)>, bool);
 
-/// Selects the members of a range. `words` starts at the key. If the command name determines the kind of range and
-/// whether the order is reversed, `fixed` holds these two values.
+/// Selects the members of a range. `words` starts at the key. For a command whose name implies the kind of range and
+/// the direction, `fixed` holds these two values.
 fn select_range<'t>(
     table: &'t mut Table,
     words: Words<'_>,

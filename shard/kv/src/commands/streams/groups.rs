@@ -54,7 +54,8 @@ fn has_gaps(stream: &Stream, from: Id) -> bool {
     stream.entries().keys().next().is_some_and(|first| deleted >= from.max(*first))
 }
 
-/// Returns the number of entries added up to and including `id`, if it can be derived without counting them.
+/// Returns the number of entries added up to and including `id`. Returns `None` if the entries would have to be
+/// counted.
 fn added_up_to(stream: &Stream, id: Id) -> Option<u64> {
     let counts = stream.counts();
     let first = stream.entries().keys().next().copied();
@@ -215,7 +216,7 @@ pub(super) fn read(call: &mut CommandContext<'_>, words: Words<'_>) -> CommandRe
                     .collect()
             }
         };
-        // The delivered entries must fit into the reply, together with the entries that it already contains.
+        // The reply must have room for the delivered entries in addition to the entries that it already contains.
         let parts = chosen.iter().map(|(_, packed)| packed.unwrap_or_default());
         let chosen =
             &chosen[..fitting(POP_BYTES_MAX, [&found.0.bytes[..]].into_iter().chain(parts))
@@ -309,8 +310,8 @@ impl Claim {
         Ok(Self { idle_min, time, deliveries: None, is_forced: false, only_ids: false })
     }
 
-    /// Tries `ids` in order until `most` entries are claimed or found to be deleted. Returns the claimed ids, the
-    /// deleted ids and the number of ids tried.
+    /// Tries to claim `ids` in order, and stops once `most` entries have been claimed or found to be deleted. Returns
+    /// the claimed ids, the deleted ids and the number of ids tried.
     fn apply(
         &self,
         call: &mut CommandContext<'_>,

@@ -39,7 +39,7 @@ pub enum Peers {
 /// One end of a TLS handshake. It performs no I/O.
 pub(super) struct Handshake {
     end: End,
-    /// Number of received bytes that rustls may process. rustls gets one record at a time, because it would otherwise
+    /// Number of received bytes that rustls may process. rustls gets one TLS record at a time. If it got more, it would
     /// also decrypt the data that a client sends right after its last handshake message.
     offered: usize,
 }
@@ -150,7 +150,7 @@ fn handle_tls_status<D>(
             Ok(true)
         }
         ConnectionState::TransmitTlsData(data) => {
-            data.done(); // the data is sent before any later record
+            data.done(); // The encoded data is sent before any later TLS record.
             Ok(true)
         }
         ConnectionState::BlockedHandshake | ConnectionState::WriteTraffic(_) => Ok(false),

@@ -196,8 +196,8 @@ impl RecordDecryptor {
     }
 
     /// Decrypts the record at `start` into the front of `received`. Returns the record's length and content, or `None`
-    /// if the record is incomplete. After an error, the sequence number does not advance, and the bytes before the end
-    /// of the record are overwritten.
+    /// if the record is incomplete. After an error, the sequence number does not advance, and `received` is overwritten
+    /// up to the end of the record.
     pub(super) fn open(
         &mut self,
         received: &mut [u8],

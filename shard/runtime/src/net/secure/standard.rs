@@ -1,4 +1,4 @@
-//! An encrypted connection whose TLS records rustls processes. All client connections use it.
+//! An encrypted connection that uses the record layer of rustls. All TLS connections from clients use it.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -16,8 +16,8 @@ use crate::backend;
 
 /// An encrypted connection, shared by the tasks of both halves. No borrow is held across polls.
 ///
-/// Only the writing task sends, because the socket has one waker per direction. So a record that rustls produces while
-/// reading, such as a key update, is sent with the next write.
+/// Only the writing task sends, because the socket has one waker per direction. If rustls produces a TLS record during
+/// a read, such as a key update, that record is sent with the next write.
 pub(in crate::net) struct RustlsSocket {
     pub(in crate::net) stream: backend::Stream,
     /// The verified certificate with which the peer authenticated.
@@ -27,7 +27,8 @@ pub(in crate::net) struct RustlsSocket {
 
 struct State {
     tls: Connection,
-    /// Bytes received from the socket. rustls accepts only 4 KiB at a time, which would cost too many system calls.
+    /// Bytes received from the socket. They are buffered because rustls accepts only 4 KiB at a time, and socket reads
+    /// of that size would cost too many system calls.
     received: Vec<u8>,
     /// The range in `received` that rustls has not accepted yet.
     unread: Range<usize>,
@@ -72,8 +73,8 @@ impl RustlsSocket {
         }
     }
 
-    /// Reads decrypted data. The end of the TCP stream counts as a regular end, because many clients close without
-    /// `close_notify`, and their protocols detect a truncated request.
+    /// Reads decrypted data. The end of the TCP stream counts as a clean end of the TLS stream, because many clients
+    /// close without `close_notify`, and their protocols detect a truncated request.
     pub(in crate::net) fn poll_read(
         &self,
         context: &mut Context<'_>,
@@ -93,7 +94,8 @@ impl RustlsSocket {
                 }
                 Err(_) if filled > 0 => break,
                 Err(_) => {
-                    // rustls repeats an earlier error here, so that a failed stream never seems to end regularly.
+                    // If an earlier call failed, rustls returns that error again here, so a failed stream never appears
+                    // to end cleanly.
                     state.process()?;
                     if ready!(state.poll_receive(&self.stream, context))? == 0 {
                         break;
@@ -105,7 +107,7 @@ impl RustlsSocket {
     }
 
     /// Encrypts a prefix of `parts` and completes when the socket has accepted it. If the previous call returned
-    /// `Pending`, this call completes with the bytes that the previous call encrypted.
+    /// `Pending`, this call ignores `parts` and finishes sending the bytes that the previous call encrypted.
     pub(in crate::net) fn poll_write(
         &self,
         context: &mut Context<'_>,
@@ -122,7 +124,7 @@ impl RustlsSocket {
         Poll::Ready(Ok(std::mem::take(&mut state.encrypted)))
     }
 
-    /// Shuts down a direction. No write may be in progress. Shutting down writing sends `close_notify`.
+    /// Shuts down a direction. No write may be in progress. Shutting down the write direction sends `close_notify`.
     pub(in crate::net) fn shutdown(self: &Rc<Self>, how: Shutdown) -> io::Result<()> {
         if how == Shutdown::Read {
             return self.stream.shutdown(how);
@@ -143,7 +145,7 @@ impl State {
     /// Passes some unread bytes to rustls, and lets it process the complete records. Returns the number of bytes passed.
     fn process(&mut self) -> io::Result<usize> {
         let mut count = 0;
-        // rustls would take an empty input for the end of the stream.
+        // Skip empty input, because rustls would interpret it as the end of the stream.
         if !self.unread.is_empty() {
             count = self.tls.read_tls(&mut &self.received[self.unread.clone()])?;
             if count == 0 {

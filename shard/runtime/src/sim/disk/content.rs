@@ -23,8 +23,8 @@ const PAGE_BYTES: usize = 4096;
 const SECTOR_BYTES: usize = 512;
 /// Zeros for comparisons. The array is large enough to compare in big steps and small enough for the L1 cache.
 static ZEROS: [u8; 4 * PAGE_BYTES] = [0; 4 * PAGE_BYTES];
-/// Maximum number of versions of a page between syncs. Each further write discards an intermediate version. The only
-/// effect is that no crash can expose the discarded version.
+/// Maximum number of versions of a page between syncs. Each further write discards an intermediate version. Discarding
+/// a version only means that no simulated crash can expose it.
 const VERSIONS_MAX: usize = 8;
 
 /// The bytes of a page or of part of a page.
@@ -105,7 +105,8 @@ pub(super) enum Persist {
     /// A later sync makes the write durable.
     Later,
     /// The page was removed by a truncation. A later sync makes the removal durable. Until then, the removal survives a
-    /// power failure if the new length does, because both are in the journal and not in the page cache.
+    /// power failure if the file's new length survives. Both changes are in the file system's journal and not in the
+    /// page cache.
     Cut,
     /// The write is durable immediately.
     Now,
@@ -127,7 +128,8 @@ struct Version {
     page: Page,
     /// Whether a sync that covered this version has failed.
     forsaken: bool,
-    /// Whether this version comes from a truncation, and so survives together with the length.
+    /// Whether this version comes from a truncation. If so, it survives a power failure together with the file's new
+    /// length.
     cut: bool,
 }
 
@@ -224,10 +226,11 @@ impl Content {
             if end > self.durable_len.bytes {
                 self.durable_len = Length { seq: stamp.seq, bytes: end };
             }
-            // A length that would truncate durable data can no longer result from a power failure.
+            // Drop the pending lengths below `end`, because a power failure can no longer truncate the data that is now
+            // durable.
             self.lens.retain(|len| len.bytes >= end);
-            // Keep a pending length that equals the durable length but is newer. The file was truncated between the
-            // two, and that truncation becomes durable only together with the newer length.
+            // Keep a pending length that equals the durable length but is newer. The file was truncated between those
+            // two length changes, and that truncation becomes durable only together with the newer change.
             let durable = self.durable_len;
             if self.lens.iter().all(|len| len.bytes == durable.bytes && len.seq <= durable.seq) {
                 self.lens.clear();
@@ -423,8 +426,8 @@ impl Content {
 }
 
 impl Dirty {
-    /// Discards one intermediate version whose successor is not covered by a failed sync. A later sync would persist
-    /// the successor, so it can never make the discarded version durable.
+    /// Discards one intermediate version, choosing one whose successor is not covered by a failed sync. This is safe
+    /// because a later sync would persist the successor and never the discarded version.
     fn discard_one_version(&mut self, salt: u64) {
         let last = self.versions.len() - 1;
         let first = index(salt % last as u64);
@@ -461,7 +464,8 @@ impl Dirty {
         page_of(bytes)
     }
 
-    /// Adds to `tally` the write that a sector kept, and the lost writes that would have changed the sector.
+    /// Adds to `tally` the write whose version of `sector` survived, and the lost writes that would have changed the
+    /// sector.
     fn count(&self, sector: usize, choice: Option<usize>, tally: &mut Tally) {
         let (kept, lost_from) = match choice {
             Some(at) => (&self.versions[at].page, at + 1),

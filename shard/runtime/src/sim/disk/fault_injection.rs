@@ -108,8 +108,8 @@ impl FaultInjector {
         slow
     }
 
-    /// Returns the rate of `fault` per million operations. Faults without a rate are caused by limits, crashes and
-    /// explicit commands.
+    /// Returns the rate of `fault` per million operations. Some faults have no rate, because they are caused by limits,
+    /// crashes or explicit commands.
     fn rate(&self, fault: DiskFault) -> u32 {
         match fault {
             DiskFault::ShortWrite => self.rates.short_write,

@@ -19,8 +19,8 @@ pub(super) type Inode = u64;
 
 /// The inode of the root directory.
 const ROOT: Inode = 0;
-/// Maximum number of pending changes. A real disk eventually writes the oldest changes by itself, and changes to
-/// directories that are never synced must not accumulate.
+/// Maximum number of pending changes. The limit keeps changes from accumulating in directories that are never synced. A
+/// real disk also eventually writes the oldest changes by itself.
 const PENDING_MAX: usize = 512;
 /// The length in bytes that is reported for a directory.
 const DIRECTORY_BYTES: u64 = 4096;
@@ -355,7 +355,7 @@ impl DirectoryTree {
         }
     }
 
-    /// Adds to `chosen` the changes that the chosen changes depend on:
+    /// Adds to `chosen` the dependencies of the chosen changes:
     /// - earlier changes to the same names;
     /// - for a removed directory, the removal of its entries;
     /// - for a rename into another directory, the changes that give the target directory its own entry, so that the

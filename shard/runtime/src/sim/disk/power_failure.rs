@@ -94,7 +94,8 @@ impl<'a> CrashOutcomes<'a> {
     }
 
     /// Returns the outcome for one page of the write with sequence number `seq`. Pages covered by a failed sync are
-    /// usually lost regardless of the policy, because the operating system considers them clean and never writes them.
+    /// usually lost regardless of the crash policy, because the operating system considers them clean and never writes
+    /// them.
     pub(super) fn of(&mut self, seq: u64, forsaken: bool) -> WriteOutcome {
         if forsaken && self.rng.below(4) > 0 {
             return WriteOutcome::Lost;

@@ -393,7 +393,7 @@ impl File {
     }
 
     /// Picks the target page of a misdirected write. Half of the time it picks among the pages that contain data,
-    /// because a uniform choice would mostly hit the empty part of a segment.
+    /// because a uniform choice would mostly hit the empty part of a segment file.
     fn pick_misdirected_page(&self, write: &Write, rng: &mut Rng) -> u64 {
         let starts = self.content.len() / PAGE - write.page_count() + 1;
         let mut written = self.content.written_in(0..starts);

@@ -44,7 +44,8 @@ impl Connection {
         let (node, to) = self.nodes(side);
         let (connection, len) = (self.number, bytes.len());
         if self.lane(side).is_reset() {
-            // The bytes are accepted but never delivered. The sender learns of the reset later.
+            // The connection was reset, so the bytes are accepted but never delivered. The sender learns of the reset
+            // later.
             return;
         }
         self.lane_mut(side).used += len;
@@ -98,7 +99,8 @@ impl Connection {
         }
     }
 
-    /// Handles a power failure of the host. Data that it has not transmitted is lost, and the peer is not notified.
+    /// Handles a power failure of the host at `side`. Data that the host has not transmitted is lost, and the peer is
+    /// not notified.
     pub(super) fn lose_power(&mut self, medium: &mut Medium, side: Side) {
         match self.end(side).state {
             State::Unborn | State::Gone => return,
@@ -120,8 +122,8 @@ impl Connection {
                 self.probe(medium, side.other());
             }
             State::Connecting => {
-                // The client keeps retransmitting its SYN. If a listener exists when a SYN arrives, that listener
-                // responds.
+                // The client keeps retransmitting its SYN. If the host has a listener again when a SYN arrives, that
+                // listener responds.
                 self.clear(medium, side);
                 if self.lane(side.other()).is_empty() {
                     self.send(medium, side.other(), Segment::Syn(ConnectOutcome::Made));

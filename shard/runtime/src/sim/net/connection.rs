@@ -1,4 +1,4 @@
-//! A connection: two ends, and a lane from each to the other.
+//! A simulated TCP connection: two ends, and one lane (a queue of TCP segments) in each direction.
 //!
 //! ```text
 //!             lane of the client: Syn .. Ack, Data, Data, Fin ->
@@ -6,8 +6,8 @@
 //!             <- lane of the server: SynAck .. Data, Data, Reset
 //! ```
 //!
-//! An end communicates only through its lane. The other end therefore learns of an event only when a segment arrives,
-//! and learns nothing during a partition or after the sender's host has lost power.
+//! An end communicates only through its lane, so the other end learns of an event only when a TCP segment arrives. It
+//! learns nothing during a network partition or after the sender's host has lost power.
 
 use rustix::io::Errno;
 
@@ -17,8 +17,8 @@ use super::medium::{Medium, NetworkEvent, Token};
 use crate::sim::faults::NetFault;
 use crate::sim::trace::{NodeId, TraceKind};
 
-/// Time in nanoseconds after which a sender stops retransmitting. A kernel takes 15 minutes by default, but one minute
-/// keeps simulated partitions short.
+/// Time in nanoseconds after which a sender stops retransmitting. A real kernel waits 15 minutes by default, but one
+/// minute keeps simulated network partitions short.
 const HELD_NANOS_MAX: u64 = 60_000_000_000;
 
 /// Identifies one end of a connection, or the lane that this end sends on.
@@ -141,7 +141,7 @@ impl Connection {
     }
 
     fn note_held(medium: &mut Medium, number: u64, from: NodeId, to: NodeId) {
-        // A host without power is reported as a different fault.
+        // Record the fault only for a network partition. A host without power is reported as a different fault.
         if medium.is_cut(from, to) {
             medium.record_fault(NetFault::Held, from, Some(number));
         }
@@ -181,7 +181,7 @@ impl Connection {
         self.lane_mut(side).clear(medium);
         let receiver = self.end_mut(side.other());
         if matches!(receiver.state, State::Answered(_)) {
-            // The final ACK that the server waits for will never arrive.
+            // The lane was cleared, so the final ACK that the server is waiting for will never arrive.
             receiver.state = State::Gone;
         }
     }
@@ -261,7 +261,7 @@ impl Connection {
     }
 
     /// Sends a window probe if the sender is waiting for room and has nothing else in flight. Without a probe, the
-    /// sender would wait forever for a reader that lost power.
+    /// sender would wait forever if the reader's host has lost power.
     pub(super) fn probe(&mut self, medium: &mut Medium, side: Side) {
         let sender_waits = self.lane(side).is_full && self.end(side).state == State::Open;
         if sender_waits
@@ -274,7 +274,7 @@ impl Connection {
 
     // Resets and timeouts.
 
-    /// Keeps a random prefix of the lane of `side` and sends a reset after it.
+    /// Discards all but a random prefix of the data in flight from `side`, and sends a reset after that prefix.
     pub(super) fn send_reset(&mut self, medium: &mut Medium, side: Side) {
         if !self.lane(side).is_reset() {
             self.lane_mut(side).truncate(medium);
@@ -282,7 +282,7 @@ impl Connection {
         }
     }
 
-    /// Responds with a reset to a segment that reached `side` although that end does not know the connection or has
+    /// Responds with a reset to a segment that arrived at `side`. That end either does not know the connection or has
     /// shut it down.
     pub(super) fn answer_reset(&mut self, medium: &mut Medium, side: Side) {
         self.lane_mut(side.other()).is_rejected = true;
@@ -338,9 +338,9 @@ impl Connection {
             State::Connecting | State::Answered(_) => {}
             State::Open | State::Orphan => self.fail(medium, side, Errno::TIMEDOUT),
             State::Unborn | State::Broken | State::Gone => {
-                // The reset from this end is lost. If a segment from the peer triggered the reset, the peer has been
-                // retransmitting for just as long, and also times out. A peer that has sent nothing in the meantime
-                // does not notice.
+                // The reset that this end sent is lost. If a segment from the peer triggered that reset, the peer has
+                // been retransmitting for just as long, so it also times out. A peer that has sent nothing in the
+                // meantime does not notice that the connection is gone.
                 self.clear(medium, side);
                 if self.lane(side.other()).is_rejected {
                     self.fail(medium, side.other(), Errno::TIMEDOUT);

@@ -35,7 +35,7 @@ pub(super) enum ConnectOutcome {
 /// A segment in flight.
 #[derive(Debug)]
 struct InFlightSegment {
-    /// The arrival time, which is meaningless while the lane is held.
+    /// The arrival time, which is meaningless while the network holds back the lane's segments.
     arrives: u64,
     segment: Segment,
 }
@@ -43,7 +43,8 @@ struct InFlightSegment {
 /// One direction of a connection. Segments arrive in order, so a late segment delays all later ones.
 ///
 /// Invariant: `used` is the sum of the bytes in flight, the bytes unread at the receiver, and the bytes read but not
-/// yet reported to the sender. This holds until data is lost, which also ends the sender's connection.
+/// yet reported to the sender. The invariant holds until data is lost, and such a loss also ends the sender's
+/// connection.
 #[derive(Debug, Default)]
 pub(super) struct Lane {
     flights: VecDeque<InFlightSegment>,
@@ -63,7 +64,7 @@ pub(super) struct Lane {
     pub(super) is_full: bool,
     /// Number of bytes that were read but not yet reported to the sender.
     pub(super) read: usize,
-    /// Number of read bytes that the window update in flight reports.
+    /// Number of bytes that the window update in flight reports as read.
     pub(super) told: usize,
     /// The scheduled event for the window update: its arrival, or its timeout if the network blocks the update.
     pub(super) credit: Option<Token>,
@@ -79,7 +80,8 @@ impl Lane {
         self.flights.back().is_some_and(|last| last.segment == Segment::Reset)
     }
 
-    /// Appends a segment with the given `delay`, and returns the time at which it arrives unless the lane is held.
+    /// Appends a segment with the given `delay`. Returns its arrival time, which applies only if the lane is not held
+    /// back.
     pub(super) fn push(&mut self, segment: Segment, now: u64, delay: u64) -> u64 {
         let arrives = self.last_arrival.max(now + delay);
         self.last_arrival = arrives;

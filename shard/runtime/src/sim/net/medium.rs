@@ -8,8 +8,7 @@ use crate::rng::Rng;
 use crate::sim::faults::{NetFault, NetFaults};
 use crate::sim::trace::{NodeId, TraceKind};
 
-/// Factor by which delays within a host are shorter than delays between hosts: microseconds instead of tens of
-/// microseconds.
+/// Factor by which delays within a host (microseconds) are shorter than delays between hosts (tens of microseconds).
 const LOOPBACK_DIVISOR: u64 = 10;
 
 /// The denominator of fault rates.
@@ -176,7 +175,7 @@ impl Medium {
         usual + self.details.below(longer.saturating_add(1).max(1))
     }
 
-    /// Decides whether the connection is reset with this segment from `node`.
+    /// Decides whether this segment from `node` triggers an injected connection reset.
     pub(super) fn resets(&mut self, node: NodeId, connection: u64) -> bool {
         let struck = chance(&mut self.strikes.reset, self.faults.reset);
         if struck {

@@ -2,8 +2,8 @@
 //!
 //! Applying a change requires neither a client nor a request, so changes may come from any source, as long as each core
 //! receives all of them in order. If a core does not respond in time, the change waits in that core's lane, and no
-//! further change is applied until the core has caught up. No core's catalog can therefore miss a change or apply two
-//! in the wrong order, which would make it allocate different ids. A core that stops before catching up replays all
+//! further change is applied until the core has caught up. As a result, no core misses a change or applies two in the
+//! wrong order. Either would make its catalog allocate different ids. A core that stops before catching up replays all
 //! changes at the next start.
 
 use std::path::Path;
@@ -55,7 +55,7 @@ impl CatalogReplicas {
     }
 
     /// Waits for the lagging cores, for no longer than `most` in total. Returns the problems reported by the cores that
-    /// responded. The other cores stay in `behind`.
+    /// responded. Cores that did not respond stay in `behind`.
     async fn catch_up(&mut self, most: Duration) -> Vec<String> {
         let deadline = time::now() + most;
         let waiting = self.behind.drain(..).map(|(to, mut answer)| async move {
@@ -75,7 +75,7 @@ impl CatalogReplicas {
     }
 
     /// Waits without a time limit until all cores have applied the last change. That change is already in each lagging
-    /// core's lane, and the core acknowledges it before processing the next change.
+    /// core's lane, and each core acknowledges it before processing the next change.
     async fn wait_for_all(&mut self) {
         while !self.behind.is_empty() {
             for problem in self.catch_up(CALL_WAIT).await {
@@ -102,8 +102,8 @@ impl CatalogReplicas {
     /// [`CALL_WAIT`]. Returns the effect of the last catalog command in the change, if any.
     ///
     /// # Errors
-    /// Fails without an effect if the catalog rejects the change. Also fails if a core has not applied the change in
-    /// time or reports a problem, but then the change still takes effect.
+    /// Fails without an effect if the catalog rejects the change. Also fails if a core reports a problem or does not
+    /// apply the change in time. In those two cases the change still takes effect.
     pub(crate) async fn apply(
         &mut self,
         parts: Vec<ChangePart>,
@@ -151,7 +151,7 @@ impl CatalogReplicas {
     }
 }
 
-/// The effects of a change that the partitions must follow.
+/// The effects of a catalog change that must also be applied to the partitions.
 #[derive(Debug, Default)]
 pub(crate) struct CatalogEffects {
     /// The effects of the catalog commands.

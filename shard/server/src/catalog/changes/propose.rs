@@ -1,7 +1,8 @@
 //! Turns a client's request into a catalog command, if the catalog and this node allow it.
 //!
 //! The catalog's rules are the same on every node, and are checked again when a command is applied. The node's own
-//! constraints (memory, disk, object store) are checked only here, because a persisted command is always applied.
+//! constraints (memory, disk, object store) are checked only here, because a command must be applied once it is
+//! persisted.
 
 use pyralog_log::durability::Durability;
 use pyralog_log::limits::MEMORY_BYTES_MIN;
@@ -80,8 +81,8 @@ pub(crate) async fn command(shard: &Shard, request: &Request) -> Result<Command,
     Ok(command)
 }
 
-/// Returns the configuration of the log that stores a key-value space. A durable space gets a compacted log. An
-/// in-memory space gets a short log that only lists the changed keys.
+/// Returns the configuration of the log that stores a key-value space. A durable key-value space gets a compacted log.
+/// An in-memory one gets a short log that only lists the changed keys.
 fn log_of_space(shard: &Shard, create: &CreateSpace) -> LogConfig {
     let partitions = if create.partitions == 0 {
         shard.shards.try_into().unwrap_or(1)
@@ -262,8 +263,8 @@ fn require_level(shard: &Shard, least: u32, what: &str, code: ErrorCode) -> Resu
     Err(ErrorReply::new(code, text))
 }
 
-/// Rejects a partition count that some node of the cluster does not support. Without this check, an older node could
-/// not create a log that the other nodes have.
+/// Rejects a partition count that some node of the cluster does not support. Without this check, the other nodes could
+/// create a log that an older node is unable to create.
 fn require_members(shard: &Shard, partitions: u32) -> Result<(), ErrorReply> {
     let members = shard.directory.as_ref().map(Directory::members);
     let most = members.map_or(u32::MAX, |members| members.limits().partitions);

@@ -1,8 +1,8 @@
 //! Turns the last node of a cluster into a single-node cluster after the other nodes were lost permanently.
 //!
-//! Recovery replays each of the node's Raft groups, removes all other nodes from its state, and stores the result as a
-//! snapshot with a single voter. The partition replicas are not modified. The other nodes count as removed, so if one
-//! of them does come back, it stops when it contacts this node.
+//! Recovery replays each of the node's Raft groups, removes all other nodes from the group's state, and stores the
+//! result as a snapshot with a single voter. The partition replicas are not modified. The other nodes count as removed,
+//! so if one of them does come back, it stops when it contacts this node.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -106,7 +106,7 @@ async fn recover_groups(
     if mode == RecoveryMode::DryRun {
         return Ok(report);
     }
-    // The node may not have received any data for a copyset's Raft group yet.
+    // Include all known copysets, because this node may not have received any data for a copyset's Raft group yet.
     let copysets = global.members.copysets().map(|(group, _)| group);
     let groups: BTreeSet<GroupId> = store.groups().into_iter().chain(copysets).collect();
     // The global Raft group is rewritten last, so that a recovery that is interrupted and then repeated produces the
@@ -127,7 +127,7 @@ async fn recover_groups(
     Ok(report)
 }
 
-/// Saves the replica counts, so that the logs regain their replicas when new nodes join, as after a restore.
+/// Saves the logs' replica counts, so that the logs regain their replicas when new nodes join. A restore does the same.
 async fn remember_replica_counts(global: &GlobalState, data: &Path) -> Result<(), String> {
     let count = |entry: &LogEntry| {
         let place = global.members.placement_of(entry.id).filter(|_| !is_internal(&entry.name))?;

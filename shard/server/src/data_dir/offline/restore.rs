@@ -59,10 +59,10 @@ pub struct RestoreLog {
     pub entry: LogEntry,
     /// The log's wrapped key, if it is encrypted. Restoring needs no master key.
     pub key: Option<WrappedKey>,
-    /// The configuration of the log's key-value space, if it is one.
+    /// The key-value space configuration, if the log stores a key-value space.
     pub space: Option<SpaceConfig>,
-    /// The replica count and the write quorum to apply once the server has grown into a cluster, if the log had several
-    /// replicas.
+    /// The log's replica count and write quorum, if it had several replicas. They are applied once the server has grown
+    /// into a cluster.
     pub replicas: Option<(u32, u32)>,
     /// The log's partitions that have files.
     pub partitions: Vec<RestorePartition>,
@@ -112,7 +112,7 @@ pub struct RestoreSummary {
     pub cluster_id: u64,
     /// The bytes of restored batches.
     pub bytes: u64,
-    /// The number of corrupt ranges, which were missing from the backup.
+    /// The number of offset ranges that are corrupt because they were missing from the backup.
     pub damaged: u64,
     /// The number of milliseconds by which the timestamps in the former cluster's ids may be ahead of the clock.
     pub ids_ahead_ms: u64,
@@ -191,7 +191,7 @@ async fn fill(maker: &RestoreTarget, order: &RestorePlan) -> Outcome<RestoreSumm
             .await
             .map_err(failed(format_args!("counter {}", counter.name)))?;
     }
-    // The former cluster may have issued ids up to now.
+    // The former cluster may have issued ids with timestamps up to the current time.
     let now_ms = u64::try_from(time::unix_us() / 1000).unwrap_or_default();
     restored.ids_ahead_ms = order.ids_until_ms.saturating_sub(now_ms);
     let mark = order.ids_until_ms.max(now_ms).saturating_sub(EPOCH_UNIX_MS) + 1;
@@ -217,7 +217,7 @@ async fn save_replica_counts(data: &Path, logs: &[RestoreLog]) -> Result<(), Str
     written.await.map_err(|error| error.to_string())
 }
 
-/// Creates an obelisk with the given value.
+/// Creates an obelisk (a durable counter) with the given value.
 async fn raise(folder: &Path, name: &str, mode: Mode, value: u64) -> Result<(), String> {
     let options = Options { mode, ..Options::default() };
     let (file, _) = ObeliskFile::raise_to(folder, name, options, value)
@@ -281,8 +281,8 @@ async fn fill_partition(
     Ok((bytes, report.damaged.len() as u64))
 }
 
-/// Restores the nodes of a Merkle tree. Also creates a checkpoint that is signed by the new owner and continues the
-/// checkpoint in the backup.
+/// Restores the nodes of a Merkle tree. Also creates a checkpoint that continues the checkpoint in the backup and is
+/// signed with the restored node's key.
 async fn fill_tree(dir: &Path, tree: &RestoreTree, proofs: &Proofs) -> Result<(), String> {
     let kept = &tree.checkpoint;
     let begun = TreeRestore::begin(dir.to_owned(), (kept.log, kept.partition)).await;
@@ -323,9 +323,9 @@ async fn fill_catalog(data: &Path, commands: &[Command]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the commands that create the logs with their original ids. Ids are allocated in order of creation, so for
-/// the id of each deleted log, a placeholder log is created and deleted. A rejected command is an error, because it
-/// would shift the ids of all later logs.
+/// Returns the commands that create the logs with their original ids. Ids are allocated in order of creation, so a
+/// placeholder log is created and deleted to use up the id of each deleted log. A rejected command is an error, because
+/// it would shift the ids of all later logs.
 fn commands(logs: &[RestoreLog], accounts: &[ChangeAccount]) -> Result<Vec<Command>, String> {
     let (mut commands, mut next) = (Vec::new(), LogId::new(1));
     let mut catalog = Catalog::default();
@@ -417,7 +417,7 @@ impl ChunkState {
                 let torn = || {
                     std::io::Error::new(
                         std::io::ErrorKind::InvalidData,
-                        "the file ends within a batch or a tree node",
+                        "the file ends in the middle of a batch or a Merkle tree node",
                     )
                 };
                 return if ends { Ok(None) } else { Err(torn()) };

@@ -2,7 +2,7 @@
 //!
 //! Each replica compares itself with the replica on one other node, and queries the remaining nodes only about records
 //! that differ. If all other replicas agree with each other, this replica has diverged: it marks its differing records
-//! as corrupt, so that they are repaired. If they disagree, an operator must decide.
+//! as corrupt, so that they are repaired. If the other replicas disagree with each other, an operator must decide.
 
 use std::ops::Range;
 use std::rc::Rc;

@@ -1,7 +1,7 @@
 //! Converts batches written by Kafka clients to the columnar format.
 //!
-//! Kafka batches are normally stored unchanged, and are converted for readers of other protocols by the core that
-//! receives the fetch. The exception is a log whose records the server itself reads or proves. Such a log stores
+//! Kafka batches are normally stored unchanged. For a reader that uses another protocol, the core that receives the
+//! fetch converts them. The exception is a log whose records the server itself reads or proves. Such a log stores
 //! columnar batches, so that each batch is converted only once, when it is appended.
 
 use pyralog_log::batch::kafka::{Packing, to_columns};

@@ -1,8 +1,8 @@
 //! The cluster as Kafka clients see it: brokers, leaders and replicas.
 //!
-//! Each node is one broker. If the cores have their own ports, each core is one broker instead. Another node is not
-//! listed if it has published no address, or the same address as this node. In that case, this node reports itself as
-//! the leader of the unlisted node's partitions, and forwards their requests.
+//! Each node is one broker. If the cores have their own ports, each core is one broker instead. Another node is omitted
+//! from the broker list if it has published no address, or the same address as this node. This node then reports itself
+//! as the leader of the omitted node's partitions, and forwards their requests.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,12 +24,12 @@ use crate::cluster::{Directory, ServingNode};
 use crate::ownership;
 use crate::shard::Shard;
 
-/// The timeout for looking up the leaders of another copyset. If it expires, the metadata response lists a replica as
-/// the leader, and that replica redirects the client.
+/// The timeout for looking up the partition leaders of a copyset that this node does not belong to. If it expires, the
+/// metadata response lists a replica as the leader, and that replica redirects the client.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time for which metadata still lists an unresponsive node. It is longer than a restart takes, because librdkafka
-/// can block when it drops a broker that it still considers a leader or the coordinator.
+/// The time for which metadata responses still list an unresponsive node. It is longer than a restart takes, because
+/// librdkafka can block when it drops a broker that it still considers a leader or the coordinator.
 const LISTED_AFTER_LOSS: Duration = Duration::from_secs(30);
 
 /// The set of brokers that is presented to the client of one connection.
@@ -92,8 +92,8 @@ impl BrokerView {
             return own(&|core| broker_id(directory, directory.me, core), rack(directory.me));
         }
         // An isolated node does not know which other nodes are alive. It directs clients to the other nodes, but also
-        // lists itself. Without a quorum every node is isolated. If each omitted itself, librdkafka would drop and add
-        // brokers with each response until it blocks.
+        // lists itself. The reason is that every node is isolated when there is no quorum. If each node omitted itself,
+        // librdkafka would drop and add brokers with each response, and would eventually block.
         let is_isolated = endpoints::is_isolated(&view);
         let mut brokers = Vec::new();
         for (node, member) in &*view {
@@ -201,7 +201,8 @@ impl BrokerView {
         let leader = known.map(|(node, _)| node);
         let has_ended = |node: &NodeId| view.get(node).is_some_and(|it| it.health == Health::Gone);
         let leader = match directory.serving_node(key.log, key.partition) {
-            // The other replicas may have elected a leader, and redirect the client to it.
+            // This node does not know the leader, so name another replica. The other replicas may have elected a
+            // leader, and can redirect the client to it.
             ServingNode::Unknown => {
                 leader.iter().chain(&nodes).filter(|it| !has_ended(it)).find_map(|it| peer(*it))
             }
@@ -244,7 +245,7 @@ impl BrokerView {
         other.filter(|it| !it.is_empty() && !self.is_on_other_network)
     }
 
-    /// Returns the index of this node's broker that serves a partition.
+    /// Returns which of this node's brokers serves a partition, as an index.
     fn own_core(&self, key: PartitionKey) -> usize {
         ownership::owner(key.log, key.partition, self.own.len())
     }
@@ -254,7 +255,8 @@ fn standalone_id(core: usize) -> i32 {
     1 + i32::try_from(core).expect("the core index fits in an i32")
 }
 
-/// Returns the broker id of a node's core. The first cores of the nodes have the ids 1, 2, 3 and so on.
+/// Returns the broker id of a node's core. Core 0 of the first node has id 1, core 0 of the second node has id 2, and
+/// so on.
 fn broker_id(directory: &Directory, node: NodeId, core: usize) -> i32 {
     let slot = directory.members().get(node).map_or(0, |member| member.slot);
     standalone_id(usize::from(slot) + core * usize::from(MEMBERS_MAX))

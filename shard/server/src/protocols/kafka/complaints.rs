@@ -13,12 +13,12 @@ const CLIENTS_MAX: usize = 1000;
 /// The minimum interval between two log messages about the same client.
 const CLIENT_LOG_INTERVAL: Duration = Duration::from_hours(1);
 
-/// The time at which this core last logged a message about each client, keyed by the client's address without the port.
+/// The time at which this core last logged a message about each client, keyed by the client's IP address.
 #[derive(Debug, Default)]
 pub(crate) struct ClientErrorLogLimiter(RefCell<BTreeMap<String, Monotonic>>);
 
 impl ClientErrorLogLimiter {
-    /// Returns whether a client should be logged now. `peer` is its address and port.
+    /// Returns whether a message about a client should be logged now. `peer` is the client's address and port.
     pub(crate) fn is_due(&self, peer: &str, now: Monotonic) -> bool {
         let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
         let mut named = self.0.borrow_mut();

@@ -6,8 +6,8 @@
 //! - **Numbers are unique.** A reservation starts where the previous reservation of any node ended
 //!   ([`pyralog_replication::counters`]). This holds unconditionally, even if a former leader was paused for hours.
 //! - **Numbers increase.** A core issues numbers only while its node holds the leader lease ([`LeaderLease`]). When the
-//!   lease expires, the core requests it from core 0 again, and releases any reservation left from an earlier term
-//!   before it issues more numbers. This guarantee relies on clocks that run at about the same rate.
+//!   lease expires, the core requests it from core 0 again. Before the core issues more numbers, it releases any
+//!   reservation left from an earlier term. This guarantee relies on clocks that run at about the same rate.
 
 use std::rc::Rc;
 
@@ -98,13 +98,13 @@ impl Shard {
     /// Records which node, if any, now issues the numbers. If this node is not the issuer, resolves only after this
     /// core has released its reservations.
     pub(crate) async fn set_issuer(self: &Rc<Self>, leader: Option<NodeId>) {
-        // Invalidate the cached lease, because a leadership transfer ends it early. If this node led again before the
-        // lease's original expiry, it would otherwise keep using that lease and miss the counter changes made in
-        // between.
+        // Invalidate the cached lease, because a leadership transfer ends it early. This node could become the leader
+        // again before the lease's original expiry. With the old lease still cached, it would miss the counter changes
+        // made in between.
         let lead = LeaderLease { until: Monotonic::ZERO, ..self.counters.issuer.get().lead };
         self.counters.issuer.set(Issuer { leader, lead });
         if self.counter_issuer_node() == ServingNode::Here {
-            // After an error, the next request for numbers retries.
+            // An error is ignored, because the next request for numbers retries.
             self.require_issuer().await.ok();
         } else {
             self.close_counters().await;
@@ -140,7 +140,8 @@ impl Shard {
         };
         let (lead, names) = lead?;
         if lead.term != known {
-            // Other nodes may have issued numbers since these reservations were made.
+            // The term has changed, so release this core's reservations. Other nodes may have issued numbers since they
+            // were made.
             self.close_counters().await;
             for name in names {
                 let is_mine = ownership::counter_owner(&name, self.shards) == self.index;

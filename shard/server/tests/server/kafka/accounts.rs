@@ -116,8 +116,8 @@ fn another_account_cannot_use_a_producer_id() {
     );
     assert_eq!(produce_as(producer, &mut bob, &["forged"], 1), (59, -1));
 
-    // The native protocol reveals a batch's producer session and lets a client choose its own session id, so Bob could
-    // try to forge that session.
+    // Bob could try to forge the producer session of a batch, because the native protocol reveals that session and lets
+    // a client choose its own session id.
     guarded.root.send(support::fetch(log, 0, FetchFrom::Earliest), &[]);
     let stored = guarded.root.receive().unwrap().payload;
     let session = Items::new(&stored).batches().next().unwrap().unwrap().header().session.unwrap();
@@ -137,7 +137,7 @@ fn another_account_cannot_use_a_producer_id() {
 fn a_connection_is_served_from_its_login_until_that_ends() {
     let server = serve(1);
     let (code, said) = Client::connect(&server).log_in("bob", PASSWORD);
-    assert_eq!((code, &*said), (58, "the server has no accounts: go on without a login"));
+    assert_eq!((code, &*said), (58, "the server has no accounts: connect without logging in"));
     let mut early = Client::connect(&server);
     assert!(early.is_served());
 
@@ -244,7 +244,7 @@ fn a_user_over_its_rate_is_slowed_down_and_not_refused() {
     let quota = Quota { bytes_per_second: 10_000, ..Quota::default() };
     guarded.root.ask(ChangeAccount::Limit("bob".to_owned(), quota), &[]).unwrap();
     let mut bob = guarded.connect("bob");
-    // The throttling delay exceeds the time that the Service lets a native request wait.
+    // This request is throttled for longer than the Service would let a native request wait.
     assert_eq!(produce(&mut bob, &["x".repeat(18_000).leak(), "last"], 0), (0, 0));
     assert_eq!(fetch(&mut bob, 1), (2, vec![(1, "last".into())]));
 }

@@ -16,8 +16,8 @@ use super::{Client, name, records, text};
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/clients/kafka.md");
 const HEAD: &str = "| request | needs |\n|---|---|\n";
 
-/// Grants on the topic `T`, the group `G`, the transactional id `ID` and the server. No grant implies a later one in
-/// the list.
+/// Grants on the topic `T`, the consumer group `G`, the transactional id `ID` and the server. They are ordered so that
+/// no grant implies a grant that follows it.
 const GRANTS: [&str; 11] = [
     "write:transaction:ID",
     "read:group:G",
@@ -45,7 +45,7 @@ struct Case {
     key: i16,
     /// The label that distinguishes several cases of the same request kind.
     about: &'static str,
-    /// For a listing, the name that appears only if the account may see it.
+    /// If the request is a listing: the name that appears in the response only if the account may see that name.
     shows: Option<&'static str>,
     send: Send,
 }
@@ -412,8 +412,8 @@ fn includes(grant: &str, other: &str) -> bool {
     rights.allow(other.permission, other.scope, &other.pattern)
 }
 
-/// Describes the minimal grants that `allows` accepts: either several alternatives, each of which is sufficient, or a
-/// set of grants that are all required.
+/// Describes the minimal grants for which `allows` returns `true`. The result is either several alternatives, each
+/// sufficient on its own, or a set of grants that are all required.
 fn needs(mut allows: impl FnMut(&[&str]) -> bool) -> String {
     let written = |grants: &[&str], word| {
         grants.iter().map(|it| format!("`{it}`")).collect::<Vec<_>>().join(word)

@@ -40,7 +40,7 @@ fn write(producer: &mut TransactionalProducer, value: &str) -> Result<(), Client
     Ok(())
 }
 
-/// Runs one writer's transactions. It aborts every fourth, and repeats those that a failover aborts.
+/// Runs one writer's transactions. Aborts every fourth transaction, and retries any transaction that a failover aborts.
 #[expect(clippy::disallowed_methods, reason = "a test waits for a real server")]
 fn run_writer(client: &Client, writer: usize, committed: &AtomicUsize, deadline: Instant) {
     let mut producer =
@@ -64,7 +64,8 @@ fn run_writer(client: &Client, writer: usize, committed: &AtomicUsize, deadline:
 }
 
 /// Takes snapshots during overlapping transactions, and calls `fault` once in the middle. Checks that each committed
-/// transaction is stored once, that no snapshot splits one, and that none misses an earlier commit.
+/// transaction is stored once, that no snapshot contains only part of a transaction, and that no snapshot misses an
+/// earlier commit.
 #[expect(clippy::disallowed_methods, reason = "a test waits for a real server")]
 pub(crate) fn check_concurrent_transactions(client: &Client, fault: impl FnOnce()) {
     for log in LOGS {

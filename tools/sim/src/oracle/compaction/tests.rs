@@ -87,7 +87,8 @@ fn what_nobody_wrote_replaces_nothing() {
     let one = story.wrote_keys(0, &[Some(1), Some(2)]);
     story.read_of(&[one], &[1]);
     story.assert_violation("compaction", "nothing newer of its key 1 was sent");
-    // An unacknowledged append may have replaced the value, and the read covers only part of the log.
+    // This history is valid: an unacknowledged append may have replaced the value, and the read covers only part of the
+    // log.
     let mut story = compacted();
     let one = story.wrote_keys(0, &[Some(1), Some(2)]);
     story.sent_keys(&[Some(1)]);

@@ -291,7 +291,7 @@ fn what_is_reported_is_not_dealt_again() {
         story.wrote(2, 0);
         story.assert_violation("durability", "gave way to");
     }
-    // A rejected read does not guarantee that its offsets are never reused.
+    // If a read is rejected as corrupt, the offsets that it reports may still be reused.
     let mut story = HistoryBuilder::new();
     story.wrote(2, 0);
     story.strike(WIDE_ROT);
@@ -299,7 +299,7 @@ fn what_is_reported_is_not_dealt_again() {
     story.end(ProcessExit::Power);
     story.wrote(2, 0);
     story.assert_clean();
-    // The history allows the interpretation that the records were truncated before the corruption was reported.
+    // This history is valid, because the records may have been truncated before the corruption was reported.
     let mut story = HistoryBuilder::new();
     story.wrote(2, 0);
     story.strike(WIDE_ROT);

@@ -21,7 +21,8 @@ impl Evidence<'_> {
                     self.partition(life, *place).add_replica_corruption(event);
                 }
                 Kind::Struck { target: Target::Catalog, fault } => {
-                    // The catalog's last entries may be lost, so a deleted log may reappear without its records.
+                    // The corruption may destroy the catalog's last entries. If one of them deleted a log, that log
+                    // reappears without its records.
                     let logs = &self.logs;
                     let of_deleted = self
                         .partitions

@@ -243,8 +243,8 @@ impl<'h> Logs<'h> {
         }
     }
 
-    /// Returns the settings of the log `wanted` according to the unacknowledged requests to create it, if all of those
-    /// requests specify the same settings.
+    /// Infers the settings of the log `wanted` from the unacknowledged requests to create it. Returns `None` unless all
+    /// of those requests specify the same settings.
     fn settings_of(
         &self,
         wanted: &str,

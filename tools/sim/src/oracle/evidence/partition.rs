@@ -9,20 +9,20 @@
 //! - that was acknowledged before the exit and is seen at the same offset after it (the *evidence*). No client resends
 //!   an acknowledged append, so such an append cannot have been removed and stored again in between.
 //!
-//! That bound is [`RecoveryBound::keeps`]. The loss of an append is valid if and only if three conditions hold. A
-//! process exit occurred after the append was last seen and before it was found missing. The append's guarantee does
-//! not cover that kind of exit. The recovery from that exit keeps nothing after the append. Each loss can be checked
-//! separately, because assuming the lowest possible truncation point at every exit satisfies the conditions of all
-//! valid losses at once.
+//! That bound is [`RecoveryBound::keeps`]. The loss of an append is valid if and only if three conditions hold. First,
+//! a process exit occurred after the append was last seen and before it was found missing. Second, the append's
+//! guarantee does not cover that kind of exit. Third, the recovery from that exit keeps nothing after the append. Each
+//! loss can be checked separately, because one assumption satisfies the conditions of all valid losses: that every
+//! recovery truncated at the lowest possible offset.
 //!
 //! **Silent corruption** may destroy guaranteed records undetected in only one case: when it hits the end of the
 //! log, which no later write confirms. A write group that reaches the disk confirms all write groups that were synced
 //! before it was submitted. Consider a chain of synced appends, each sent after the previous one was acknowledged. Each
-//! corrupted write lets recovery silently truncate at most one append from the end of that chain. The confirmation of
-//! the append before those is still on disk, so if that append is lost, recovery must report it. Some faults count as
-//! any number of corrupted writes: a misdirected write also corrupts the data that it overwrites, and bit rot in a page
-//! corrupts every write group in that page. Nothing confirms data that was written but not synced, so all such data
-//! after a corrupted write may be lost.
+//! corrupted write lets recovery silently truncate at most one append from the end of that chain. The append before the
+//! truncated ones still has its confirmation on disk, so recovery must report it if it is lost. Some faults count as an
+//! unlimited number of corrupted writes: a misdirected write also corrupts the data that it overwrites, and bit rot in
+//! a page corrupts every write group in that page. Nothing confirms data that was written but not synced, so all such
+//! data after a corrupted write may be lost.
 
 use std::collections::BTreeMap;
 
@@ -100,8 +100,8 @@ impl RecoveryBound {
     }
 }
 
-/// A lower bound that rises with observations and falls only at process exits. It is stored as a list of steps, each
-/// with an event and the bound's value from that event on.
+/// A lower bound that rises with observations and falls only at process exits. It is stored as a list of steps. Each
+/// step has an event, and the value of the bound from that event on.
 #[derive(Clone, Debug, Default)]
 pub(in crate::oracle) struct Bound {
     steps: Vec<(usize, u64)>,
@@ -212,8 +212,8 @@ impl Partition {
         self.cuts_in(between).iter().any(|cut| cut.takes(fact.level, fact.base))
     }
 
-    /// Returns whether two conflicting facts can both be true, because a recovery may have removed one append before
-    /// the other replaced it.
+    /// Returns whether two facts that place different appends at the same offset can both be true. They can if a
+    /// recovery may have removed one append before the other was stored.
     pub(in crate::oracle) fn may_follow_in_some_order(&self, one: &Fact, other: &Fact) -> bool {
         self.may_be_lost(one, other.window) || self.may_be_lost(other, one.window)
     }
@@ -300,8 +300,8 @@ impl Partition {
     }
 
     fn apply_observation(&mut self, sweep: &mut DurabilityTracker, told: &Observation) {
-        // Ignore the observation if its window contains a process exit that may have removed the records. They may have
-        // been lost before the response arrived.
+        // Ignore the observation if its window contains a process exit that may have removed the records, because they
+        // may have been lost before the response arrived.
         if self.cuts_in(told.window).iter().any(|cut| !cut.spares(told.level)) {
             return;
         }
@@ -400,7 +400,7 @@ impl DurabilityTracker {
                 }
                 (last, last_but_one) = (*sent, last);
             } else if *known < last_but_one && *sent > last {
-                last = *sent; // Use this append as the current link of the chain instead. It was sent later, so more of the earlier appends can precede it.
+                last = *sent; // Make this append the current link of the chain. It was sent later than the link that it replaces, so more of the earlier appends can precede it.
             }
         }
         0

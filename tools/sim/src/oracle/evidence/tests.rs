@@ -201,7 +201,7 @@ fn a_log_that_was_created_without_an_answer_is_known_by_its_name() {
     story.catalog_request(create(Level::Memory), CatalogResponse::Unknown);
     story.seen_logs(None, &[("log", 7), ("other", 8)]);
     assert_eq!(levels(&story, 8), (Level::Memory, Level::Synced));
-    // An acknowledged creation belongs to a different log, so its settings are ignored.
+    // The acknowledged creation has a different log id, so its settings do not apply to the listed log.
     let mut story = HistoryBuilder::of(Level::Synced);
     story.catalog_request(create(Level::Memory), CatalogResponse::Done { log: 8 });
     let delete = CatalogRequest::Delete { name: "other".to_owned() };

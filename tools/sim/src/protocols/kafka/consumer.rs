@@ -46,8 +46,8 @@ pub(in crate::protocols) async fn read_all(clients: &Rc<Clients>, rng: Rng) {
     }
 }
 
-/// Appends a sentinel record and reads up to it. Without the sentinel, a transaction that never closes would block the
-/// read and be mistaken for the end of the partition.
+/// Appends a sentinel record and reads up to it. Without the sentinel, a read that is blocked by a transaction that
+/// never ends would look as if it had reached the end of the partition.
 async fn read_to_end(
     client: &mut KafkaClient,
     partition: &TopicPartition,

@@ -150,8 +150,8 @@ fn register(partition: &TopicPartition) -> String {
 }
 
 impl KafkaClient {
-    /// Makes one attempt to read a consumer group's committed offset, requiring that no transaction with an offset
-    /// commit is pending. Returns `None` if the read must be retried.
+    /// Makes one attempt to read a consumer group's committed offset. The read succeeds only if no open transaction has
+    /// a pending offset commit. Returns `None` if the read must be retried.
     pub(super) async fn fetch_offset(
         &mut self,
         group: &'static str,

@@ -22,7 +22,7 @@ use crate::protocols::{Clients, SESSION_TIMEOUT};
 pub(super) const GROUP: &str = "readers";
 const COORDINATOR: Route = Route::GroupCoordinator(GROUP);
 /// The time after which a member that has not rejoined, or has not released a partition, is removed from the consumer
-/// group. No member is removed sooner.
+/// group. No member may be removed sooner.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A member's view of its membership.
@@ -85,7 +85,8 @@ impl Member {
     }
 
     fn evicted(&mut self, clients: &Clients) {
-        // The margin allows for heartbeats that a deposed coordinator has served.
+        // Use only half of the timeout as the limit, because the last successful heartbeat may have been served by a
+        // deposed coordinator.
         if self.confirmed.take().is_some_and(|at| now() < at + REBALANCE_TIMEOUT / 2) {
             let what = format!("the coordinator removed the live member {}", self.id);
             clients.history.borrow_mut().wrong_response("membership", what);

@@ -2,8 +2,8 @@
 //!
 //! Like the Java client and librdkafka, this producer resends a batch after a retriable error. After
 //! `OUT_OF_ORDER_SEQUENCE_NUMBER` or `UNKNOWN_PRODUCER_ID` it obtains a new producer id and resends every
-//! unacknowledged batch, as librdkafka does. If the server returns one of these codes for a batch whose earlier attempt
-//! had an unknown outcome, the result is therefore a duplicate.
+//! unacknowledged batch, as librdkafka does. The server therefore causes a duplicate if it returns one of these codes
+//! for a batch whose earlier attempt had an unknown outcome.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -33,7 +33,7 @@ const IN_FLIGHT_MAX: usize = 5;
 /// The transaction timeout. It outlasts most faults, but is short enough that some transactions time out.
 const TRANSACTION_TIMEOUT_MS: i32 = 4_000;
 
-/// The identity under which a producer numbers its records.
+/// The producer id and epoch under which a producer assigns sequence numbers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProducerEpoch {
     pub(super) id: i64,
@@ -112,8 +112,8 @@ impl Producer {
         }
     }
 
-    /// Sends a forged batch from another account. It has the producer id and sequence numbers of the next real batch,
-    /// but different records. The server must not let it displace the real batch.
+    /// Sends a forged batch from another account. The forged batch has the producer id and sequence numbers of the next
+    /// real batch, but different records. The server must not let it displace the real batch.
     async fn impersonate(&mut self) {
         let (clients, next) = (Rc::clone(&self.client.clients), &self.unacknowledged[0]);
         let rng = Rng::with_seed(self.client.rng.next_u64());
@@ -200,8 +200,8 @@ impl KafkaClient {
 }
 
 impl Batch {
-    /// Returns a batch of one to three new values. The small range is deliberate: different batches often have the same
-    /// size, so the server could mistake them for duplicates.
+    /// Returns a batch of one to three new values. Batches are deliberately this small, so that different batches often
+    /// have the same record count and a faulty server could mistake them for duplicates.
     pub(super) fn draw(client: &mut KafkaClient, sequence: i32) -> Self {
         Self {
             sequence,

@@ -1,7 +1,8 @@
 //! A consume-transform-produce loop whose instances share one transactional id, and so fence each other.
 //!
-//! Each transaction reads the committed offset `n`, writes records, and commits `n + 1`. Sometimes it abandons a `Produce` request,
-//! aborts, and reuses the sequence numbers in the next transaction, as librdkafka does after a timeout.
+//! Each transaction reads the committed offset `n`, writes records, and commits `n + 1`. Sometimes the loop abandons a
+//! `Produce` request, aborts the transaction, and reuses the sequence numbers in the next transaction, as librdkafka
+//! does after a timeout.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -24,7 +25,7 @@ use crate::protocols::Clients;
 use crate::protocols::history::{Outcome, Transaction};
 use crate::scenario::below;
 
-/// The transactional id, and the group whose offset the transactions commit.
+/// The transactional id. It is also the name of the consumer group whose offset the transactions commit.
 const NAME: &str = "transformer";
 const COORDINATOR: Route = Route::TransactionCoordinator(NAME);
 

@@ -1,5 +1,5 @@
-//! Checks that a user can log in until the account is removed, and that a node that has enforced the removal never
-//! accepts the user again.
+//! Checks that a user can log in until the account is removed. Also checks that once a node has rejected a removed
+//! user, it never accepts that user again.
 //!
 //! A partitioned node may not have learned of a removal yet, so nodes are not compared with each other.
 

@@ -1,9 +1,9 @@
 //! Checks that committed offsets and Redis strings are linearizable.
 //!
 //! Because values are unique, linearizability can be decided without a search (Gibbons and Korach, "Testing Shared
-//! Memories", 1997). A write and the reads that return its value form a set whose operations are adjacent in any valid
-//! order. It is therefore a violation if two such sets each have an operation that precedes an operation of the other
-//! set.
+//! Memories", 1997). A write and the reads that return its value form a set. In any valid order, the operations of such
+//! a set are adjacent. Two sets therefore violate linearizability if each has an operation that precedes an operation
+//! of the other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

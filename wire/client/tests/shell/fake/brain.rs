@@ -377,7 +377,7 @@ impl FakeServerState {
             let reply = ErrorReply::from(ErrorCode::OffsetOutOfRange).with_detail(detail);
             return ConnectionAction::Refuse(reply);
         }
-        // A commit mark comes first, as from a real server.
+        // Like a real server, start the payload with a commit mark.
         let mut payload = Vec::new();
         let (mut first, mut next) = (from, from);
         for (base, end, bytes) in &partition.batches {

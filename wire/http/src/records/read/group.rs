@@ -114,7 +114,7 @@ pub(in crate::records) async fn read(
     let member = Some(Member { number, epoch, log: log.id, positions: Vec::new() });
     let (service, decoder) = (&*records.service, Decoder::new());
     let reader = Reader { service, log, only: None, member, partitions, places, decoder };
-    // The wait must end when the next heartbeat is due.
+    // Stop waiting for records when the next heartbeat is due.
     let wait = question.wait.min(Duration::from_millis(assigned.interval_ms.into()));
     reader.read_response(wait, question.max).await
 }

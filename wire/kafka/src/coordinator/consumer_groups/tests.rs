@@ -130,7 +130,8 @@ fn a_failover_after_every_heartbeat_changes_no_epoch_and_no_assignment() {
             for client in &mut clients {
                 assert_eq!(client.beat(&mut room), error::NONE);
                 history.push((client.epoch, client.reads.clone()));
-                // A failover restarts the timers, so there is none while the session expires.
+                // A failover restarts the session timers, so skip failovers in the rounds in which the session should
+                // expire.
                 if fails_over && !(15..=20).contains(&round) {
                     room.fail_over();
                 }

@@ -131,7 +131,7 @@ fn an_unsynced_length_may_be_lost() {
         assert_eq!(disk.strikes_of(DiskFault::LengthLost) == 1, content.len() != 512);
         (content.len(), content.contains(&1))
     });
-    // The truncated data is lost or restored together with the length.
+    // A power failure keeps or undoes the truncation of the data together with the change of length.
     let expected = [(0, false), (512, false), (BLOCK, true)];
     assert_eq!(seen.into_keys().collect::<Vec<_>>(), expected);
 }

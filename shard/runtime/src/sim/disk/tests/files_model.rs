@@ -62,7 +62,7 @@ impl Arbitrary for Step {
 struct HistoricalValue {
     seq: u64,
     value: u64,
-    /// Whether the value was certainly applied. After a failed write, it may or may not have been.
+    /// Whether the value is known to have been applied. The value of a failed write may or may not have been applied.
     certain: bool,
     /// Whether a sync that covered the value has failed.
     forsaken: bool,
@@ -108,7 +108,7 @@ impl ValueHistory {
         covered.for_each(|value| value.forsaken = !value.journalled);
     }
 
-    /// Returns whether `found` is a permitted value after a power failure, and resets the history to `found`.
+    /// Returns whether `found` is a permitted value after a power failure. Also resets the history to `found`.
     fn settle(&mut self, found: u64, in_flight: &[u64]) -> bool {
         let allowed = self.0.iter().any(|v| v.value == found) || in_flight.contains(&found);
         *self = Self::new(found);
@@ -312,7 +312,7 @@ impl Model {
 }
 
 impl ModelFile {
-    /// Returns whether a crash may leave `found`, and adopts `found` as the file's content.
+    /// Returns whether `found` is a permitted file content after a crash, and adopts it as the model's content.
     fn settle(
         &mut self,
         found: &[u64],

@@ -38,12 +38,12 @@ type Tag = u64;
 
 struct Model {
     disk: Disk,
-    /// For each name, the files that it may refer to after a power failure: the durable file and all later ones. The
-    /// last element is the current file.
+    /// For each name, the files that it may refer to after a power failure: the file that its durable entry refers to,
+    /// and all later ones. The last element is the current file.
     names: BTreeMap<(usize, usize), Vec<Option<Tag>>>,
     /// The directory in which each file was created.
     made: BTreeMap<Tag, usize>,
-    /// Files that must survive any crash, because their first name was synced and they were not removed.
+    /// Files that must survive any crash, because their original directory entry was synced and they were not removed.
     sure: BTreeSet<Tag>,
     /// Names whose last change is a rename between two directories. Such a rename is durable only after both
     /// directories are synced.

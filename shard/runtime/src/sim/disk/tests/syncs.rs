@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Returns the contents that a file has after a power failure, counted over all seeds.
+/// Counts, over all seeds, how often a file has each content after a power failure.
 fn contents_after_power_loss(make: impl Fn(&mut Disk, Handle)) -> BTreeMap<Vec<u8>, usize> {
     outcomes(|seed| {
         let (mut disk, handle) = with_file(seed, 2);

@@ -208,7 +208,7 @@ fn shutdown_of_reading_ends_a_waiting_read_at_once() {
     world.run(0);
     assert_eq!(world.count.get(), woken + 1);
     assert_eq!(world.read(server), (vec![], Some(Ok(()))));
-    // Linux still receives data after reading is shut down.
+    // Linux still receives data after the read direction is shut down.
     world.write(client, b"x");
     world.settle();
     assert_eq!(world.read(server), (b"x".to_vec(), Some(Ok(()))));

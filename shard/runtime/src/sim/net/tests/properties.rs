@@ -317,8 +317,8 @@ fn check_task_result(world: &World, task: &Task, tasks: &[Task], fates: &EndedSt
             let is_gone = world.events.contains(&(Some(node), forgotten));
             assert!(is_gone || fates.ended.contains(&peer(task.stream)));
         }
-        // A clean end of stream means that all data arrived. The exception is that this end's writer already received
-        // the connection's error, which is reported only once.
+        // A clean end of stream means that all data arrived, unless this end's writer has already received the
+        // connection's error. That error is reported only once, so the reader would not see it.
         Some(Ok(())) if !mine().any(broke) => assert_eq!(task.done, written(tasks, task)),
         Some(_) => {}
     }

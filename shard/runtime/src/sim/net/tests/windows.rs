@@ -76,7 +76,8 @@ fn sender_that_waits_for_a_peer_that_gave_up_learns_of_it() {
     world.write(client, b"x");
     let woken = world.count.get();
     world.run(60 * S);
-    // The client's kernel has timed out. Its reset is held back and then lost as well.
+    // The client's kernel has timed out, but the server is not woken: the partition holds back the client's
+    // reset, which is later lost too.
     assert_eq!(world.count.get(), woken);
     world.run(61 * S);
     assert_eq!(world.count.get(), woken + 1);
@@ -193,7 +194,8 @@ fn sender_that_waits_for_a_killed_peer_learns_of_it_through_a_cut() {
     world.net.cut(world.now, B, A);
     world.net.crash(world.now, B, false);
     let woken = world.count.get();
-    // The first reset is lost after one minute. The sender's probe then triggers a second reset, which is lost too.
+    // The killed peer's reset is held back by the partition and lost after one minute. The sender's window probe then
+    // triggers a second reset, which is lost too.
     world.run(121 * S);
     assert_eq!(world.count.get(), woken + 1);
     let Poll::Ready(result) = world.poll_write(client, b"x") else { panic!("waits") };
